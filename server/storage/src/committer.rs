@@ -227,12 +227,15 @@ impl Committer {
         self.allocated.load(Ordering::Relaxed)
     }
 
+    /// Whether [`Self::wait_for_room`] would return at once.
+    pub fn has_room(&self) -> bool {
+        self.state.lock().has_room()
+    }
+
     /// Waits while too much is pending. Returns at once after a failure or a close: nothing will change any more.
     pub fn wait_for_room(&self) {
         let mut state = self.state.lock();
-        while (state.bytes > PENDING_BYTES_MAX || state.queue.len() > PENDING_ENTRIES_MAX)
-            && !state.is_over()
-        {
+        while !state.has_room() {
             self.progress.wait(&mut state);
         }
     }
@@ -574,6 +577,11 @@ impl Committer {
 impl State {
     fn is_over(&self) -> bool {
         self.failure.is_some() || self.stopped
+    }
+
+    fn has_room(&self) -> bool {
+        (self.bytes <= PENDING_BYTES_MAX && self.queue.len() <= PENDING_ENTRIES_MAX)
+            || self.is_over()
     }
 
     /// Why nothing is written any more.

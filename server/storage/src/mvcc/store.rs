@@ -191,6 +191,16 @@ impl Store {
         WriteTxn::new(&self.shared, at)
     }
 
+    /// Whether [`Self::begin`] would go on without waiting for the committer.
+    pub fn has_room(&self) -> bool {
+        self.shared.committer.has_room()
+    }
+
+    /// Waits until [`Self::has_room`], which also holds once the store has failed or is closed. Blocking.
+    pub fn wait_for_room(&self) {
+        self.shared.committer.wait_for_room();
+    }
+
     pub fn sizes(&self) -> Sizes {
         self.shared.sizes()
     }
