@@ -86,6 +86,8 @@ pub struct Config {
     /// 0 keeps every segment.
     pub wals_max: u64,
     pub unsafe_no_fsync: bool,
+    /// Serve data that has authentication enabled, to every client.
+    pub unsafe_ignore_auth: bool,
     /// Keep what is in memory there.
     pub memory_mlock: bool,
     /// Defragment before serving when that frees at least so much; None never.
@@ -255,6 +257,7 @@ impl Config {
             snapshot_catchup_entries: some_or(values.u64("snapshot-catchup-entries"), 5_000),
             wals_max: values.u64("max-wals"),
             unsafe_no_fsync: values.bool("unsafe-no-fsync"),
+            unsafe_ignore_auth: values.bool("unsafe-ignore-auth"),
             memory_mlock: values.bool("memory-mlock"),
             bootstrap_defrag_bytes: match values.u64("bootstrap-defrag-threshold-megabytes") {
                 0 => None,

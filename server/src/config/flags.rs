@@ -361,6 +361,7 @@ pub const FLAGS: &[Flag] = &[
     flag("force-new-cluster", "false", Form::Bool, Effect::Used),
     flag("unsafe-no-fsync", "false", Form::Bool, Effect::Used),
     // Ours.
+    flag("unsafe-ignore-auth", "false", Form::Bool, Effect::Used),
     flag(
         "lease-checkpoint-interval",
         "5m",
