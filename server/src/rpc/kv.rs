@@ -251,6 +251,9 @@ impl Context {
         let mut response = answer.map_err(status::from_read)?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         response.header = Some(self.headers.at(revision));
+        if !request.serializable && request.revision == 0 {
+            self.hub.key_was_read(&request.key, revision);
+        }
         RANGES.inc();
         Ok((response, share))
     }

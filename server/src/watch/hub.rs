@@ -25,11 +25,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use arc_swap::ArcSwap;
 use ballast_storage::mvcc::{Committed, EventKind, Store};
 use ballast_storage::{MvccError, ReadError};
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use super::commit::Commit;
 use super::mailbox::{Events, Mailbox};
 use super::metrics::WatchMetrics;
+use super::read_progress::ReadProgress;
 use super::ring::Ring;
 use super::watcher_set::{KeyRange, Target, WatcherSet};
 
@@ -67,6 +69,7 @@ pub struct Hub {
     dispatched: AtomicI64,
     /// Streams whose progress waits for `dispatched` to move.
     progress_waiters: Mutex<Vec<Arc<Mailbox>>>,
+    read_progress: ReadProgress,
     pub(super) catch_up: Signal,
     pub(super) stopping: AtomicBool,
     pub(super) metrics: WatchMetrics,
@@ -193,6 +196,7 @@ impl Hub {
             synced: AtomicUsize::new(0),
             dispatched: AtomicI64::new(revision),
             progress_waiters: Mutex::default(),
+            read_progress: ReadProgress::default(),
             catch_up: Signal::default(),
             stopping: AtomicBool::new(false),
             metrics,
@@ -243,6 +247,11 @@ impl Hub {
     /// The current revision, for headers of control responses.
     pub(crate) fn revision(&self) -> i64 {
         self.store.load().view().revision()
+    }
+
+    /// A linearizable read that begins at `key` was answered at `revision`: watchers from there on that want progress are told.
+    pub fn key_was_read(&self, key: &[u8], revision: i64) {
+        self.read_progress.key_was_read(key, revision);
     }
 
     fn wake_dispatcher(&self, mut state: parking_lot::MutexGuard<'_, RingState>) {
@@ -563,6 +572,15 @@ impl StreamHandle {
 
     pub(crate) fn cancel(&self, id: WatcherId) -> bool {
         self.hub.cancel(id)
+    }
+
+    /// The watcher, whose range begins at `start`, is told progress when that key is read.
+    pub(crate) fn follow_reads(&self, start: &Bytes, id: WatcherId, slot: u32) {
+        self.hub.read_progress.add(start, id, slot, &self.mailbox);
+    }
+
+    pub(crate) fn unfollow_reads(&self, start: &[u8], id: WatcherId) {
+        self.hub.read_progress.remove(start, id);
     }
 
     pub(crate) fn close(&self, ids: impl Iterator<Item = WatcherId>) {

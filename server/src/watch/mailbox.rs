@@ -5,6 +5,7 @@
 //!
 //! etcd: the channel of 128 responses in mvcc.watchStream, and its victims.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -87,6 +88,8 @@ struct Inner {
     floor: i64,
     /// Watchers of the stream that are behind.
     unsynced: usize,
+    /// Watchers, by slot, that are to be told progress of at least this revision.
+    progress: (BTreeSet<u32>, i64),
     waker: Option<Waker>,
 }
 
@@ -155,6 +158,19 @@ impl Mailbox {
             compact_revision,
         });
         wake(inner);
+    }
+
+    /// The watcher's range was read at `revision`, which its progress is to reach.
+    pub(crate) fn put_progress(&self, slot: u32, revision: i64) {
+        let mut inner = self.inner.lock();
+        inner.progress.0.insert(slot);
+        inner.progress.1 = inner.progress.1.max(revision);
+        wake(inner);
+    }
+
+    /// The watchers whose ranges were read, and the revision that their progress is to reach.
+    pub(crate) fn take_progress(&self) -> (BTreeSet<u32>, i64) {
+        std::mem::take(&mut self.inner.lock().progress)
     }
 
     pub(crate) fn add_unsynced(&self) {

@@ -5,7 +5,8 @@
 //!                        +--> catch-up <-- View::events (history) ----+
 //!
 //! `hub.rs` knows the watchers, `catch_up.rs` those that are behind, `mailbox.rs` what waits for one stream, `commit.rs` and
-//! `ring.rs` the events that all of them share, `watcher_set.rs` who watches a key, `frame.rs` the bytes of a response.
+//! `ring.rs` the events that all of them share, `watcher_set.rs` who watches a key, `read_progress.rs` the watchers whose range was
+//! just read, `frame.rs` the bytes of a response.
 //!
 //! Promises: a watcher gets every event of its range from its start revision on, once, in order (invariant 4), or is told that
 //! history is gone; a commit waits for no watcher; what waits for one stream is bounded.
@@ -19,6 +20,7 @@ pub(crate) mod frame;
 mod hub;
 mod mailbox;
 mod metrics;
+mod read_progress;
 mod ring;
 mod watcher_set;
 

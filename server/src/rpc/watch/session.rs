@@ -5,7 +5,7 @@
 //!
 //! etcd: serverWatchStream in server/etcdserver/api/v3rpc/watch.go.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::future::Future;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::pin::Pin;
@@ -55,7 +55,8 @@ pub(super) struct Watcher {
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
     start_revision: i64,
-    progress_notify: bool,
+    /// Where its range begins, if it wants progress.
+    progress_notify: Option<Bytes>,
     /// No events since the last tick: the next one tells progress.
     pub(super) quiet: bool,
     /// Cancelled as compacted. The id stays taken until the client cancels it, as in etcd.
@@ -134,14 +135,18 @@ pub(super) struct Session {
     /// Progress requests not yet answered, and the revision that an answer must reach.
     progress_requests: u32,
     progress_target: i64,
-    /// Slots whose tick is to be answered.
-    due: Vec<u32>,
+    /// Slots that are to be told progress, by a tick or since their range was read, and the revision that it must reach.
+    due: BTreeSet<u32>,
+    due_target: i64,
     ticker: Option<(Duration, Pin<Box<Sleep>>)>,
     leader: Option<LeaderGuard>,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
+        for watcher in self.watchers.slots.values() {
+            self.unfollow_reads(watcher);
+        }
         let ids: Vec<_> = self.watchers.slots.values().map(|w| w.id).collect();
         self.stream.close(ids.into_iter());
     }
@@ -171,7 +176,8 @@ impl Session {
             rest: None,
             progress_requests: 0,
             progress_target: 0,
-            due: Vec::new(),
+            due: BTreeSet::new(),
+            due_target: 0,
             ticker: None,
         }
     }
@@ -243,6 +249,7 @@ impl Session {
             }
             Some(RequestUnion::CancelRequest(request)) => {
                 if let Some(watcher) = self.watchers.remove(request.watch_id) {
+                    self.unfollow_reads(&watcher);
                     self.stream.cancel(watcher.id);
                     let head = Head {
                         revision: self.stream.hub().revision(),
@@ -295,6 +302,7 @@ impl Session {
         };
         let slot = self.watchers.next_slot;
         self.watchers.next_slot += 1;
+        let start = request.progress_notify.then(|| range.key.clone());
         let filter = |kind: FilterType| request.filters.contains(&(kind as i32));
         let (id, revision) = self.stream.create(
             slot,
@@ -306,6 +314,9 @@ impl Session {
                 prev_kv: request.prev_kv,
             },
         );
+        if let Some(start) = &start {
+            self.stream.follow_reads(start, id, slot);
+        }
         self.watchers.ids.insert(watch_id, slot);
         self.watchers.slots.insert(
             slot,
@@ -315,7 +326,7 @@ impl Session {
                 prev_kv: request.prev_kv,
                 fragment: request.fragment,
                 start_revision: request.start_revision,
-                progress_notify: request.progress_notify,
+                progress_notify: start,
                 quiet: true,
                 gone: false,
                 last_link: u32::MAX,
@@ -332,6 +343,12 @@ impl Session {
             created: true,
             ..Head::default()
         })
+    }
+
+    fn unfollow_reads(&self, watcher: &Watcher) {
+        if let Some(start) = &watcher.progress_notify {
+            self.stream.unfollow_reads(start, watcher.id);
+        }
     }
 
     fn rests(&mut self, cx: &mut Context<'_>) -> bool {
@@ -400,10 +417,10 @@ impl Session {
         while sleep.as_mut().poll(cx).is_ready() {
             sleep.set(tokio::time::sleep(*period));
             for (slot, watcher) in &mut self.watchers.slots {
-                if watcher.progress_notify && !watcher.gone {
+                if watcher.progress_notify.is_some() && !watcher.gone {
                     // Events since the last tick have told as much.
-                    if watcher.quiet && !self.due.contains(slot) {
-                        self.due.push(*slot);
+                    if watcher.quiet {
+                        self.due.insert(*slot);
                     }
                     watcher.quiet = true;
                 }
@@ -426,6 +443,9 @@ impl Session {
                 }
             }
         }
+        let (read, revision) = self.stream.mailbox.take_progress();
+        self.due.extend(read);
+        self.due_target = self.due_target.max(revision);
         if !self.due.is_empty() {
             self.write_due_progress(out);
         }
@@ -436,23 +456,23 @@ impl Session {
         let before: Vec<_> = self
             .due
             .iter()
-            .filter_map(|slot| self.watchers.slots.get(slot))
-            .map(|w| {
-                (
-                    w.id,
-                    w.watch_id,
-                    w.start_revision,
-                    self.stream.synced_from(w.id),
-                )
+            .filter_map(|slot| Some((*slot, self.watchers.slots.get(slot)?)))
+            .filter(|(_, watcher)| !watcher.gone)
+            .map(|(slot, w)| {
+                let synced_from = self.stream.synced_from(w.id);
+                (slot, w.id, w.watch_id, w.start_revision, synced_from)
             })
             .collect();
-        let Some(revision) = self.stream.progress(0, false) else {
+        let Some(revision) = self.stream.progress(self.due_target, false) else {
             return;
         };
         self.due.clear();
-        for (id, watch_id, start_revision, synced_from) in before {
-            let synced = synced_from.is_some() && self.stream.synced_from(id) == synced_from;
-            if synced && start_revision <= revision {
+        self.due_target = 0;
+        for (slot, id, watch_id, start_revision, synced_from) in before {
+            if synced_from.is_none() || self.stream.synced_from(id) != synced_from {
+                // Told once it has caught up, which wakes the stream.
+                self.due.insert(slot);
+            } else if start_revision <= revision {
                 self.write_progress_of(out, watch_id, revision);
             }
         }

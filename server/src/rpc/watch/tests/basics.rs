@@ -5,7 +5,8 @@ use std::time::Duration;
 use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
-use super::harness::{Server, told, watch_range};
+use super::harness::{Server, TICKS_NEVER, told, watch_range};
+use crate::clock::Clock;
 use crate::raft::node::RaftStatus;
 
 #[tokio::test]
@@ -330,6 +331,77 @@ async fn progress_notify_ticks_when_nothing_happens() {
         assert_eq!((tick.watch_id, tick.events.len()), (0, 0));
         assert_eq!(tick.header.unwrap().revision, 2);
     }
+}
+
+/// kube-apiserver reads `/registry/pods` and then waits for its watch of `/registry/pods/` to reach the revision of the answer.
+#[tokio::test]
+async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
+    let server = Server::start_with(TICKS_NEVER);
+    let notified = |key, end| pb::WatchCreateRequest {
+        progress_notify: true,
+        ..watch_range(key, end, 0)
+    };
+    let mut client = server.connect();
+    client.created(notified("r/pods/", "r/pods0")).await;
+    client.created(watch_range("r/pods/", "r/pods0", 0)).await;
+    client.created(notified("r/secrets/", "r/secrets0")).await;
+    // More than one round: those that come within the interval of the last one are told at its end.
+    for _ in 0..50 {
+        let revision = server.put("r/nodes/a", b"v");
+        server.hub.key_was_read(b"r/pods", revision);
+        let told = client.next().await;
+        assert_eq!((told.watch_id, told.events.len()), (0, 0));
+        assert_eq!(told.header.unwrap().revision, revision);
+    }
+    // No watcher is told a revision twice, and watchers of other ranges are not told at all.
+    let revision = server.hub.revision();
+    server.hub.key_was_read(b"r/pods", revision);
+    server.hub.key_was_read(b"r", revision);
+    server.hub.key_was_read(b"r/pods/x", revision);
+    let event = server.put("r/pods/a", b"v");
+    for _ in 0..2 {
+        assert_eq!(
+            told(&client.next().await),
+            [("r/pods/a".to_owned(), event, false)]
+        );
+    }
+    client.cancel(0);
+    assert!(client.next().await.canceled);
+    let revision = server.put("r/nodes/a", b"v");
+    server.hub.key_was_read(b"r/pods", revision);
+    server.hub.key_was_read(b"r/secrets", revision);
+    assert_eq!(client.next().await.watch_id, 2);
+}
+
+/// A client with thousands of watchers from one key must not be able to multiply each of its reads by them.
+#[tokio::test]
+async fn reads_of_a_key_that_thousands_watch_tell_them_together() {
+    let server = Server::start_with(TICKS_NEVER);
+    let mut client = server.connect();
+    let watchers = 2000;
+    for _ in 0..watchers {
+        client
+            .created(pb::WatchCreateRequest {
+                progress_notify: true,
+                ..watch_range("k", "", 0)
+            })
+            .await;
+    }
+    let mut last = 0;
+    let started = Clock::default().now();
+    for _ in 0..100 {
+        last = server.put("elsewhere", b"v");
+        server.hub.key_was_read(b"k", last);
+    }
+    let (mut responses, mut up_to_date) = (0, 0);
+    while up_to_date < watchers {
+        let told = client.next().await;
+        responses += 1;
+        up_to_date += usize::from(told.header.unwrap().revision == last);
+    }
+    // At once, at the end of the interval, and again for each interval that the reads took.
+    let intervals = 2 + started.elapsed().as_millis() as usize / 100;
+    assert!(responses <= watchers * intervals, "{responses} responses");
 }
 
 /// P10 (etcd-io/etcd#19441): without fragments one large response; with them pieces below the limit, nothing lost.

@@ -28,6 +28,10 @@ use crate::watch::{Hub, Speaker, WatchMetrics};
 /// Longer than any of these tests takes on a loaded machine.
 pub(super) const PATIENCE: Duration = Duration::from_mins(1);
 
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// For tests that wait for progress of another kind.
+pub(super) const TICKS_NEVER: Duration = Duration::from_hours(1);
+
 pub(super) struct Server {
     pub(super) store: Arc<Store>,
     pub(super) hub: Arc<Hub>,
@@ -46,10 +50,14 @@ impl Drop for Server {
 
 impl Server {
     pub(super) fn start() -> Self {
-        Self::open(tempfile::tempdir().unwrap(), 0)
+        Self::start_with(PROGRESS_INTERVAL)
     }
 
-    fn open(dir: tempfile::TempDir, index: u64) -> Self {
+    pub(super) fn start_with(progress_interval: Duration) -> Self {
+        Self::open(tempfile::tempdir().unwrap(), 0, progress_interval)
+    }
+
+    fn open(dir: tempfile::TempDir, index: u64, progress_interval: Duration) -> Self {
         let store = Store::open(StoreOptions {
             dir: dir.path().join("db"),
             engine: Kind::Redb,
@@ -76,7 +84,7 @@ impl Server {
                 member_id: 7,
             },
             WatchConfig {
-                progress_interval: Duration::from_millis(100),
+                progress_interval,
                 fragment_bytes: (1 << 20) + (1 << 20),
                 election_timeout: Duration::from_millis(50),
             },
@@ -100,7 +108,7 @@ impl Server {
         let index = self.index.load(Ordering::Relaxed);
         let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
         drop(self);
-        Self::open(dir, index)
+        Self::open(dir, index, PROGRESS_INTERVAL)
     }
 
     /// One transaction, told to the hub as apply does.
