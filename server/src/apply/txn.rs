@@ -41,7 +41,7 @@ pub fn read(
     request: &pb::TxnRequest,
     bytes_max: u64,
 ) -> Result<pb::TxnResponse, Failure> {
-    let path = choose(view, request);
+    let path = choose(view, request)?;
     let mut responses = Vec::new();
     let mut bytes = 0;
     for op in path.ops(request) {
@@ -102,7 +102,7 @@ pub fn apply(
     lessor: &Lessor,
     request: &pb::TxnRequest,
 ) -> Result<pb::TxnResponse, Failure> {
-    let path = choose(view, request);
+    let path = choose(view, request)?;
     check(view, lessor, request, &path, &mut Vec::new())?;
     let mut response = execute(txn, lessor, request, &path)?;
     response.header = Some(super::header_at(txn.revision()));
@@ -141,17 +141,20 @@ impl Path {
     }
 }
 
-fn choose(view: &View, request: &pb::TxnRequest) -> Path {
+fn choose(view: &View, request: &pb::TxnRequest) -> Result<Path, ReadError> {
     let mut path = Path {
-        succeeded: request.compare.iter().all(|compare| holds(view, compare)),
+        succeeded: true,
         nested: Vec::new(),
     };
+    for compare in &request.compare {
+        path.succeeded = path.succeeded && holds(view, compare)?;
+    }
     for op in path.ops(request) {
         if let Some(Request::RequestTxn(txn)) = &op.request {
-            path.nested.push(choose(view, txn));
+            path.nested.push(choose(view, txn)?);
         }
     }
-    path
+    Ok(path)
 }
 
 /// `deletes`: what was deleted before on this path.
@@ -235,7 +238,9 @@ fn execute(
 
 /// A compare over a range holds when it holds for every key of it. Over no key at all it is judged on a key that was never
 /// written, save that a comparison of values is false: an absent value cannot be told from an empty one.
-fn holds(view: &View, compare: &pb::Compare) -> bool {
+///
+/// A value that cannot be read is an error, never "false": this replica alone would take the other branch.
+fn holds(view: &View, compare: &pb::Compare) -> Result<bool, ReadError> {
     let options = RangeOptions {
         // All but the value and the lease stand in the index.
         keys_only: !matches!(
@@ -244,14 +249,12 @@ fn holds(view: &View, compare: &pb::Compare) -> bool {
         ),
         ..RangeOptions::default()
     };
-    let Ok(result) = view.range(&compare.key, &compare.range_end, &options) else {
-        return false;
-    };
+    let result = view.range(&compare.key, &compare.range_end, &options)?;
     if result.kvs.is_empty() {
-        return compare.target != CompareTarget::Value as i32
-            && holds_for(compare, &KeyValue::default());
+        return Ok(compare.target != CompareTarget::Value as i32
+            && holds_for(compare, &KeyValue::default()));
     }
-    result.kvs.iter().all(|kv| holds_for(compare, kv))
+    Ok(result.kvs.iter().all(|kv| holds_for(compare, kv)))
 }
 
 fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
@@ -293,7 +296,17 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+    use std::time::Duration;
+
+    use ballast_storage::LogPosition;
+    use ballast_storage::backend::Kind;
+    use ballast_storage::mvcc::{Store, StoreOptions};
+    use sha2::{Digest, Sha256};
+
     use super::*;
+    use crate::clock::Clock;
 
     fn compare(target: CompareTarget, result: CompareResult, operand: TargetUnion) -> pb::Compare {
         pb::Compare {
@@ -303,6 +316,53 @@ mod tests {
             target_union: Some(operand),
             range_end: "".into(),
         }
+    }
+
+    #[test]
+    fn a_compare_on_a_damaged_value_is_fatal_and_takes_no_branch() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            Store::open(StoreOptions {
+                dir: dir.path().join("db"),
+                engine: Kind::Redb,
+                value_cache_bytes: 0,
+                engine_cache_bytes: 0,
+                compaction_batch_limit: 1000,
+                compaction_sleep: Duration::ZERO,
+                batch_interval: Duration::ZERO,
+                batch_limit: 1000,
+            })
+            .unwrap()
+        };
+        // Does not compress, so that it can be found in the file.
+        let value: Vec<u8> = (0..16u8).flat_map(|n| Sha256::digest([n])).collect();
+        let store = open();
+        store.set_log_synced(1);
+        let mut txn = store.begin(LogPosition { term: 1, index: 1 });
+        txn.put("k".into(), value.clone().into(), 0).unwrap();
+        txn.commit();
+        store.close().unwrap();
+        drop(store);
+
+        let store = open();
+        let path = store.database_path();
+        let file = File::options().write(true).open(&path).unwrap();
+        for (at, bytes) in std::fs::read(&path).unwrap().windows(32).enumerate() {
+            if bytes == &value[100..132] {
+                file.write_all_at(&[!bytes[0]], at as u64).unwrap();
+            }
+        }
+        let operand = TargetUnion::Value(value.into());
+        let request = pb::TxnRequest {
+            compare: vec![compare(CompareTarget::Value, CompareResult::Equal, operand)],
+            ..Default::default()
+        };
+        let lessor = Lessor::new(Clock::default(), None);
+        let mut txn = store.begin(LogPosition { term: 1, index: 2 });
+        let applied = apply(&store.view(), &mut txn, &lessor, &request);
+        assert!(matches!(applied, Err(Failure::Fatal(_))), "{applied:?}");
+        let answer = read(&store.view(), &request, 0);
+        assert!(matches!(answer, Err(Failure::Fatal(_))), "{answer:?}");
     }
 
     #[test]
