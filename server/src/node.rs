@@ -243,6 +243,7 @@ impl Node {
 
     /// Tells the cluster this member's name and client URLs, and the version, where they are not known yet.
     async fn publish(&self, config: &Config) -> Result<(), StartError> {
+        self.context.raft.wait_for_first_entry().await;
         let cluster = &self.context.cluster;
         let client_urls: Vec<String> = texts(&config.advertise_client_urls);
         let known = cluster.member(cluster.member_id);

@@ -15,7 +15,7 @@ use ballast_storage::mvcc::Store;
 use ballast_storage::wal::{Done, Wal};
 use ballast_storage::{LogPosition, StorageError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -122,7 +122,16 @@ impl LogStore {
         self.committed.load(Ordering::Acquire)
     }
 
-    fn read(&self, first: u64, last: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    /// CRC-32C of the command at this position, if the log has one there.
+    pub(super) fn checksum(&self, at: LogPosition) -> Option<u32> {
+        // A failed read has stopped the member.
+        let entries = self.read(at.index, at.index, 0).ok()?;
+        let entry = entries.first()?;
+        (position(&entry.log_id) == at && matches!(entry.payload, EntryPayload::Normal(_)))
+            .then(|| crc32c::crc32c(&encode_entry(entry).payload))
+    }
+
+    pub(super) fn read(&self, first: u64, last: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if first > last {
             return Ok(Vec::new());
         }
@@ -315,7 +324,6 @@ mod tests {
     use ballast_storage::mvcc::StoreOptions;
     use ballast_storage::runner::{Runner, Wait, Worker};
     use ballast_storage::wal::{Identity, WalOptions};
-    use openraft::EntryPayload;
 
     use super::*;
 

@@ -4,6 +4,8 @@
 
 mod barrier;
 pub mod command;
+mod diverged;
+mod empty_log;
 mod forward;
 mod given_up;
 mod leadership;

@@ -273,7 +273,9 @@ impl Failure {
 pub struct RaftNode {
     raft: Raft<TypeConfig, StateMachine>,
     pub(super) wal: Arc<Wal>,
-    log: LogStore,
+    pub(super) log: LogStore,
+    /// At the start no leader had written to the log.
+    pub(super) began_empty: bool,
     pub(super) member_id: u64,
     peers: Arc<Peers>,
     forwarder: Forwarder,
@@ -285,7 +287,7 @@ pub struct RaftNode {
     pub(super) wake_leadership: Notify,
     /// When the leader that is known began to lead.
     pub(super) elected_at: parking_lot::Mutex<Option<std::time::Instant>>,
-    applied: watch::Receiver<u64>,
+    pub(super) applied: watch::Receiver<u64>,
     pub(super) published: watch::Sender<RaftStatus>,
     /// This member leads, is the only voter, and has applied everything of earlier terms: nobody else can commit anything.
     pub(super) leads_alone: AtomicBool,
@@ -335,10 +337,12 @@ impl RaftNode {
         let shortest_election = Duration::from_millis(options.shortest_election_millis());
         let trust = options.lease_reads.then(|| trust(shortest_election));
         let heard_leader = parts.wal.vote().is_some_and(|vote| vote.committed);
+        let began_empty = parts.wal.last().term == 0;
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
             peers: Arc::clone(&options.peers),
             store,
+            log: parts.log.clone(),
             sending: sending.clone(),
             given_up: given_up.clone(),
             accepted: accepted.clone(),
@@ -366,6 +370,7 @@ impl RaftNode {
             raft,
             wal: parts.wal,
             log: parts.log,
+            began_empty,
             member_id: options.member_id,
             forwarder: Forwarder::new(Arc::clone(&options.peers), Arc::clone(&parts.waiting)),
             peers: options.peers,

@@ -11,12 +11,13 @@ use ballast_api::etcdserverpb::InternalRaftRequest;
 use futures::future::ready;
 use futures::{Stream, StreamExt};
 use openraft::errors::ClientWriteError;
+use openraft::raft::AppendEntriesRequest;
 use pb::refusal::Reason;
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::raft::command::Command;
+use crate::raft::command::{Command, TypeConfig};
 use crate::raft::node::{ProposeError, RaftNode};
 use crate::raft::wire::{self, WireError};
 
@@ -43,17 +44,9 @@ impl RaftNode {
     where
         S: Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     {
-        // The stream ends with the first that cannot be read, and the sender begins anew.
-        let readable = requests.scan((), |(), request| {
-            let request = request.ok().map(wire::append_in);
-            ready(match request {
-                Some(Ok(request)) => Some(request),
-                Some(Err(error)) => {
-                    unreadable(&error);
-                    None
-                }
-                None => None,
-            })
+        // The stream ends with the first request that is refused, and the leader opens another.
+        let readable = requests.scan(Arc::clone(&self), |node, request| {
+            ready(request.and_then(|request| node.take_append(request)).ok())
         });
         let (sender, out) = mpsc::channel(ANSWERS_MAX);
         tokio::spawn(async move {
@@ -79,8 +72,16 @@ impl RaftNode {
         tokio_stream::wrappers::ReceiverStream::new(out)
     }
 
+    fn take_append(
+        &self,
+        request: pb::AppendRequest,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        self.check_append(&request)?;
+        wire::append_in(request).map_err(|error| unreadable(&error))
+    }
+
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
-        let request = wire::append_in(request).map_err(|error| unreadable(&error))?;
+        let request = self.take_append(request)?;
         let previous = request.prev_log_id;
         let last = request
             .entries

@@ -359,6 +359,7 @@ impl RaftNode {
             index: applied.index,
         };
         check_of_the_leader(applied, &vote)?;
+        self.check_snapshot(&head)?;
         tracing::info!(
             remote_peer_id = %format!("{from:x}"),
             incoming_snapshot_index = applied.index,

@@ -472,3 +472,34 @@ async fn many_proposals_at_once_are_all_answered_in_one_order() {
     assert_eq!(revisions, (2..502).collect::<Vec<i64>>());
     Arc::into_inner(member).unwrap().stop().await;
 }
+
+/// Two founders with empty disks found the cluster a second time, and may go through the same terms.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_another_command_at_a_committed_position_stops_the_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start(dir.path()).await;
+    member.put("k", "v").await.unwrap();
+    let at = member.store.applied();
+    let checksum = member.node.log.checksum(at).unwrap();
+    let check = |term, checksum| {
+        member.node.check_append(&pb::AppendRequest {
+            vote: Some(pb::Vote {
+                term,
+                voted_for: 8,
+                committed: true,
+            }),
+            previous: Some(pb::LogPosition {
+                term: at.term,
+                index: at.index,
+            }),
+            previous_checksum: Some(checksum),
+            ..Default::default()
+        })
+    };
+    check(at.term, checksum).unwrap();
+    check(at.term - 1, !checksum).expect("the library refuses a deposed leader");
+    check(at.term, !checksum).unwrap_err();
+    let why = member.node.failed().await.to_string();
+    assert!(why.contains("conflict with committed entry"), "{why}");
+    member.stop().await;
+}

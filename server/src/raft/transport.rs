@@ -33,6 +33,7 @@ use crate::peer::{Client, Peers, Purpose, probe};
 use crate::raft::command::{PeerNode, TypeConfig, position};
 use crate::raft::given_up::{Behind, GivenUp};
 use crate::raft::lease_read::Accepted;
+use crate::raft::log_store::LogStore;
 use crate::raft::lone_commit;
 use crate::raft::node::Failure;
 use crate::raft::snapshot::{self, Sending};
@@ -54,6 +55,7 @@ const NOTHING_TO_SAY: Duration = Duration::from_secs(1);
 pub struct Transport {
     pub(crate) peers: Arc<Peers>,
     pub(crate) store: Arc<Store>,
+    pub(crate) log: LogStore,
     pub(crate) sending: Sending,
     pub(crate) given_up: GivenUp,
     pub(crate) accepted: Accepted,
@@ -65,6 +67,7 @@ pub struct Transport {
 pub struct Peer {
     peers: Arc<Peers>,
     store: Arc<Store>,
+    log: LogStore,
     sending: Sending,
     given_up: GivenUp,
     accepted: Accepted,
@@ -122,6 +125,7 @@ impl Transport {
         Peer {
             peers: Arc::clone(&self.peers),
             store: Arc::clone(&self.store),
+            log: self.log.clone(),
             sending: self.sending.clone(),
             given_up: self.given_up.clone(),
             accepted: self.accepted.clone(),
@@ -353,8 +357,13 @@ impl Peer {
         let opened = match self.reach(Purpose::Log) {
             Ok(mut client) => {
                 let (peers, target) = (Arc::clone(&self.peers), self.target);
+                let mut log = Some(self.log.clone());
                 let requests = lone_commit::in_company(input).map(move |request| {
-                    let request = wire::append_out(&request);
+                    let first = log.take().zip(request.prev_log_id);
+                    let request = pb::AppendRequest {
+                        previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
+                        ..wire::append_out(&request)
+                    };
                     peers.sent(target, request.encoded_len());
                     request
                 });

@@ -78,6 +78,7 @@ pub(crate) fn append_out(request: &AppendEntriesRequest<TypeConfig>) -> pb::Appe
         previous: position_out(request.prev_log_id.as_ref()),
         committed: position_out(request.leader_commit.as_ref()),
         entries: request.entries.iter().map(entry).collect(),
+        previous_checksum: None,
     }
 }
 

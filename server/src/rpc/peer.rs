@@ -42,6 +42,19 @@ impl PeerService {
         Ok(request.into_inner())
     }
 
+    async fn admit_candidate(
+        &self,
+        request: Request<peerpb::VoteRequest>,
+    ) -> Result<peerpb::VoteRequest, Status> {
+        let from = self.who(&request)?;
+        let request = request.into_inner();
+        // A candidate that has the founding entry alone knows of no member that has run.
+        if request.last.is_some_and(|last| last.term > 0) {
+            self.0.raft.check_never_ran(from).await?;
+        }
+        Ok(request)
+    }
+
     fn who<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let cluster = &self.0.cluster;
         let own = Whose {
@@ -63,6 +76,7 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.who(&request)?;
+        self.0.raft.check_never_ran(from).await?;
         let peers = Arc::clone(self.0.raft.peers());
         let requests = request.into_inner().inspect(move |request| {
             if let Ok(request) = request {
@@ -79,7 +93,9 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        let requests = self.admit(request)?;
+        let from = self.who(&request)?;
+        self.0.raft.check_never_ran(from).await?;
+        let requests = request.into_inner();
         let raft = Arc::clone(&self.0.raft);
         let answers = requests.then(move |request| {
             let raft = Arc::clone(&raft);
@@ -92,7 +108,7 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::VoteRequest>,
     ) -> Result<Response<peerpb::VoteReply>, Status> {
-        let request = self.admit(request)?;
+        let request = self.admit_candidate(request).await?;
         self.0.raft.vote(request).await.map(Response::new)
     }
 
@@ -100,7 +116,7 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::VoteRequest>,
     ) -> Result<Response<peerpb::VoteReply>, Status> {
-        let request = self.admit(request)?;
+        let request = self.admit_candidate(request).await?;
         self.0.raft.pre_vote(request).await.map(Response::new)
     }
 
@@ -117,6 +133,7 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
         let from = self.who(&request)?;
+        self.0.raft.check_never_ran(from).await?;
         let timed = SnapshotTimer::receiving(&format!("{from:x}"));
         let received = self
             .0
@@ -241,7 +258,18 @@ impl Peer for PeerService {
         _request: Request<peerpb::MembersRequest>,
     ) -> Result<Response<peerpb::MembersReply>, Status> {
         let cluster = &self.0.cluster;
+        // Before the list is read for the answer: an entry that is applied meanwhile is in one of the two.
+        let publishing = if cluster
+            .members()
+            .iter()
+            .any(|row| row.client_ur_ls.is_empty())
+        {
+            self.0.raft.members_publishing()?
+        } else {
+            Vec::new()
+        };
         Ok(Response::new(peerpb::MembersReply {
+            publishing,
             cluster_id: cluster.cluster_id,
             members: cluster.members(),
             removed: cluster.removed(),

@@ -10,6 +10,7 @@ mod forced;
 #[path = "../common/get.rs"]
 mod get;
 mod harness;
+mod lost_disk;
 mod membership;
 #[path = "../common/ports.rs"]
 mod ports;

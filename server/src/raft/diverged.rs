@@ -1,0 +1,115 @@
+//! Stops a member whose leader contradicts an entry that the member has committed.
+//!
+//! Raft rules this out as long as every member keeps its disk. It happens when a majority is made of members that lost or rolled back theirs. openraft
+//! does not look: it takes any entry at or below its commit index for one that it has, and the members would hold different data for ever.
+//!
+//! Positions are compared in every message. A cluster that was founded a second time can repeat terms too, so commands are also compared by checksum:
+//! the one before each stream of entries, and those that are sent again.
+//!
+//! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of range".
+
+use ballast_api::ballastpeerpb as pb;
+use ballast_storage::LogPosition;
+use tonic::Status;
+
+use crate::raft::node::RaftNode;
+
+/// An entry of the leader's log, as far as a message tells of it.
+#[derive(Clone, Copy, Debug)]
+struct Told {
+    at: LogPosition,
+    /// CRC-32C of the command.
+    checksum: Option<u32>,
+}
+
+impl Told {
+    fn at(at: Option<pb::LogPosition>, checksum: Option<u32>) -> Option<Self> {
+        let pb::LogPosition { term, index } = at?;
+        let at = LogPosition { term, index };
+        Some(Self { at, checksum })
+    }
+}
+
+/// Whether one log can hold entries at both positions: terms never fall as indexes rise.
+fn fit_one_log(one: LogPosition, other: LogPosition) -> bool {
+    one.term == other.term || one.term.cmp(&other.term) == one.index.cmp(&other.index)
+}
+
+impl RaftNode {
+    /// Refuses entries or a heartbeat, and stops this member, when they contradict what is committed here.
+    pub(super) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
+        let committed = self.committed_index();
+        let again = request.entries.iter();
+        let again = again.take_while(|entry| entry.index <= committed);
+        let again = again.map(|entry| Told {
+            at: LogPosition {
+                term: entry.term,
+                index: entry.index,
+            },
+            checksum: Some(crc32c::crc32c(&entry.payload)),
+        });
+        let named = [
+            Told::at(request.previous, request.previous_checksum),
+            Told::at(request.committed, None),
+        ];
+        self.check_history(request.vote, named.into_iter().flatten().chain(again))
+    }
+
+    /// The same for a snapshot.
+    pub(super) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
+        self.check_history(head.vote, Told::at(head.applied, None).into_iter())
+    }
+
+    fn committed_index(&self) -> u64 {
+        self.log.committed_index().max(*self.applied.borrow())
+    }
+
+    fn check_history(
+        &self,
+        leader: Option<pb::Vote>,
+        mut told: impl Iterator<Item = Told>,
+    ) -> Result<(), Status> {
+        let Some(leader) = leader else { return Ok(()) };
+        let committed = self.committed_index();
+        let found = told.find_map(|told| Some((told.at, self.contradicted(told, committed)?)));
+        let Some((theirs, ours)) = found else {
+            return Ok(());
+        };
+        // A deposed leader may lack what was committed after its term. The vote is read after the commit index, so it is at least as new.
+        if self.wal.vote().is_some_and(|own| own.term > leader.term) {
+            return Ok(());
+        }
+        let why = format!(
+            "conflict with committed entry: this member has committed entry {} of term {}, and leader {:x} has another history, with entry {} of \
+             term {}. Members that lost their data have formed a majority; this data directory may hold the only copy of acknowledged writes",
+            ours.index, ours.term, leader.voted_for, theirs.index, theirs.term
+        );
+        self.failure.set(&why);
+        Err(Status::data_loss(why))
+    }
+
+    /// The committed entry that cannot be in one log with the leader's.
+    fn contradicted(&self, told: Told, committed: u64) -> Option<LogPosition> {
+        let index = told.at.index.min(committed);
+        let ours = match self.wal.term_of(index) {
+            Some(term) => LogPosition { term, index },
+            None => self.wal.purged(),
+        };
+        let other_command = |theirs| self.log.checksum(ours).is_some_and(|own| own != theirs);
+        let differs = ours == told.at && told.checksum.is_some_and(other_command);
+        (differs || !fit_one_log(ours, told.at)).then_some(ours)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terms_in_one_log_never_fall_as_indexes_rise() {
+        let ours = LogPosition { term: 3, index: 10 };
+        let fits = |term, index| fit_one_log(ours, LogPosition { term, index });
+        assert!(fits(3, 9) && fits(3, 10) && fits(3, 11) && fits(2, 9) && fits(4, 11));
+        assert!(!fits(4, 9) && !fits(4, 10) && !fits(2, 10) && !fits(2, 11));
+    }
+}
