@@ -32,13 +32,13 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use record::{Identity, WalEntry, WalVote};
-pub use recover::{LogFacts, inspect};
+pub use recover::{LogFacts, inspect, refuse_newer};
 pub(crate) use writer::nonce;
 
 use crate::LogPosition;
 use crate::error::StorageError;
 use crate::runner::{Runner, Threads};
-use record::{ENTRY_FIXED_BYTES, Record, record_bytes};
+use record::{ENTRY_FIXED_BYTES, Record, Unreadable, record_bytes};
 use segment::Segment;
 
 /// A segment's size, as etcd's.
@@ -499,8 +499,8 @@ fn read_entry(segment: &Segment, place: Place, index: u64) -> Result<WalEntry, S
         .map_err(|error| StorageError::io("read", &segment.path, error))?;
     let what = match record::decode(&bytes, place.crc_before) {
         Ok((Record::Entry(entry), _)) if entry.position.index == index => return Ok(entry),
-        Ok(_) => "another record than was written here",
-        Err(what) => what,
+        Ok(_) | Err(Unreadable::Newer(_)) => "another record than was written here",
+        Err(Unreadable::Bad(what)) => what,
     };
     Err(StorageError::Damaged {
         path: segment.path.clone(),

@@ -61,6 +61,19 @@ impl RecordType {
             _ => return None,
         })
     }
+
+    /// The length of the record's data, where it is fixed.
+    const fn data_bytes(self) -> Option<usize> {
+        match self {
+            Self::Metadata => Some(64),
+            Self::Entry => None,
+            Self::Vote => Some(18),
+            Self::Committed | Self::Snapshot => Some(16),
+            Self::Truncate => Some(8),
+            Self::Seal => Some(0),
+            Self::Mark => Some(MARK_BYTES),
+        }
+    }
 }
 
 /// Bytes that a record with `data` bytes of data takes.
@@ -232,7 +245,7 @@ impl Encoder {
 }
 
 /// The checksum behind `previous` of a record whose first eight bytes are `head`.
-fn chain(previous: u32, head: &[u8], data: &[u8]) -> u32 {
+pub(super) fn chain(previous: u32, head: &[u8], data: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(previous, head), data)
 }
 
@@ -294,30 +307,54 @@ impl Header {
     }
 }
 
-/// Checks a whole record (header, data, padding) against the chain and decodes it. The error says what is wrong.
-pub(crate) fn decode(record: &[u8], previous_crc: u32) -> Result<(Record, u32), &'static str> {
+/// Why bytes are not a record of this release.
+#[derive(Debug)]
+pub(crate) enum Unreadable {
+    /// Torn or damaged.
+    Bad(&'static str),
+    /// The checksum is right, so the record is as it was written. It must never be cut.
+    Newer(String),
+}
+
+/// Checks a whole record (header, data, padding) against the chain and decodes it.
+pub(crate) fn decode(record: &[u8], previous_crc: u32) -> Result<(Record, u32), Unreadable> {
     let Some(header) = record.first_chunk().and_then(Header::read) else {
-        return Err("no record");
+        return Err(Unreadable::Bad("no record"));
     };
     let Some(data) = record.get(HEADER_BYTES..HEADER_BYTES + header.length) else {
-        return Err("the record is cut short");
+        return Err(Unreadable::Bad("the record is cut short"));
     };
     let crc = chain(previous_crc, &record[..8], data);
     if crc != header.crc {
-        return Err("the checksum does not match");
+        return Err(Unreadable::Bad("the checksum does not match"));
     }
     if record[HEADER_BYTES + header.length..]
         .iter()
         .any(|&b| b != 0)
     {
-        return Err("the padding is not zero");
+        return Err(Unreadable::Bad("the padding is not zero"));
     }
-    let kind = RecordType::from_byte(record[4]).ok_or("unknown record type")?;
-    let record = decode_data(kind, data).ok_or("the record's data does not parse")?;
-    Ok((record, crc))
+    let number = record[4];
+    let decoded = RecordType::from_byte(number).map(|kind| decode_data(kind, data));
+    Err(Unreadable::Newer(match decoded {
+        Some(Some(Record::Metadata(Metadata { format, .. }))) if format > FORMAT => {
+            format!("names log format {format}, and this release knows {FORMAT}")
+        }
+        Some(Some(decoded)) if record[5..8] == [0; 3] => return Ok((decoded, crc)),
+        Some(_) => format!("has type {number} in an unknown layout"),
+        None => format!("has the unknown type {number}"),
+    }))
 }
 
 fn decode_data(kind: RecordType, data: &[u8]) -> Option<Record> {
+    if kind.data_bytes().is_some_and(|bytes| bytes != data.len()) {
+        return None;
+    }
+    let flag = |at: usize| {
+        data.get(at)
+            .filter(|byte| **byte <= 1)
+            .map(|byte| *byte == 1)
+    };
     let position = || {
         Some(LogPosition {
             index: u64_at(data, 0)?,
@@ -351,8 +388,8 @@ fn decode_data(kind: RecordType, data: &[u8]) -> Option<Record> {
         }),
         RecordType::Vote => Record::Vote(WalVote {
             term: u64_at(data, 0)?,
-            voted_for: (*data.get(16)? != 0).then_some(u64_at(data, 8)?),
-            committed: *data.get(17)? != 0,
+            voted_for: flag(16)?.then_some(u64_at(data, 8)?),
+            committed: flag(17)?,
         }),
         RecordType::Committed => Record::Committed(position()?),
         RecordType::Snapshot => Record::Snapshot(position()?),
@@ -361,7 +398,8 @@ fn decode_data(kind: RecordType, data: &[u8]) -> Option<Record> {
         },
         RecordType::Seal => Record::Seal,
         RecordType::Mark => Record::Mark {
-            synced: u64_at(data, 16).filter(|_| data.len() == MARK_BYTES)?,
+            synced: u64_at(data, 16)
+                .filter(|_| data[..8] == MARK_MAGIC && data[12..16] == [0; 4])?,
         },
     })
 }
@@ -425,7 +463,10 @@ mod tests {
             for changed in 0..whole.len() {
                 let mut copy = whole.to_vec();
                 copy[changed] ^= 0x10;
-                assert!(decode(&copy, crc).is_err(), "byte {changed}");
+                assert!(
+                    matches!(decode(&copy, crc), Err(Unreadable::Bad(_))),
+                    "byte {changed}"
+                );
             }
             let (record, next) = decode(whole, crc).unwrap();
             assert_eq!(record, expected);

@@ -11,6 +11,8 @@
 //! All but the last segment were synced to their end before the next began: there a bad record is always damage. After a clean
 //! stop the sidecar names the exact end, the chain there and the file's length: any difference is damage.
 //!
+//! A record with a right checksum that does not parse is neither torn nor damaged: a newer release wrote it, and the log is refused.
+//!
 //! A segment repeats the state before it, so that reading begins at the newest one that starts before the snapshot marker. Nothing is
 //! written before the decision.
 
@@ -22,7 +24,9 @@ use std::sync::Arc;
 
 use crate::LogPosition;
 use crate::error::StorageError;
-use crate::wal::record::{FORMAT, Identity, MARK_OVERLAP, Metadata, Record, WalVote, find_marks};
+use crate::wal::record::{
+    FORMAT, Identity, MARK_OVERLAP, Metadata, Record, WalEntry, WalVote, find_marks,
+};
 use crate::wal::segment::{self, Placed, Reader, Segment, Step};
 use crate::wal::sidecar::{self, Sidecar, Synced};
 use crate::wal::writer::{Beginning, Tail, begin, nonce};
@@ -62,6 +66,38 @@ pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> 
         sealed: end.sealed,
     };
     Ok((replay.into_state(segments), tail))
+}
+
+/// Refuses a log whose last segment holds a record of a newer release, or an entry to which `objection` objects. Only reads.
+///
+/// This lets a member that was rolled back stop before it writes to any file. One segment bounds the cost of each start; what lies
+/// in earlier ones is refused when it is read. Damage is left for the open to judge.
+pub fn refuse_newer(
+    dir: &Path,
+    objection: &dyn Fn(&WalEntry) -> Option<String>,
+) -> Result<(), StorageError> {
+    sidecar::read(dir)?;
+    let Some((_, path)) = segment::list(dir)?.pop() else {
+        return Ok(());
+    };
+    let file = File::open(&path).map_err(|error| StorageError::io("open", &path, error))?;
+    let mut reader = Reader::new(&file, &path)?;
+    let mut objections = Vec::new();
+    while let Step::Record(placed) = reader.step()? {
+        match placed.record {
+            Record::Entry(entry) => {
+                objections.extend(objection(&entry).map(|why| (entry.position.index, why)));
+            }
+            // Entries that were truncated or purged are never read again.
+            Record::Truncate { after } => objections.retain(|(index, _)| *index <= after),
+            Record::Snapshot(at) => objections.retain(|(index, _)| *index > at.index),
+            _ => {}
+        }
+    }
+    match objections.into_iter().next() {
+        Some((_, why)) => Err(StorageError::Refused { path, why }),
+        None => Ok(()),
+    }
 }
 
 /// A log in figures.
@@ -243,13 +279,6 @@ fn open_segment(
         .open(&path)
         .map_err(|error| StorageError::io("open", &path, error))?;
     let metadata = read_metadata(&file, &path)?;
-    if metadata.format > FORMAT {
-        let why = format!(
-            "its log has format {}, this version knows {FORMAT}; use a newer ballast",
-            metadata.format
-        );
-        return Err(StorageError::Refused { path, why });
-    }
     if metadata.sequence != sequence {
         let what = format!("the file's name says segment {sequence}, its content another");
         return Err(damaged(&path, 0, what));
@@ -454,6 +483,7 @@ fn search_rest(segment: &Segment, from: u64, file_bytes: u64) -> Result<Rest, St
     let mut rest = Rest::default();
     let mut at = from;
     let mut piece = Vec::new();
+    let zeros = vec![0; PIECE_BYTES as usize + MARK_OVERLAP];
     while at < file_bytes {
         // Pieces overlap, so that a mark across their border is seen.
         let count = (PIECE_BYTES + MARK_OVERLAP as u64).min(file_bytes - at);
@@ -462,7 +492,8 @@ fn search_rest(segment: &Segment, from: u64, file_bytes: u64) -> Result<Rest, St
             .file
             .read_exact_at(&mut piece, at)
             .map_err(|error| StorageError::io("read", &segment.path, error))?;
-        if piece.iter().any(|&byte| byte != 0) {
+        // Slices are compared many bytes at a time, and most of a segment may be zeros.
+        if piece[..] != zeros[..piece.len()] {
             rest.written = true;
             rest.mark = rest.mark.max(find_marks(&piece, segment.metadata.nonce));
         }

@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FallocateFlags;
 
 use crate::error::StorageError;
-use crate::wal::record::{HEADER_BYTES, Header, Metadata, Record, decode, record_bytes};
+use crate::wal::record::{
+    HEADER_BYTES, Header, Metadata, Record, Unreadable, decode, record_bytes,
+};
 
 pub(crate) const TMP_NAME: &str = "next.tmp";
 
@@ -157,7 +159,7 @@ impl<'a> Reader<'a> {
         Ok(Some(&self.piece[start..start + count as usize]))
     }
 
-    /// The next record; after `End` or `Bad` the same again.
+    /// The next record; after `End` or `Bad` the same again. A record of a newer release is an error.
     pub(crate) fn step(&mut self) -> Result<Step, StorageError> {
         let offset = self.offset;
         let Some(head) = self.bytes(offset, HEADER_BYTES as u64)? else {
@@ -177,7 +179,11 @@ impl<'a> Reader<'a> {
             return Ok(Step::Bad("the file ends within a record"));
         };
         match decode(bytes, crc) {
-            Err(what) => Ok(Step::Bad(what)),
+            Err(Unreadable::Bad(what)) => Ok(Step::Bad(what)),
+            Err(Unreadable::Newer(what)) => Err(StorageError::Refused {
+                path: self.path.to_owned(),
+                why: format!("the record at byte {offset} {what}; a newer release wrote it"),
+            }),
             Ok((record, next)) => {
                 self.offset = offset + whole;
                 self.crc = next;

@@ -1,6 +1,6 @@
 //! `synced.mark`: how far the last segment is synced, outside the segment.
 //!
-//! Rewritten in place after each sync, before anybody is told, and itself synced only when the log goes idle. So after a
+//! Rewritten in place after each sync, before anybody is told, and itself synced only at open and close. So after a
 //! kill it names the last acknowledged byte; after a power cut it may name an older one, never a newer one. At a clean stop it
 //! also states that nothing follows, and the file's length: any difference then is damage.
 //!
@@ -69,10 +69,22 @@ impl Sidecar {
 pub(crate) fn read(dir: &Path) -> Result<Option<Synced>, StorageError> {
     let path = dir.join(NAME);
     match std::fs::read(&path) {
+        Ok(bytes) if is_newer(&bytes) => Err(StorageError::Refused {
+            path,
+            why: "its layout is unknown; a newer release wrote it".to_owned(),
+        }),
         Ok(bytes) => Ok(decode(&bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(StorageError::io("read", &path, error)),
     }
+}
+
+/// True for a mark that ends with its right checksum and is not what this release would write.
+fn is_newer(bytes: &[u8]) -> bool {
+    let whole = bytes.split_last_chunk().is_some_and(|(body, checksum)| {
+        body.len() >= MAGIC.len() && crc32c::crc32c(body) == u32::from_le_bytes(*checksum)
+    });
+    whole && decode(bytes).is_none_or(|synced| encode(&synced) != bytes)
 }
 
 fn encode(synced: &Synced) -> [u8; BYTES] {
@@ -128,6 +140,7 @@ mod tests {
             let mut torn = bytes;
             torn[at] ^= 1;
             assert_eq!(decode(&torn), None, "byte {at}");
+            assert!(!is_newer(&torn), "byte {at}");
         }
         assert_eq!(decode(&bytes[..BYTES - 1]), None);
     }

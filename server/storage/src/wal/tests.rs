@@ -1,5 +1,7 @@
 //! The log's promises, each with the way it could be broken.
 
+mod newer;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
