@@ -135,6 +135,9 @@ struct Restore {
     /// Count everything before the bumped revision as compacted: required with a bump, disallowed otherwise.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     mark_compacted: bool,
+    /// Switch authentication off in the restored data. Users and roles stay.
+    #[arg(long)]
+    disable_auth: bool,
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = super::storage_engine, default_value_t)]
     storage_engine: Kind,
@@ -501,6 +504,7 @@ fn run_restore(args: &Restore) -> Result<String, Failure> {
         members: founders,
         engine: args.storage_engine,
         revision_bump: args.bump_revision,
+        disable_auth: args.disable_auth,
     };
     tracing::info!(
         path = %args.file.display(),
@@ -596,8 +600,13 @@ fn told(report: &RestoreReport) -> String {
     );
     if report.auth_enabled {
         text.push_str(
-            "warning: the snapshot has authentication enabled; users and roles are kept, but this release does not enforce them\n",
+            "warning: the snapshot has authentication enabled; users and roles are kept, but this release does not enforce them \
+             and will not start on this data: restore with --disable-auth, or start with --unsafe-ignore-auth\n",
         );
+    }
+    for alarm in &report.dropped_alarms {
+        let (kind, member) = (alarm.alarm().as_str_name(), alarm.member_id);
+        text.push_str(&format!("warning: dropped the alarm {kind} of member {member:x}, which is not in the new cluster\n"));
     }
     for unknown in &report.unknown {
         text.push_str(&format!("not restored, unknown: {unknown}\n"));

@@ -1,6 +1,7 @@
 //! A database of ours from etcd's snapshot file, whoever made it.
 //!
-//!     key, lease, alarm, auth*         taken over as they are
+//!     key, lease, auth*                taken over as they are
+//!     alarm                            kept for members of the new cluster only
 //!     cluster version, compactions     taken over
 //!     members, removed members         replaced by the new cluster's
 //!     index and term of the log        begin anew: the database is the state before the first entry
@@ -14,7 +15,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ballast_api::etcdserverpb::Member;
+use ballast_api::etcdserverpb::{AlarmMember, Member};
 use bytes::Bytes;
 use prost::Message;
 
@@ -45,6 +46,8 @@ pub struct RestoreOptions {
     pub engine: Kind,
     /// Let the revision jump by so much and count all before as compacted; 0 = neither.
     pub revision_bump: u64,
+    /// Switch authentication off, as `etcdctl auth disable` does. Users and roles stay.
+    pub disable_auth: bool,
 }
 
 /// What was restored, and what was not.
@@ -54,8 +57,10 @@ pub struct RestoreReport {
     pub revision: i64,
     pub records: u64,
     pub leases: u64,
-    /// The file's users and roles are in force.
+    /// The new database has authentication enabled.
     pub auth_enabled: bool,
+    /// Alarms of members that the new cluster does not have.
+    pub dropped_alarms: Vec<AlarmMember>,
     /// Buckets and entries that we do not know and left out, as `bucket` or `bucket/key`.
     pub unknown: Vec<String>,
 }
@@ -78,9 +83,9 @@ pub fn restore(
     let name = Name::first(options.engine);
     let database = name.unpublished_path(dir);
     let filler = Filler::open(name.kind, &database, BATCH_BYTES)?;
-    let mut restore = Restore::new(file, filler);
+    let mut restore = Restore::new(file, filler, options);
     restore.buckets()?;
-    let report = restore.finish(options, Vec::new())?;
+    let report = restore.finish(Vec::new())?;
     index_file::rename(&database, &name.path(dir));
     current::publish(dir, name)?.finish()?;
     Ok(report)
@@ -176,11 +181,12 @@ pub(super) fn take_over(
         check(file)?;
     }
     check_buckets(file)?;
-    let mut restore = Restore::new(file, filler);
+    let options = RestoreOptions::default();
+    let mut restore = Restore::new(file, filler, &options);
     restore.keeps_members = true;
     restore.handed = Some(handed).filter(|handed| handed.count > 0);
     restore.buckets()?;
-    restore.finish(&RestoreOptions::default(), more)
+    restore.finish(more)
 }
 
 fn check_buckets(file: &BoltFile) -> Result<(), StorageError> {
@@ -198,6 +204,7 @@ fn check_buckets(file: &BoltFile) -> Result<(), StorageError> {
 struct Restore<'a> {
     file: &'a BoltFile,
     filler: Filler,
+    options: &'a RestoreOptions,
     /// Leaves whose records the database has already.
     handed: Option<&'a Handed>,
     scheduled: i64,
@@ -208,10 +215,11 @@ struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    fn new(file: &'a BoltFile, filler: Filler) -> Self {
+    fn new(file: &'a BoltFile, filler: Filler, options: &'a RestoreOptions) -> Self {
         Self {
             file,
             filler,
+            options,
             handed: None,
             scheduled: -1,
             finished: -1,
@@ -260,9 +268,14 @@ impl<'a> Restore<'a> {
             };
             match table {
                 Some(Table::Key) => self.filler.record(self.file.path(), &key, value)?,
+                Some(Table::Alarm) if !self.keeps_members => self.alarm(&key, value)?,
+                Some(Table::Auth) if etcd::enables_auth(name, &key, &value) => {
+                    self.report.auth_enabled = !self.options.disable_auth;
+                    let enabled = vec![u8::from(self.report.auth_enabled)];
+                    self.put(Table::Auth, &key, enabled.into())?;
+                }
                 Some(table) => {
                     self.report.leases += u64::from(table == Table::Lease);
-                    self.report.auth_enabled |= etcd::enables_auth(name, &key, &value);
                     self.put(table, &key, value)?;
                 }
                 None if name == etcd::META => self.meta(&key, &value)?,
@@ -282,6 +295,18 @@ impl<'a> Restore<'a> {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// An alarm is about one member's disk. Kept for a member that is gone, it would refuse the new cluster's writes for no reason.
+    fn alarm(&mut self, key: &[u8], value: Bytes) -> Result<(), StorageError> {
+        let alarm = AlarmMember::decode(key)
+            .map_err(|error| self.file.damaged(0, format!("an alarm: {error}")))?;
+        let members = &self.options.members;
+        if members.iter().any(|member| member.id == alarm.member_id) {
+            return self.put(Table::Alarm, key, value);
+        }
+        self.report.dropped_alarms.push(alarm);
         Ok(())
     }
 
@@ -321,11 +346,8 @@ impl<'a> Restore<'a> {
         self.filler.put(table, key, value)
     }
 
-    fn finish(
-        mut self,
-        options: &RestoreOptions,
-        more: Vec<(&'static [u8], Bytes)>,
-    ) -> Result<RestoreReport, StorageError> {
+    fn finish(mut self, more: Vec<(&'static [u8], Bytes)>) -> Result<RestoreReport, StorageError> {
+        let options = self.options;
         self.report.records = self.filler.records;
         // etcd's revision before the first write is 1; a compaction may have taken the last record (etcd#17780).
         let mut revision = self
