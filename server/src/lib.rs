@@ -26,5 +26,6 @@ pub mod serve;
 pub mod spans;
 pub mod tasks;
 pub mod tls;
+mod unenforced_auth;
 pub mod version;
 pub mod watch;

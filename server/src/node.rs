@@ -25,7 +25,7 @@ use crate::health::{Endpoints, Http};
 use crate::lease::{Lessor, expiry};
 use crate::peer::identity::Whose;
 use crate::peer::{Dial, Peers, probe};
-use crate::raft::{End, PeerNode, ProposeError, RaftNode, RaftOptions};
+use crate::raft::{End, PeerNode, ProposeError, RaftNode, RaftOptions, command};
 use crate::rpc::budget::Budget;
 use crate::rpc::header::Headers;
 use crate::rpc::kv::WideReads;
@@ -41,7 +41,7 @@ use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
 use crate::version::Version;
 use crate::watch::{Hub, WatchMetrics};
-use crate::{compactor, corrupt, logging, metrics, version};
+use crate::{compactor, corrupt, logging, metrics, unenforced_auth, version};
 
 /// How long open requests may go on once the member stops.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -110,8 +110,13 @@ impl Node {
         let spans = config.tracing.as_ref().map(Exporting::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
+        if config.unsafe_ignore_auth {
+            command::ignore_auth_commands();
+        }
+        command::refuse_newer_log(&data_dir.wal)?;
         let security = Securities::load(&config)?;
         let store = open_store(&config, &data_dir).await?;
+        unenforced_auth::check(&store, config.unsafe_ignore_auth)?;
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
         let clock = Clock::default();
         let lessor = Lessor::new(clock, config.lease_checkpoint_interval());

@@ -7,6 +7,7 @@
 
 pub mod alarm;
 mod cluster;
+mod kind;
 mod kv;
 mod lease;
 pub mod quota;
@@ -22,6 +23,7 @@ use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
 
 pub use alarm::Alarms;
+pub(crate) use kind::Kind;
 
 use crate::cluster::Cluster;
 use crate::lease::Lessor;
@@ -191,58 +193,52 @@ impl Applier {
         request: &pb::InternalRaftRequest,
     ) -> Result<Answer, Failure> {
         quota::check_alarms(&self.alarms, request)?;
-        if let Some(put) = &request.put {
-            if put.lease != 0 || put.ignore_value || put.ignore_lease {
-                kv::check_put(&self.store.view(), &self.lessor, put)?;
+        Ok(match Kind::of(request) {
+            Kind::Put(put) => {
+                if put.lease != 0 || put.ignore_value || put.ignore_lease {
+                    kv::check_put(&self.store.view(), &self.lessor, put)?;
+                }
+                Answer::Put(kv::put(txn, &self.lessor, put)?)
             }
-            return Ok(Answer::Put(kv::put(txn, &self.lessor, put)?));
-        }
-        if let Some(request) = &request.txn {
-            let view = self.store.view();
-            let response = txn::apply(&view, txn, &self.lessor, request)?;
-            return Ok(Answer::Txn(response));
-        }
-        if let Some(delete) = &request.delete_range {
-            let response = kv::delete_range(txn, &self.lessor, delete)?;
-            return Ok(Answer::DeleteRange(response));
-        }
-        if let Some(compaction) = &request.compaction {
-            let compaction = txn.compact(compaction.revision).map_err(ApplyError::from)?;
-            return Ok(Answer::Compaction(compaction));
-        }
-        if let Some(grant) = &request.lease_grant {
-            let response = lease::grant(txn, &self.lessor, grant)?;
-            return Ok(Answer::LeaseGrant(response));
-        }
-        if let Some(revoke) = &request.lease_revoke {
-            let response = lease::revoke(txn, &self.lessor, *revoke)?;
-            return Ok(Answer::LeaseRevoke(response));
-        }
-        if let Some(checkpoint) = &request.lease_checkpoint {
-            lease::checkpoint(txn, &self.lessor, checkpoint);
-            return Ok(Answer::LeaseCheckpoint);
-        }
-        if let Some(alarm) = &request.alarm {
-            return Ok(Answer::Alarm(self.alarms.apply(txn, alarm)));
-        }
-        if let Some(attributes) = &request.cluster_member_attr_set {
-            cluster::set_attributes(txn, &self.cluster, attributes);
-            return Ok(Answer::Nothing);
-        }
-        if let Some(version) = &request.cluster_version_set {
-            cluster::stop_if_outgrown(version);
-            cluster::set_version(txn, &self.cluster, version);
-            return Ok(Answer::Nothing);
-        }
-        if let Some(downgrade) = &request.downgrade_info_set {
-            cluster::set_downgrade(txn, &self.cluster, downgrade);
-            return Ok(Answer::Nothing);
-        }
-        if request.downgrade_version_test.is_some() {
-            return Ok(Answer::Nothing);
-        }
-        // Not its content, which may be secret.
-        Err(ApplyError::Unknown("of a kind that this version does not know".to_owned()).into())
+            Kind::Txn(request) => {
+                Answer::Txn(txn::apply(&self.store.view(), txn, &self.lessor, request)?)
+            }
+            Kind::DeleteRange(delete) => {
+                Answer::DeleteRange(kv::delete_range(txn, &self.lessor, delete)?)
+            }
+            Kind::Compaction(request) => {
+                Answer::Compaction(txn.compact(request.revision).map_err(ApplyError::from)?)
+            }
+            Kind::LeaseGrant(grant) => Answer::LeaseGrant(lease::grant(txn, &self.lessor, grant)?),
+            Kind::LeaseRevoke(revoke) => {
+                Answer::LeaseRevoke(lease::revoke(txn, &self.lessor, *revoke)?)
+            }
+            Kind::LeaseCheckpoint(checkpoint) => {
+                lease::checkpoint(txn, &self.lessor, checkpoint);
+                Answer::LeaseCheckpoint
+            }
+            Kind::Alarm(alarm) => Answer::Alarm(self.alarms.apply(txn, alarm)),
+            Kind::MemberAttributes(attributes) => {
+                cluster::set_attributes(txn, &self.cluster, attributes);
+                Answer::Nothing
+            }
+            Kind::ClusterVersion(version) => {
+                cluster::stop_if_outgrown(version);
+                cluster::set_version(txn, &self.cluster, version);
+                Answer::Nothing
+            }
+            Kind::Downgrade(downgrade) => {
+                cluster::set_downgrade(txn, &self.cluster, downgrade);
+                Answer::Nothing
+            }
+            Kind::DowngradeVersionTest => Answer::Nothing,
+            // The decoder lets it through only under that flag. Its content may be secret.
+            Kind::Auth => {
+                tracing::warn!("--unsafe-ignore-auth: skipping an auth command in the log");
+                return Err(ApplyError::Unknown("about users or roles".to_owned()).into());
+            }
+            Kind::Unknown => unreachable!("the decoder refuses it, and no service proposes it"),
+        })
     }
 }
 

@@ -15,6 +15,7 @@ use clap::Parser;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::data_dir::{DataDirError, RESTORING};
+use crate::raft::command::refuse_newer_log;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -93,7 +94,7 @@ fn look(
         Err(error) => problems.add(error.to_string()),
     }
     let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
-    match wal::inspect(&wal_dir) {
+    match refuse_newer_log(&wal_dir).and_then(|()| wal::inspect(&wal_dir)) {
         Ok(log) => facts.log = log,
         Err(error) => problems.add(error.to_string()),
     }

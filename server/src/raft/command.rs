@@ -9,9 +9,9 @@
 //! | 1 | one `etcdserverpb.InternalRaftRequest` |
 //! | 2 | a membership: `MembershipBytes` |
 //!
-//! The kind's upper four bits are the format version of kind and payload, 0 being the first. An entry of a version or kind that this release
-//! does not know, and a request that holds more than it knows, are refused when they are read: nothing behind them is applied. A release that
-//! gives a payload a new meaning raises the version, and writes such entries only once the cluster version says that all members know it.
+//! The kind's upper four bits are the format version of kind and payload, 0 being the first. An entry with a format, kind, field or
+//! command that this release does not know is refused when it is read: nothing behind it is applied. docs/format.md says how entries
+//! may change.
 //!
 //! The library counts entries from 0, the log from 1, as etcd does: "index" outside this folder is the log's.
 //!
@@ -19,18 +19,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use ballast_api::etcdserverpb::InternalRaftRequest;
-use ballast_storage::LogPosition;
-use ballast_storage::wal::{WalEntry, WalVote};
-use bytes::Bytes;
+use ballast_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use ballast_storage::wal::{self, WalEntry, WalVote};
+use ballast_storage::{LogPosition, StorageError};
+use bytes::{Buf, Bytes};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::{EntryPayload, Membership, StoredMembership, alias};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::apply::Applied;
+use crate::apply::{Applied, Kind};
 
 openraft::declare_raft_types!(
     /// The library's types, filled in.
@@ -148,24 +150,61 @@ struct Voters {
     ids: Vec<u64>,
 }
 
-/// The log's bytes are not what this version writes.
+/// Bytes of an entry, a proposal or a stored membership that this release cannot take.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    #[error("log entry {index} has the unknown kind {kind}; a newer version wrote it")]
-    Kind { index: u64, kind: u8 },
+    #[error("log entry {index}: {why}")]
+    Entry { index: u64, why: Box<CommandError> },
+    #[error("its kind {0} is unknown; a newer release wrote it")]
+    Kind(u8),
+    #[error("it has format {0} and this release knows {FORMAT}; a newer release wrote it")]
+    Format(u8),
+    #[error("it holds an unknown field; a newer release wrote it")]
+    Field,
+    #[error("it holds a command that this release cannot apply; a newer release wrote it")]
+    Command,
     #[error(
-        "log entry {index} has format {format} and this release knows {FORMAT}; a newer version wrote it"
+        "it holds an auth command, and this release has no users and roles; a newer release wrote it \
+         (--unsafe-ignore-auth skips it and serves every client without authentication)"
     )]
-    Format { index: u64, format: u8 },
-    #[error("log entry {index} holds more than this version knows; a newer version wrote it")]
-    Unknown { index: u64 },
-    #[error("log entry {index} does not parse: {source}")]
-    Decode {
-        index: u64,
-        source: prost::DecodeError,
-    },
+    Auth,
+    #[error("it does not parse: {0}")]
+    Decode(prost::DecodeError),
+    #[error("the log begins at index 1")]
+    IndexZero,
     #[error("the membership does not hold together: {0}")]
     Membership(String),
+}
+
+impl CommandError {
+    /// True when the bytes are sound and a newer release can read them.
+    pub(crate) fn is_newer(&self) -> bool {
+        match self {
+            Self::Entry { why, .. } => why.is_newer(),
+            Self::Kind(_) | Self::Format(_) | Self::Field | Self::Command | Self::Auth => true,
+            Self::Decode(_) | Self::IndexZero | Self::Membership(_) => false,
+        }
+    }
+}
+
+/// `--unsafe-ignore-auth`. One value for the process, because all readers of entries must agree: an entry taken from the leader
+/// is read again from the disk.
+static IGNORES_AUTH: AtomicBool = AtomicBool::new(false);
+
+/// Lets entries with auth commands through from now on. Applying one changes nothing.
+pub(crate) fn ignore_auth_commands() {
+    tracing::warn!(
+        "--unsafe-ignore-auth is set: this member will serve data that asks for authentication to every client"
+    );
+    IGNORES_AUTH.store(true, Ordering::Relaxed);
+}
+
+/// Refuses a log that a newer release wrote last. Only reads, so it can run before the database is opened.
+pub(crate) fn refuse_newer_log(dir: &Path) -> Result<(), StorageError> {
+    wal::refuse_newer(dir, &|entry| {
+        let error = decode_entry(entry).err()?;
+        error.is_newer().then(|| error.to_string())
+    })
 }
 
 /// The library's log id of a position; None before the first entry.
@@ -204,35 +243,70 @@ pub(crate) fn encode_entry(entry: &Entry) -> WalEntry {
 }
 
 pub(crate) fn decode_entry(entry: &WalEntry) -> Result<Entry, CommandError> {
-    let index = entry.position.index;
-    let decode = |source| CommandError::Decode { index, source };
-    let format = entry.kind >> FORMAT_SHIFT;
-    if format != FORMAT {
-        return Err(CommandError::Format { index, format });
-    }
-    let payload = match entry.kind {
-        KIND_BLANK => EntryPayload::Blank,
-        KIND_REQUEST => {
-            let request = InternalRaftRequest::decode(entry.payload.clone()).map_err(decode)?;
-            // Fields that are not known are left out at decoding.
-            if request.encoded_len() != entry.payload.len() {
-                return Err(CommandError::Unknown { index });
-            }
-            EntryPayload::Normal(Command(Arc::new(request)))
-        }
-        KIND_MEMBERSHIP => {
-            let bytes = MembershipBytes::decode(entry.payload.clone()).map_err(decode)?;
-            EntryPayload::Membership(membership(bytes)?)
-        }
-        kind => return Err(CommandError::Kind { index, kind }),
+    let located = |why| CommandError::Entry {
+        index: entry.position.index,
+        why: Box::new(why),
     };
     Ok(Entry {
-        log_id: log_id(entry.position).ok_or(CommandError::Kind {
-            index,
-            kind: entry.kind,
-        })?,
-        payload,
+        log_id: log_id(entry.position).ok_or_else(|| located(CommandError::IndexZero))?,
+        payload: decode_payload(entry.kind, entry.payload.clone()).map_err(located)?,
     })
+}
+
+fn decode_payload(
+    kind: u8,
+    bytes: Bytes,
+) -> Result<EntryPayload<Command, u64, PeerNode>, CommandError> {
+    match kind {
+        KIND_BLANK if bytes.is_empty() => Ok(EntryPayload::Blank),
+        KIND_BLANK => Err(CommandError::Field),
+        KIND_REQUEST => {
+            decode_command(bytes, IGNORES_AUTH.load(Ordering::Relaxed)).map(EntryPayload::Normal)
+        }
+        KIND_MEMBERSHIP => membership(decode_whole(bytes)?).map(EntryPayload::Membership),
+        _ if kind >> FORMAT_SHIFT != FORMAT => Err(CommandError::Format(kind >> FORMAT_SHIFT)),
+        _ => Err(CommandError::Kind(kind)),
+    }
+}
+
+fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, CommandError> {
+    let request = match decode_whole(bytes.clone()) {
+        Err(error @ CommandError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,
+        decoded => decoded?,
+    };
+    match Kind::of(&request) {
+        Kind::Unknown => Err(CommandError::Command),
+        Kind::Auth if !ignores_auth => Err(CommandError::Auth),
+        _ => Ok(Command(Arc::new(request))),
+    }
+}
+
+/// prost limits how deep messages nest, and in the log a transaction lies one level deeper than in its client's request. Decoded by
+/// itself, every transaction that was accepted can be read back.
+fn decode_deep_txn(bytes: Bytes) -> Result<InternalRaftRequest, CommandError> {
+    #[derive(Message)]
+    struct Envelope {
+        #[prost(bytes = "bytes", tag = "6")]
+        txn: Bytes,
+        #[prost(message, optional, tag = "100")]
+        header: Option<RequestHeader>,
+    }
+    let Envelope { txn, header } = decode_whole(bytes)?;
+    Ok(InternalRaftRequest {
+        header,
+        txn: Some(decode_whole(txn)?),
+        ..InternalRaftRequest::default()
+    })
+}
+
+/// prost drops unknown fields at any depth; the message is then shorter than its bytes.
+fn decode_whole<M: Message + Default>(bytes: impl Buf) -> Result<M, CommandError> {
+    let length = bytes.remaining();
+    let message = M::decode(bytes).map_err(CommandError::Decode)?;
+    if message.encoded_len() != length {
+        return Err(CommandError::Field);
+    }
+    Ok(message)
 }
 
 fn membership_bytes(membership: &Membership<u64, PeerNode>, at: LogPosition) -> MembershipBytes {
@@ -290,8 +364,7 @@ pub(crate) fn encode_stored(stored: &Stored) -> Bytes {
 }
 
 pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, CommandError> {
-    let bytes = MembershipBytes::decode(bytes)
-        .map_err(|source| CommandError::Decode { index: 0, source })?;
+    let bytes: MembershipBytes = decode_whole(bytes)?;
     let at = LogPosition {
         term: bytes.term,
         index: bytes.index,
@@ -338,7 +411,7 @@ pub(crate) fn decode_vote(vote: &WalVote) -> Vote {
 
 #[cfg(test)]
 mod tests {
-    use ballast_api::etcdserverpb::PutRequest;
+    use ballast_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
     use super::*;
 
@@ -351,32 +424,69 @@ mod tests {
 
     #[test]
     fn what_a_newer_release_wrote_is_refused() {
-        let at = LogPosition { term: 3, index: 7 };
-        let refused = |kind, payload: &'static [u8]| {
-            let payload = Bytes::from_static(payload);
-            let entry = WalEntry {
-                position: at,
-                kind,
-                payload,
-            };
-            decode_entry(&entry).unwrap_err()
-        };
-        assert!(matches!(
-            refused(0x11, b""),
-            CommandError::Format {
-                index: 7,
-                format: 1
-            }
-        ));
-        assert!(matches!(
-            refused(9, b""),
-            CommandError::Kind { index: 7, kind: 9 }
-        ));
         // Field 2047, with the number 1.
-        assert!(matches!(
-            refused(KIND_REQUEST, &[0xf8, 0x7f, 1]),
-            CommandError::Unknown { index: 7 }
-        ));
+        let field = &b"\xf8\x7f\x01"[..];
+        let put = &b"\x22\x03\x0a\x01k"[..];
+        let members = &alone(1, PeerNode::default())[..];
+        for (kind, payload, why) in [
+            (0x11, vec![put], "format 1"),
+            (9, vec![], "kind 9"),
+            (KIND_BLANK, vec![field], "unknown field"),
+            (KIND_REQUEST, vec![put, field], "unknown field"),
+            // Inside a put.
+            (KIND_REQUEST, vec![b"\x22\x03", field], "unknown field"),
+            (KIND_REQUEST, vec![], "cannot apply"),
+            // A put and a compaction.
+            (KIND_REQUEST, vec![put, b"\x3a\x00"], "cannot apply"),
+            (KIND_MEMBERSHIP, vec![members, field], "unknown field"),
+            // Inside a node.
+            (
+                KIND_MEMBERSHIP,
+                vec![members, b"\x2a\x03", field],
+                "unknown field",
+            ),
+        ] {
+            let entry = WalEntry {
+                position: LogPosition { term: 3, index: 7 },
+                kind,
+                payload: payload.concat().into(),
+            };
+            let error = decode_entry(&entry).unwrap_err();
+            assert!(error.is_newer());
+            for part in ["log entry 7", why, "a newer release wrote it"] {
+                assert!(error.to_string().contains(part), "{entry:?}: {error}");
+            }
+        }
+        assert!(
+            decode_stored(&[members, field].concat())
+                .unwrap_err()
+                .is_newer()
+        );
+    }
+
+    #[test]
+    fn the_deepest_transaction_that_a_client_can_send_is_read_back() {
+        let around = |request| TxnRequest {
+            success: vec![RequestOp {
+                request: Some(request),
+            }],
+            ..TxnRequest::default()
+        };
+        let put = around(request_op::Request::RequestPut(PutRequest::default()));
+        let deeper = |txn: &TxnRequest| Some(around(request_op::Request::RequestTxn(txn.clone())));
+        let request = InternalRaftRequest {
+            header: Some(RequestHeader::default()),
+            txn: std::iter::successors(Some(put), deeper)
+                .take_while(|txn| TxnRequest::decode(&txn.encode_to_vec()[..]).is_ok())
+                .last(),
+            ..InternalRaftRequest::default()
+        };
+        let bytes = Bytes::from(request.encode_to_vec());
+        assert!(
+            InternalRaftRequest::decode(bytes.clone()).is_err(),
+            "too deep for prost alone"
+        );
+        assert_eq!(*decode_command(bytes, false).unwrap().0, request);
     }
 
     #[test]
@@ -411,16 +521,5 @@ mod tests {
         }
         let stored = StoredMembership::new(log_id(LogPosition { term: 3, index: 7 }), members);
         assert_eq!(decode_stored(&encode_stored(&stored)).unwrap(), stored);
-    }
-
-    #[test]
-    fn an_entry_of_a_newer_version_is_an_error() {
-        let mut bytes = encode_entry(&entry(EntryPayload::Blank));
-        decode_entry(&bytes).unwrap();
-        bytes.kind = 7;
-        assert!(matches!(
-            decode_entry(&bytes),
-            Err(CommandError::Kind { index: 7, kind: 7 })
-        ));
     }
 }
