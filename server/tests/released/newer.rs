@@ -1,0 +1,115 @@
+//! Entries of a newer release are refused: in the log, from a leader and from a follower.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use ballast_storage::wal::{self, Wal, WalEntry, WalOptions};
+use ballast_storage::{LogPosition, StorageError};
+use prost::encoding::{self, DecodeContext};
+
+use crate::fixture::{Fixture, checksums};
+use crate::member::{Member, ballast};
+
+const NEWER: &str = "a newer release wrote it";
+const KIND_REQUEST: u8 = 1;
+const KIND_MEMBERSHIP: u8 = 2;
+const PUT: u32 = 4;
+const AUTH_ENABLE: u32 = 1_000;
+const UNKNOWN_FIELD: u32 = 2_047;
+
+fn field(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encoding::bytes::encode(number, &content.to_vec(), &mut bytes);
+    bytes
+}
+
+/// Makes this entry the last of the log, directly behind `after`.
+fn write_entry(dir: &Path, after: LogPosition, kind: u8, payload: Vec<u8>) {
+    let identity = wal::inspect(dir).unwrap().unwrap().identity;
+    let wal = Wal::open(WalOptions::new(dir, identity)).unwrap();
+    let position = LogPosition {
+        index: after.index + 1,
+        ..after
+    };
+    // A failure shows at the close.
+    wal.truncate_after(after.index, Box::new(drop));
+    wal.append(
+        vec![WalEntry {
+            position,
+            kind,
+            payload: payload.into(),
+        }],
+        Box::new(drop),
+    );
+    wal.close().unwrap();
+}
+
+/// The numbers of the commands of `InternalRaftRequest`, read from its definition so that a new one is tested too.
+fn command_numbers() -> BTreeSet<u32> {
+    let proto = include_str!("../../api/proto/raft_internal.proto");
+    let (_, message) = proto.split_once("message InternalRaftRequest {").unwrap();
+    let fields = message.split_once('}').unwrap().0.split(';');
+    fields
+        .filter_map(|field| field.split_once(" = "))
+        .filter(|(name, _)| !name.ends_with(" header") && !name.ends_with(" ID"))
+        .map(|(_, number)| number.parse().unwrap())
+        .collect()
+}
+
+fn field_numbers_in_log(dir: &Path) -> BTreeSet<u32> {
+    let mut numbers = BTreeSet::new();
+    wal::dump::entries::<StorageError>(dir, &mut |mut entry| {
+        while entry.kind == KIND_REQUEST && !entry.payload.is_empty() {
+            let (number, form) = encoding::decode_key(&mut entry.payload).unwrap();
+            encoding::skip_field(form, number, &mut entry.payload, DecodeContext::default())
+                .unwrap();
+            numbers.insert(number);
+        }
+        Ok(())
+    })
+    .unwrap();
+    numbers
+}
+
+/// A command counts as applied when it is in the log that `opens` replays. A release that applies a further one adds a log with it.
+#[tokio::test]
+async fn every_field_of_a_request_is_applied_or_refused() {
+    let fixture = Fixture::unpack("commands");
+    let log = fixture.path("m0/member/wal");
+    let last = wal::inspect(&log).unwrap().unwrap().last;
+    let refused = &command_numbers() - &field_numbers_in_log(&log);
+    // `range`, and those of auth.
+    assert_eq!(refused.len(), 18, "{refused:?}");
+    for number in refused {
+        write_entry(&log, last, KIND_REQUEST, field(number, &[]));
+        Member::spawn(&fixture.path("m0"), &[])
+            .fails_saying(&["command", NEWER])
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_newer_entry_in_the_log_is_refused_before_any_file_changes() {
+    let fixture = Fixture::unpack("killed");
+    let (dir, log) = (fixture.path("m0"), fixture.path("m0/member/wal"));
+    let last = wal::inspect(&log).unwrap().unwrap().last;
+    for (kind, payload) in [
+        (KIND_REQUEST, field(PUT, &field(UNKNOWN_FIELD, &[]))),
+        (KIND_REQUEST, field(AUTH_ENABLE, &[])),
+        (KIND_MEMBERSHIP, field(UNKNOWN_FIELD, &[])),
+        (9, Vec::new()),
+    ] {
+        write_entry(&log, last, kind, payload);
+        let before = checksums(&dir);
+        let place = format!("log entry {}", last.index + 1);
+        Member::spawn(&dir, &[])
+            .fails_saying(&[".wal", &place, NEWER])
+            .await;
+        let check = ballast().arg("check").arg(&dir).output().unwrap();
+        assert!(
+            String::from_utf8_lossy(&check.stdout).contains(NEWER),
+            "{check:?}"
+        );
+        assert_eq!(checksums(&dir), before);
+    }
+}

@@ -1,0 +1,131 @@
+//! Released data opens with the same contents under both engines, and keeps them when it is rewritten in today's format.
+
+use ballast_api::etcdserverpb as pb;
+use pb::cluster_client::ClusterClient;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::fixture::Fixture;
+use crate::member::{Member, eventually, restore, run};
+
+const ENGINES: [&str; 2] = ["redb", "sled"];
+/// The members of `three` have these peer ports in their data.
+const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
+
+/// Compares as found, after a defragmentation into `engine`, and after a crash behind that.
+async fn assert_opens(fixture: &Fixture, engine: &str) {
+    let (dir, flags) = (fixture.path("m0"), ["--storage-engine", engine]);
+    run(&["check"], &dir);
+    let member = Member::start(&dir, &flags).await;
+    fixture.assert_served_by(&member).await;
+    member.defragment().await;
+    fixture.assert_served_by(&member).await;
+    drop(member);
+    let current = std::fs::read_to_string(dir.join("member/db/CURRENT")).unwrap();
+    assert!(
+        current.contains(engine) && !current.starts_with("000001"),
+        "{current}"
+    );
+    run(&["check"], &dir);
+    let member = Member::start(&dir, &flags).await;
+    fixture.assert_served_by(&member).await;
+    member.put().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_directory_that_was_closed_opens() {
+    for engine in ENGINES {
+        assert_opens(&Fixture::unpack("closed"), engine).await;
+    }
+}
+
+#[tokio::test]
+async fn a_directory_of_a_killed_member_opens() {
+    for engine in ENGINES {
+        assert_opens(&Fixture::unpack("killed"), engine).await;
+    }
+}
+
+#[tokio::test]
+async fn a_directory_on_sled_opens() {
+    for engine in ENGINES {
+        assert_opens(&Fixture::unpack("sled"), engine).await;
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_restores() {
+    for engine in ENGINES {
+        let fixture = Fixture::snapshot();
+        let file = fixture.path("snapshot.db");
+        run(&["snapshot", "verify"], &file);
+        restore(&file, &fixture.path("m0"), &["--storage-engine", engine]);
+        assert_opens(&fixture, engine).await;
+    }
+}
+
+#[tokio::test]
+async fn a_database_that_every_command_changed_opens() {
+    for engine in ENGINES {
+        assert_opens(&Fixture::unpack("commands"), engine).await;
+    }
+}
+
+#[tokio::test]
+async fn a_log_with_every_command_replays_to_the_same_state() {
+    let fixture = Fixture::unpack("commands");
+    fixture.rewind();
+    let member = Member::start(&fixture.path("m0"), &[]).await;
+    fixture.assert_served_by(&member).await;
+    // The alarm was disarmed, the downgrade cancelled and the learner removed.
+    let status = member.status().await;
+    assert!(status.errors.is_empty(), "{status:?}");
+    assert!(!status.downgrade_info.unwrap().enabled);
+    let list = ClusterClient::new(member.channel())
+        .member_list(pb::MemberListRequest::default())
+        .await;
+    assert_eq!(list.unwrap().into_inner().members.len(), 1);
+}
+
+/// The test holds the fixed ports from start to end and forwards them to the members' free ones. A second run of the test waits for
+/// its turn, and no member ever dials another program.
+#[tokio::test]
+async fn three_members_find_each_other_again() {
+    let mut held = Vec::new();
+    for port in PEER_PORTS {
+        let bind = || std::net::TcpListener::bind(("127.0.0.1", port)).ok();
+        held.push(eventually(&format!("port {port} is free"), bind).await);
+    }
+    for engine in ENGINES {
+        let fixture = Fixture::unpack("three");
+        // A busy machine must not cause an election in the middle of a request.
+        let flags = ["--storage-engine", engine, "--election-timeout=3000"];
+        let mut members = ["m0", "m1", "m2"].map(|name| Member::spawn(&fixture.path(name), &flags));
+        let mut forwarders = JoinSet::new();
+        for (listener, member) in held.iter().zip(&members) {
+            forwarders.spawn(forward(listener.try_clone().unwrap(), member.peer_port));
+        }
+        for member in &mut members {
+            member.ready().await;
+        }
+        for member in &members {
+            fixture.assert_served_by(member).await;
+            member.defragment().await;
+            fixture.assert_served_by(member).await;
+        }
+        for member in &members {
+            member.put().await.unwrap();
+        }
+    }
+}
+
+async fn forward(listener: std::net::TcpListener, to: u16) {
+    listener.set_nonblocking(true).unwrap();
+    let listener = TcpListener::from_std(listener).unwrap();
+    while let Ok((mut caller, _)) = listener.accept().await {
+        tokio::spawn(async move {
+            let mut member = TcpStream::connect(("127.0.0.1", to)).await?;
+            tokio::io::copy_bidirectional(&mut caller, &mut member).await
+        });
+    }
+}
