@@ -317,15 +317,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
 #[cfg(test)]
 mod tests {
-    use std::thread::JoinHandle;
     use std::time::Duration;
 
     use ballast_storage::backend::Kind;
     use ballast_storage::mvcc::StoreOptions;
-    use ballast_storage::runner::{Runner, Wait, Worker};
     use ballast_storage::wal::{Identity, WalOptions};
 
     use super::*;
+    use crate::raft::tests::Disk;
 
     fn blank(term: u64, index: u64) -> Entry {
         Entry {
@@ -345,31 +344,6 @@ mod tests {
         assert_eq!(count(1, 350), Some(3));
         assert_eq!(count(9, 50), Some(1));
         assert_eq!(count(11, 350), None);
-    }
-
-    /// The disk works when it is told to.
-    #[derive(Default)]
-    struct Disk(Mutex<Vec<Box<dyn Worker>>>);
-
-    impl Debug for Disk {
-        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("Disk")
-        }
-    }
-
-    impl Runner for Disk {
-        fn start(&self, _: &str, worker: Box<dyn Worker>) -> io::Result<Option<JoinHandle<()>>> {
-            self.0.lock().push(worker);
-            Ok(None)
-        }
-    }
-
-    impl Disk {
-        fn work(&self) {
-            for worker in &mut *self.0.lock() {
-                worker.step(Wait::No);
-            }
-        }
     }
 
     #[tokio::test]

@@ -203,6 +203,8 @@ impl RaftOptions {
             enable_pre_vote: Some(true),
             // Leading again without an election would need a state machine that flushes before it answers.
             enable_leader_restore: Some(false),
+            // The library's loop stands still while this is full, so proposals must be refused first.
+            state_machine_channel_size: Some(2 * APPLY_GAP_MAX),
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: self.catchup_entries,
             replication_lag_threshold: self.catchup_entries,

@@ -103,6 +103,16 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
+    /// Waits for the committer off the runtime's workers. A blocked worker holds up the task that it woke last, which no other worker may steal; that is
+    /// the library's loop, and with it heartbeats and votes.
+    async fn wait_for_room(&self) -> io::Result<()> {
+        // Watchers and reads do not wait for what is applied already.
+        self.apply.settle();
+        self.applied.send_modify(|_| ());
+        let store = Arc::clone(&self.store);
+        blocking(move || store.wait_for_room()).await
+    }
+
     fn apply_membership(&mut self, at: LogPosition, id: LogId, membership: Membership) {
         self.membership = StoredMembership::new(Some(id), membership);
         let members = group(self.membership.membership());
@@ -160,6 +170,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     return Err(error);
                 }
             };
+            if !self.store.has_room() {
+                self.wait_for_room().await?;
+            }
             let at = position(&entry.log_id);
             let mut request = None;
             let reply = match entry.payload {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb as pb;
@@ -10,10 +11,12 @@ use ballast_storage::LogPosition;
 use ballast_storage::backend::Kind;
 use ballast_storage::committer::encode_position;
 use ballast_storage::mvcc::{RangeOptions, Store, StoreOptions};
+use ballast_storage::runner::{Runner, Wait, Worker};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::wal::{Wal, WalEntry};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 
 use super::command::{KIND_BLANK, restored_membership};
 use super::members::Change;
@@ -49,13 +52,42 @@ impl Apply for Puts {
     }
 }
 
+/// The disk works when it is told to.
+#[derive(Default)]
+pub(super) struct Disk(Mutex<Vec<Box<dyn Worker>>>);
+
+impl std::fmt::Debug for Disk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Disk")
+    }
+}
+
+impl Runner for Disk {
+    fn start(&self, _: &str, worker: Box<dyn Worker>) -> std::io::Result<Option<JoinHandle<()>>> {
+        self.0.lock().push(worker);
+        Ok(None)
+    }
+}
+
+impl Disk {
+    pub(super) fn work(&self) {
+        for worker in &mut *self.0.lock() {
+            worker.step(Wait::No);
+        }
+    }
+}
+
 struct Member {
     node: Arc<RaftNode>,
     store: Arc<Store>,
 }
 
 pub(super) fn store(dir: &Path) -> Arc<Store> {
-    Store::open(StoreOptions {
+    Store::open(store_options(dir)).unwrap()
+}
+
+fn store_options(dir: &Path) -> StoreOptions {
+    StoreOptions {
         dir: dir.join("db"),
         engine: Kind::Redb,
         value_cache_bytes: 1 << 20,
@@ -64,8 +96,7 @@ pub(super) fn store(dir: &Path) -> Arc<Store> {
         compaction_sleep: Duration::from_millis(1),
         batch_interval: Duration::from_millis(10),
         batch_limit: 1000,
-    })
-    .unwrap()
+    }
 }
 
 fn options(dir: &Path) -> RaftOptions {
@@ -502,4 +533,52 @@ async fn a_leader_with_another_command_at_a_committed_position_stops_the_member(
     let why = member.node.failed().await.to_string();
     assert!(why.contains("conflict with committed entry"), "{why}");
     member.stop().await;
+}
+
+/// With one worker, anything that blocks it holds up the library's loop.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_library_answers_while_apply_waits_for_the_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Disk::default();
+    let store = Store::open_on(store_options(dir.path()), &disk).unwrap();
+    let apply = Arc::new(Puts(Arc::clone(&store)));
+    let patient = RaftOptions {
+        election: Duration::from_mins(1),
+        ..options(dir.path())
+    };
+    let node = RaftNode::start(patient, Arc::clone(&store), apply);
+    let node = node.await.unwrap();
+    let member = Arc::new(Member { node, store });
+    let value = "v".repeat(8 << 20);
+    while member.store.has_room() {
+        member.put("k", &value).await.unwrap();
+    }
+    let applied = member.node.status().applied_index;
+    let (answered, answer) = std::sync::mpsc::channel();
+    tokio::spawn({
+        let member = Arc::clone(&member);
+        async move {
+            // The second is committed after apply has been given the first.
+            for index in applied + 1..=applied + 2 {
+                let writer = Arc::clone(&member);
+                tokio::spawn(async move { writer.put("k", "waits").await });
+                while member.node.status().committed_index < index {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            }
+            answered.send(member.node.confirmed_index().await).unwrap();
+        }
+    });
+    // Not a timer of the runtime, which a blocked worker would not fire.
+    let answer = answer.recv_timeout(Duration::from_mins(1));
+    let applied_meanwhile = member.node.status().applied_index;
+    while !member.store.has_room() {
+        disk.work();
+    }
+    assert_eq!(
+        (answer, applied_meanwhile),
+        (Ok(Some(applied + 2)), applied)
+    );
+    member.node.shutdown().await;
+    member.store.abandon();
 }
