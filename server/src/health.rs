@@ -60,8 +60,9 @@ impl HttpAccess {
 
 /// Each check of /livez and /readyz, in the order in which they are told.
 const LIVEZ: [Check; 1] = [Check::SerializableRead];
-const READYZ: [Check; 4] = [
+const READYZ: [Check; 5] = [
     Check::DataCorruption,
+    Check::Disk,
     Check::LinearizableRead,
     Check::NonLearner,
     Check::SerializableRead,
@@ -73,6 +74,7 @@ const LEVEL_BYTES_MAX: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
     DataCorruption,
+    Disk,
     SerializableRead,
     LinearizableRead,
     NonLearner,
@@ -82,6 +84,7 @@ impl Check {
     const fn name(self) -> &'static str {
         match self {
             Check::DataCorruption => "data_corruption",
+            Check::Disk => "disk",
             Check::SerializableRead => "serializable_read",
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
@@ -339,10 +342,17 @@ impl Http {
     async fn run(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {
         let mut told = String::new();
         let mut all_ok = true;
+        let fault = self.context.raft.disk_fault();
+        let disk = fault.map_or(Ok(()), |fault| Err(fault.to_string()));
         for check in checks {
             let outcome = match check {
                 Check::SerializableRead => self.read(true).await,
+                // The read would wait for the disk longer than a probe waits for the answer.
+                Check::LinearizableRead if checks.contains(&Check::Disk) && disk.is_err() => {
+                    Err("not tried".to_owned())
+                }
                 Check::LinearizableRead => self.read(false).await,
+                Check::Disk => disk.clone(),
                 Check::DataCorruption if self.context.alarms.corrupt() => {
                     Err("alarm activated: CORRUPT".to_owned())
                 }

@@ -95,6 +95,13 @@ impl Recent {
     }
 }
 
+/// Writes that were handed to the log, and those of them that have ended.
+#[derive(Debug, Default)]
+struct Writes {
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
+
 /// One log, as many handles as the library wants.
 #[derive(Clone, Debug)]
 pub struct LogStore {
@@ -102,6 +109,7 @@ pub struct LogStore {
     store: Arc<Store>,
     recent: Arc<Mutex<Recent>>,
     committed: Arc<AtomicU64>,
+    writes: Arc<Writes>,
     failure: Failure,
 }
 
@@ -113,6 +121,7 @@ impl LogStore {
             wal,
             store,
             recent: Arc::default(),
+            writes: Arc::default(),
             failure,
         }
     }
@@ -153,18 +162,30 @@ impl LogStore {
             .collect()
     }
 
-    /// A callback of the log, and what it will say.
-    fn waiter(&self) -> (Done, oneshot::Receiver<Result<(), Arc<StorageError>>>) {
-        let (sender, receiver) = oneshot::channel();
-        let failure = self.failure.clone();
-        let done = Box::new(move |result: Result<(), Arc<StorageError>>| {
+    /// While a write waits for the disk: how many have ended before it.
+    pub(super) fn waits_at(&self) -> Option<u64> {
+        let ended = self.writes.ended.load(Ordering::Relaxed);
+        (self.writes.begun.load(Ordering::Relaxed) > ended).then_some(ended)
+    }
+
+    /// The callback of one write: counts it, and stops the member when it fails.
+    fn done(&self, then: impl FnOnce(Result<(), Arc<StorageError>>) + Send + 'static) -> Done {
+        let (writes, failure) = (Arc::clone(&self.writes), self.failure.clone());
+        writes.begun.fetch_add(1, Ordering::Relaxed);
+        Box::new(move |result| {
+            writes.ended.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = &result {
                 failure.set(error);
             }
-            // Nobody waits any more when the library is shutting down.
-            drop(sender.send(result));
-        });
-        (done, receiver)
+            then(result);
+        })
+    }
+
+    /// A callback of the log, and what it will say.
+    fn waiter(&self) -> (Done, oneshot::Receiver<Result<(), Arc<StorageError>>>) {
+        let (sender, receiver) = oneshot::channel();
+        // Nobody waits any more when the library is shutting down.
+        (self.done(|result| drop(sender.send(result))), receiver)
     }
 
     async fn wait(
@@ -276,16 +297,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let last = encoded.last().map_or(0, |entry| entry.position.index);
         let store = Arc::clone(&self.store);
-        let failure = self.failure.clone();
-        let done: Done = Box::new(move |result| match result {
-            Ok(()) => {
+        let done = self.done(move |result| {
+            if result.is_ok() {
                 store.set_log_synced(last);
-                callback.io_completed(Ok(()));
             }
-            Err(error) => {
-                failure.set(&error);
-                callback.io_completed(Err(io::Error::other(error)));
-            }
+            callback.io_completed(result.map_err(io::Error::other));
         });
         self.wal.append(encoded, done);
         Ok(())

@@ -4,6 +4,7 @@
 
 mod barrier;
 pub mod command;
+mod disk_watch;
 mod diverged;
 mod empty_log;
 mod forward;
@@ -25,4 +26,5 @@ pub mod transport;
 mod wire;
 
 pub use command::{Nodes, PeerNode};
+pub use disk_watch::DiskFault;
 pub use node::{End, ProposeError, RaftNode, RaftOptions, RaftStatus, StartError};

@@ -31,6 +31,7 @@ use crate::peer::identity::Whose;
 use crate::peer::{Dial, Peers};
 use crate::raft::barrier::Barrier;
 use crate::raft::command::{Command, Nodes, PeerNode, TypeConfig, committed_leader, position};
+use crate::raft::disk_watch::DiskWatch;
 use crate::raft::forward::{Forwarder, Outcome, Waiting, request_id};
 use crate::raft::given_up::GivenUp;
 use crate::raft::leadership::Heard;
@@ -286,6 +287,7 @@ pub struct RaftNode {
     pub(super) lease_reads: LeaseReads,
     pub(super) fresh: Fresh,
     pub(super) heard: Heard,
+    pub(super) disk: DiskWatch,
     pub(super) wake_leadership: Notify,
     /// When the leader that is known began to lead.
     pub(super) elected_at: parking_lot::Mutex<Option<std::time::Instant>>,
@@ -343,7 +345,7 @@ impl RaftNode {
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
             peers: Arc::clone(&options.peers),
-            store,
+            store: Arc::clone(&store),
             log: parts.log.clone(),
             sending: sending.clone(),
             given_up: given_up.clone(),
@@ -381,6 +383,7 @@ impl RaftNode {
             lease_reads: LeaseReads::new(trust, Clock::default(), accepted),
             fresh: Fresh::new(heard_leader, shortest_election),
             heard: Heard::default(),
+            disk: DiskWatch::default(),
             wake_leadership: Notify::new(),
             elected_at: parking_lot::Mutex::default(),
             applied,
@@ -401,6 +404,7 @@ impl RaftNode {
         });
         tokio::spawn(Arc::clone(&node).follow_leadership());
         tokio::spawn(Arc::clone(&node).run_barriers());
+        tokio::spawn(Arc::clone(&node).watch_disks(store));
         tokio::spawn(Arc::clone(&node).admit_pending_voters());
         tokio::spawn(
             Arc::clone(&node).purge_regularly(options.snapshot_count, options.catchup_entries),
@@ -421,7 +425,7 @@ impl RaftNode {
     }
 
     async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.room_for_proposals()?;
+        self.check_apply_gap()?;
         let started = self.heard.clock().now();
         timeout(self.timeout, async {
             // Mostly this member leads, and nothing need be looked up.
@@ -458,6 +462,11 @@ impl RaftNode {
 
     /// To this member's own log.
     async fn write(&self, command: Command) -> Result<Applied, NotApplied> {
+        match self.check_log_takes_writes() {
+            Ok(()) => {}
+            Err(ProposeError::NoLeader) => return Err(NotApplied::Refused),
+            Err(error) => return Err(NotApplied::Error(error)),
+        }
         let written = self.raft.client_write(command).await;
         self.written(written)
     }
@@ -547,8 +556,13 @@ impl RaftNode {
         }
     }
 
-    /// Whether this member takes proposals now.
+    /// Whether this member takes proposals into its own log now.
     pub(super) fn room_for_proposals(&self) -> Result<(), ProposeError> {
+        self.check_log_takes_writes()?;
+        self.check_apply_gap()
+    }
+
+    fn check_apply_gap(&self) -> Result<(), ProposeError> {
         let gap = self
             .log
             .committed_index()
@@ -556,7 +570,15 @@ impl RaftNode {
         if gap > APPLY_GAP_MAX {
             return Err(ProposeError::Overloaded);
         }
-        if !self.wal.has_room() {
+        Ok(())
+    }
+
+    fn check_log_takes_writes(&self) -> Result<(), ProposeError> {
+        let has_room = self.wal.has_room();
+        if self.is_resigning() {
+            return Err(ProposeError::NoLeader);
+        }
+        if !has_room {
             return Err(ProposeError::NoSpace);
         }
         Ok(())

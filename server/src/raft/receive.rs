@@ -164,7 +164,8 @@ impl RaftNode {
         let refused = match self.room_for_proposals() {
             Ok(()) => None,
             Err(ProposeError::Overloaded) => Some(Reason::Overloaded),
-            Err(_) => Some(Reason::NoSpace),
+            Err(ProposeError::NoSpace) => Some(Reason::NoSpace),
+            Err(_) => Some(Reason::NotLeader),
         };
         let mut numbers = Vec::with_capacity(batch.proposals.len());
         let mut commands = Vec::with_capacity(batch.proposals.len());

@@ -209,6 +209,7 @@ impl Peer for PeerService {
         self.admit(request)?;
         Ok(Response::new(peerpb::PingReply {
             snapshot_format: snapshot::FORMAT,
+            disk_fault: self.0.raft.disk_fault().is_some(),
         }))
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct Disk {
     workers: Mutex<Vec<Turns>>,
     rng: Mutex<StdRng>,
     is_slow: Arc<AtomicBool>,
-    /// It takes no step any more.
+    /// It takes no step meanwhile.
     hangs: Arc<AtomicBool>,
 }
 
@@ -70,7 +70,10 @@ impl Disk {
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
-        while !self.hangs.load(Ordering::Relaxed) {
+        loop {
+            while self.hangs.load(Ordering::Relaxed) {
+                tokio::time::sleep(START).await;
+            }
             let now = Instant::now();
             let mut next = now + START;
             self.workers.lock().retain_mut(|turns| {

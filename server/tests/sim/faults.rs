@@ -34,6 +34,7 @@ enum Kind {
     Held(usize, usize),
     Down(BTreeSet<usize>),
     SlowDisk(usize),
+    HungDisk(usize),
     /// Over at once.
     Nothing,
 }
@@ -198,7 +199,8 @@ impl Faults {
                 (Kind::Down(down.copied().collect()), DOWN)
             }
             50..60 => (Kind::Down(world.members().into_iter().collect()), DOWN),
-            60..75 => (Kind::SlowDisk(victim), SLOW),
+            60..72 => (Kind::SlowDisk(victim), SLOW),
+            72..84 => (Kind::HungDisk(victim), SLOW),
             _ => (Kind::Nothing, REST),
         };
         world.note(format!("begins {kind:?}"));
@@ -214,6 +216,7 @@ impl Faults {
                 }
             }
             Kind::SlowDisk(member) => world.slow_disk(*member, true),
+            Kind::HungDisk(member) => world.hang_disk(*member, true),
             _ => {
                 let target = self.victim(world);
                 if let Some(leader) = world.leader() {
@@ -235,6 +238,7 @@ impl Faults {
                 }
             }
             Some(Kind::SlowDisk(member)) => world.slow_disk(member, false),
+            Some(Kind::HungDisk(member)) => world.hang_disk(member, false),
             _ => {}
         }
         self.members.until = world.now() + millis(&mut self.rng, REST);

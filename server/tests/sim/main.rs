@@ -193,6 +193,13 @@ fn a_member_whose_disk_hangs_does_not_keep_the_leaders_log() {
     assert!(kept < 540, "{kept} entries are kept");
 }
 
+#[test]
+fn a_leader_whose_disk_hangs_is_succeeded_within_two_election_timeouts() {
+    ballast_seeded::seed_thread(3);
+    let took = run::succession_of_a_leader_whose_disk_hangs(3).unwrap();
+    assert!(took < 2 * member::ELECTION, "{took:?}");
+}
+
 /// What is printed for a seed would be worth nothing otherwise.
 #[test]
 fn a_seed_is_one_run() {

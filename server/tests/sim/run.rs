@@ -139,7 +139,7 @@ pub(crate) fn log_beside_a_disk_that_hangs(seed: u64, entries: u64) -> Result<u6
     let mut world = World::new(seed, 3, NEAR);
     world.pass(CALM)?;
     let leader = world.leader().ok_or("nobody leads")?;
-    world.hang_disk((leader + 1) % 3);
+    world.hang_disk((leader + 1) % 3, true);
     loop {
         world.step()?;
         if world.now() > HANGS_MAX {
@@ -155,6 +155,22 @@ pub(crate) fn log_beside_a_disk_that_hangs(seed: u64, entries: u64) -> Result<u6
             return Ok(last - context.raft.purged_index());
         }
     }
+}
+
+/// The leader's disk hangs. Gives how long it takes until another member leads, and has committed an entry.
+pub(crate) fn succession_of_a_leader_whose_disk_hangs(seed: u64) -> Result<Duration, String> {
+    let mut world = World::new(seed, 3, NEAR);
+    world.pass(CALM)?;
+    let leader = world.leader().ok_or("nobody leads")?;
+    world.hang_disk(leader, true);
+    let (began, terms) = (world.now(), world.findings.terms());
+    while world.findings.terms() == terms {
+        world.step()?;
+        if world.now() > began + SETTLING {
+            return Err(format!("the leader stays: {}", world.told()));
+        }
+    }
+    Ok(world.now().saturating_sub(began))
 }
 
 impl World {
@@ -381,10 +397,10 @@ impl World {
         slow_disk.store(is_slow, Ordering::Relaxed);
     }
 
-    fn hang_disk(&self, number: usize) {
+    pub(crate) fn hang_disk(&self, number: usize, hangs: bool) {
         self.machines[number]
             .hung_disk
-            .store(true, Ordering::Relaxed);
+            .store(hangs, Ordering::Relaxed);
     }
 
     /// Ends the process; `silently` without a word to those it was connected with.
