@@ -2,7 +2,7 @@
 //!
 //! The only place where these texts stand. `rpc/status.rs` of the server turns its own errors into these.
 //!
-//! etcd: api/v3rpc/rpctypes/error.go.
+//! etcd: api/v3rpc/rpctypes/error.go. The two with the code `Unknown` have another one there, which etcd's server drops on the way (toGRPCErrorMap).
 
 use tonic::{Code, Status};
 
@@ -47,7 +47,7 @@ errors! {
     WatchCanceled = Cancelled, "etcdserver: watch canceled";
     MemberExist = FailedPrecondition, "etcdserver: member ID already exist";
     PeerURLExist = FailedPrecondition, "etcdserver: Peer URLs already exists";
-    MemberNotEnoughStarted = FailedPrecondition, "etcdserver: re-configuration failed due to not enough started members";
+    MemberNotEnoughStarted = Unknown, "etcdserver: re-configuration failed due to not enough started members";
     MemberBadURLs = InvalidArgument, "etcdserver: given member URLs are invalid";
     MemberNotFound = NotFound, "etcdserver: member not found";
     MemberNotLearner = FailedPrecondition, "etcdserver: can only promote a learner member";
@@ -55,7 +55,7 @@ errors! {
     TooManyLearners = FailedPrecondition, "etcdserver: too many learner members in cluster";
     ClusterIDMismatch = FailedPrecondition, "etcdserver: cluster ID mismatch";
     RequestTooLarge = InvalidArgument, "etcdserver: request is too large";
-    RequestTooManyRequests = ResourceExhausted, "etcdserver: too many requests";
+    RequestTooManyRequests = Unknown, "etcdserver: too many requests";
     RootUserNotExist = FailedPrecondition, "etcdserver: root user does not exist";
     RootRoleNotExist = FailedPrecondition, "etcdserver: root user does not have root role";
     UserAlreadyExist = FailedPrecondition, "etcdserver: user name already exists";

@@ -133,7 +133,8 @@ pub enum Renewal {
 /// What LeaseTimeToLive answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
-    pub remaining_secs: i64,
+    /// None while this node does not lead.
+    pub remaining_secs: Option<i64>,
     pub granted_secs: i64,
     pub keys: Vec<Bytes>,
 }
@@ -358,11 +359,13 @@ impl Lessor {
         let now = self.clock.now();
         let leases = self.leases.lock();
         let lease = leases.by_id.get(&id)?;
-        let remaining_secs = match lease.deadline {
-            Some(deadline) if deadline >= now => (deadline - now).as_secs() as i64,
-            Some(deadline) => -((now - deadline).as_secs() as i64),
-            None => lease.ttl_secs,
-        };
+        let remaining_secs = lease.deadline.map(|deadline| {
+            if deadline >= now {
+                (deadline - now).as_secs() as i64
+            } else {
+                -((now - deadline).as_secs() as i64)
+            }
+        });
         Some(Described {
             remaining_secs,
             granted_secs: lease.ttl_secs,
@@ -546,7 +549,7 @@ mod tests {
         assert_eq!(lessor.renew(1), Renewal::Renewed(100));
         let described = lessor.describe(1, true).unwrap();
         assert!(
-            (98..=100).contains(&described.remaining_secs),
+            (98..=100).contains(&described.remaining_secs.unwrap()),
             "{described:?}"
         );
         assert!(lessor.expired(10).is_empty());
@@ -581,9 +584,11 @@ mod tests {
             }],
             vec![(Bytes::from_static(b"a"), 7), (Bytes::from_static(b"b"), 8)],
         );
+        let before_it_leads = lessor.describe(7, false).unwrap();
+        assert_eq!(before_it_leads.remaining_secs, None);
         lessor.promote(1, Duration::ZERO);
         let described = lessor.describe(7, true).unwrap();
-        assert!(described.remaining_secs <= 20);
+        assert!(described.remaining_secs.unwrap() <= 20);
         assert_eq!(described.granted_secs, 600);
         assert_eq!(described.keys, vec![Bytes::from_static(b"a")]);
     }
@@ -619,7 +624,7 @@ mod tests {
         let record = lessor.checkpoint(1, 0).unwrap();
         assert_eq!((record.ttl, record.remaining_ttl), (600, 0));
         assert_eq!(lessor.renew(1), Renewal::Renewed(600));
-        let left = lessor.describe(1, false).unwrap().remaining_secs;
+        let left = lessor.describe(1, false).unwrap().remaining_secs.unwrap();
         assert!((599..=600).contains(&left), "{left}");
     }
 

@@ -76,6 +76,9 @@ pub enum ProposeError {
     NoLeader,
     #[error("request timed out")]
     Timeout,
+    /// The time ran out while there was no leader to take it: it was not done.
+    #[error("context deadline exceeded")]
+    NeverProposed,
     /// The leader was lost while it was under way.
     #[error("request timed out, possibly due to previous leader failure")]
     LeaderFailed,
@@ -427,7 +430,8 @@ impl RaftNode {
     async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_apply_gap()?;
         let started = self.heard.clock().now();
-        timeout(self.timeout, async {
+        let mut leaderless = false;
+        let answer = timeout(self.timeout, async {
             // Mostly this member leads, and nothing need be looked up.
             if self.leads.load(Ordering::Acquire) {
                 match self.write(command.clone()).await {
@@ -436,16 +440,26 @@ impl RaftNode {
                     Err(NotApplied::Refused) => {}
                 }
             }
-            Box::pin(self.propose_to_whoever_leads(command)).await
+            Box::pin(self.propose_to_leader(command, &mut leaderless)).await
         })
-        .await
-        .map_err(|_| self.why_late(started))?
+        .await;
+        match answer {
+            Ok(answer) => answer,
+            Err(_) if leaderless => Err(ProposeError::NeverProposed),
+            Err(_) => Err(self.why_late(started)),
+        }
     }
 
-    /// Until a leader takes it. What was taken is never proposed again.
-    async fn propose_to_whoever_leads(&self, command: Command) -> Result<Applied, ProposeError> {
+    /// Until a leader takes it. What was taken is never proposed again. `leaderless` is true while a leader is waited for.
+    async fn propose_to_leader(
+        &self,
+        command: Command,
+        leaderless: &mut bool,
+    ) -> Result<Applied, ProposeError> {
         loop {
+            *leaderless = true;
             let leader = self.wait_for_leader().await?;
+            *leaderless = false;
             let outcome = if leader == self.member_id {
                 self.write(command.clone()).await
             } else {

@@ -4,8 +4,10 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/lease.go.
 
+use std::error::Error as _;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use ballast_api::error::Error;
@@ -14,7 +16,7 @@ use futures::{Stream, StreamExt};
 use pb::lease_server::Lease;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{Context, call, quota, status};
+use super::{Context, call, quota, require_leader, status};
 use crate::apply::{Answer, quota as cost};
 use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
@@ -83,9 +85,26 @@ impl Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let context = Arc::clone(&self.0);
-        let answers = request.into_inner().then(move |request| {
+        let needs_leader = require_leader::is_asked(request.metadata().as_ref());
+        let mut lost = needs_leader.then(|| {
+            Box::pin(require_leader::lost(
+                context.raft.changes(),
+                context.watch.election_timeout,
+            ))
+        });
+        let mut answers = Box::pin(request.into_inner().then(move |request| {
             let context = Arc::clone(&context);
             async move { keep_alive(&context, request?.id).await }
+        }));
+        let answers = futures::stream::poll_fn(move |cx| {
+            // Also in the middle of a keepalive: the client must reach another member before its lease runs out.
+            if lost
+                .take_if(|lost| lost.as_mut().poll(cx).is_ready())
+                .is_some()
+            {
+                return Poll::Ready(Some(Err(Error::NoLeader.into())));
+            }
+            answers.poll_next_unpin(cx)
         });
         Ok(Response::new(Box::pin(ending_with_the_first_error(
             answers,
@@ -104,11 +123,11 @@ impl Lease for LeaseService {
         &self,
         _request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        self.0
-            .raft
-            .read_barrier()
-            .await
-            .map_err(status::from_propose)?;
+        // etcd answers from what the member has. That is the answer here too, when the leader does not confirm soon that it is all.
+        if self.0.raft.status().leader != 0 {
+            let patience = self.0.watch.election_timeout / 2;
+            let _ = tokio::time::timeout(patience, self.0.raft.read_barrier()).await;
+        }
         let leases = self.0.lessor.ids();
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.0.headers.at(self.0.store.view().revision())),
@@ -144,7 +163,11 @@ where
             let answer = if leader == context.cluster.member_id {
                 here().await
             } else if let Some(client) = context.raft.peers().client(leader, Purpose::Forward) {
-                there(client).await
+                let mut changes = context.raft.changes();
+                tokio::select! {
+                    answer = there(client) => answer,
+                    _ = changes.wait_for(|now| now.leader != leader) => Err(Error::LeaderChanged.into()),
+                }
             } else {
                 Err(Error::NotLeader.into())
             };
@@ -159,13 +182,15 @@ where
     // Large, and on the leader seldom needed.
     tokio::time::timeout(context.limits.request_timeout, Box::pin(asked))
         .await
-        .map_err(|_| Error::Timeout)?
+        .map_err(|_| status::waited_for_leader(&context.raft))?
 }
 
 /// Another leader may answer.
 fn may_ask_again(status: &Status) -> bool {
     let is = |error: Error| status.message() == error.text();
-    is(Error::NotLeader)
+    // Only a status that was made here, of a connection that broke, has a source.
+    status.source().is_some()
+        || is(Error::NotLeader)
         || is(Error::LeaderChanged)
         || (status.code() == Code::Unavailable && !is(Error::Stopped) && !is(Error::Timeout))
 }
@@ -259,7 +284,8 @@ pub(super) async fn time_to_live_as_leader(
         Some(lease) => pb::LeaseTimeToLiveResponse {
             header: None,
             id: request.id,
-            ttl: lease.remaining_secs,
+            // Just elected or just deposed: the member that has the deadlines is asked next.
+            ttl: lease.remaining_secs.ok_or(Error::LeaderChanged)?,
             granted_ttl: lease.granted_secs,
             keys: lease.keys,
         },

@@ -41,42 +41,63 @@ pub struct MemberRules {
     pub clock: Clock,
 }
 
-/// Has the leader make a change, whoever it is, and waits until it is applied here.
+/// Has the leader make a change, and waits until it is applied here. As in etcd, a leader is waited for as long as the client waits, but for a promotion.
 pub(super) async fn change(
     context: &Context,
     asked: Asked,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
-    let made = async {
-        let reply = loop {
-            let leader = context.raft.wait_for_leader().await;
-            let leader = leader.map_err(status::from_propose)?;
-            let answer = if leader == context.cluster.member_id {
-                change_as_leader(context, asked.clone()).await
-            } else if let Some(mut client) = context.raft.peers().client(leader, Purpose::Forward) {
-                let request = peerpb::ChangeMembersRequest {
-                    change: Some(asked.clone()),
-                };
-                let answer = client.change_members(request).await;
-                answer.map(tonic::Response::into_inner)
-            } else {
-                Err(Error::NotLeader.into())
-            };
-            match answer {
-                // It says that it did nothing.
-                Err(status) if status.message() == Error::NotLeader.text() => {
-                    tokio::time::sleep(RETRY).await;
-                }
-                answer => break answer?,
-            }
-        };
-        let mut applied = context.raft.applied();
-        let here = applied.wait_for(|applied| *applied >= reply.index).await;
-        here.map_err(|_| Error::Stopped)?;
-        Ok(reply)
+    let patience = context.limits.request_timeout;
+    let made = ask_leader(context, &asked);
+    let reply = if matches!(asked, Asked::Promote(_)) {
+        let made = tokio::time::timeout(patience, made).await;
+        made.map_err(|_| status::waited_for_leader(&context.raft))??
+    } else {
+        made.await?
     };
-    tokio::time::timeout(context.limits.request_timeout, made)
-        .await
-        .map_err(|_| Error::Timeout)?
+    let mut applied = context.raft.applied();
+    let here = applied.wait_for(|applied| *applied >= reply.index);
+    let here = tokio::time::timeout(patience, here).await;
+    here.map_err(|_| Error::Timeout)?
+        .map_err(|_| Error::Stopped)?;
+    Ok(reply)
+}
+
+/// Until a leader has made the change or refused it.
+async fn ask_leader(
+    context: &Context,
+    asked: &Asked,
+) -> Result<peerpb::ChangeMembersReply, Status> {
+    loop {
+        if context.raft.status().leader == 0 {
+            // What this member sees of the others may be reason enough to refuse, and the client need not wait for that.
+            let members = context.cluster.members();
+            match asked {
+                Asked::Add(add) => may_add(context, &members, add.is_learner)?,
+                Asked::Remove(remove) => may_remove(context, &members, remove.id)?,
+                Asked::Update(_) | Asked::Promote(_) => {}
+            }
+        }
+        let leader = context.raft.wait_for_leader().await;
+        let leader = leader.map_err(status::from_propose)?;
+        let answer = if leader == context.cluster.member_id {
+            change_as_leader(context, asked.clone()).await
+        } else if let Some(mut client) = context.raft.peers().client(leader, Purpose::Forward) {
+            let request = peerpb::ChangeMembersRequest {
+                change: Some(asked.clone()),
+            };
+            let answer = client.change_members(request).await;
+            answer.map(tonic::Response::into_inner)
+        } else {
+            Err(Error::NotLeader.into())
+        };
+        match answer {
+            // It says that it did nothing.
+            Err(status) if status.message() == Error::NotLeader.text() => {
+                tokio::time::sleep(RETRY).await;
+            }
+            answer => return answer,
+        }
+    }
 }
 
 /// Makes a change, or says why not. `NotLeader` says that nothing was done.
@@ -85,7 +106,11 @@ pub(super) async fn change_as_leader(
     asked: Asked,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     let lock = context.raft.lock_changes().await;
-    context.confirm_leads().await?;
+    // Also when the majority does not answer in time: nothing was done.
+    context
+        .confirm_leads()
+        .await
+        .map_err(|_| Error::NotLeader)?;
     let group = context.raft.group(&lock).await;
     let mut group = group.map_err(status::from_propose)?;
     let promotes = matches!(asked, Asked::Promote(_));

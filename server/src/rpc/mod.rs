@@ -22,6 +22,7 @@ pub mod members;
 pub mod mux;
 pub mod peer;
 mod quota;
+mod require_leader;
 mod snapshot;
 pub mod status;
 pub mod watch;

@@ -7,18 +7,28 @@ use ballast_storage::{MvccError, ReadError};
 use tonic::Status;
 
 use crate::apply::{ApplyError, Failure};
-use crate::raft::ProposeError;
+use crate::raft::{ProposeError, RaftNode};
 
 pub fn from_propose(error: ProposeError) -> Status {
     match error {
         ProposeError::NoLeader => Error::NoLeader.into(),
         ProposeError::Timeout => Error::Timeout.into(),
+        // Go's own error, which etcd passes on as it is.
+        ProposeError::NeverProposed => Status::deadline_exceeded(error.to_string()),
         ProposeError::LeaderFailed => Error::TimeoutDueToLeaderFail.into(),
         ProposeError::ConnectionLost => Error::TimeoutDueToConnectionLost.into(),
         ProposeError::Overloaded => Error::RequestTooManyRequests.into(),
         // Of etcd's texts the one that says what to look after. Nothing raises the alarm: once there is space, writes go on.
         ProposeError::NoSpace => Error::NoSpace.into(),
         ProposeError::Stopping => Error::Stopped.into(),
+    }
+}
+
+/// The time is over of a request that only the leader can answer (etcd: waitLeader).
+pub fn waited_for_leader(raft: &RaftNode) -> Status {
+    match raft.status().leader {
+        0 => Error::NoLeader.into(),
+        _ => Error::Timeout.into(),
     }
 }
 

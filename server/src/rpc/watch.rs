@@ -39,12 +39,8 @@ use crate::raft::node::RaftStatus;
 use crate::watch::{Hub, Speaker};
 use session::Session;
 
-/// etcd's `WithRequireLeader`.
-const REQUIRE_LEADER_HEADER: &str = "hasleader";
 /// Floor of the progress interval, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Election timeouts without a leader after which streams that require one end, as in etcd.
-const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// What the flags say about watching.
 #[derive(Clone, Copy, Debug)]
@@ -148,10 +144,7 @@ impl WatchService {
             return Err(Error::NotSupportedForLearner.into());
         }
         let (parts, body) = request.into_parts();
-        let needs_leader = parts
-            .headers
-            .get(REQUIRE_LEADER_HEADER)
-            .is_some_and(|value| value == "true");
+        let needs_leader = super::require_leader::is_asked(&parts.headers);
         if needs_leader && status.leader == 0 {
             return Err(Error::NoLeader.into());
         }

@@ -12,6 +12,7 @@ mod get;
 mod harness;
 mod lost_disk;
 mod membership;
+mod no_majority;
 #[path = "../common/ports.rs"]
 mod ports;
 mod replication;

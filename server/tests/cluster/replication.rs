@@ -153,7 +153,7 @@ async fn without_a_majority_only_serializable_reads_are_answered() {
     );
     assert_eq!(
         alone.put("k", "w").await.unwrap_err().message(),
-        "etcdserver: request timed out"
+        "context deadline exceeded"
     );
     cluster.run(1, "new");
     cluster.members[0].put_eventually("k", "x").await;

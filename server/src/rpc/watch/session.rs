@@ -18,15 +18,15 @@ use ballast_api::etcdserverpb as pb;
 use ballast_api::etcdserverpb::watch_create_request::FilterType;
 use ballast_api::etcdserverpb::watch_request::RequestUnion;
 use bytes::{Bytes, BytesMut};
-use futures::Stream;
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream};
 use http::HeaderMap;
 use tokio::time::Sleep;
-use tokio_stream::wrappers::WatchStream;
 use tonic::{Status, Streaming};
 
+use super::Shared;
 use super::run::{Run, Voice};
-use super::{NO_LEADER_ELECTIONS, Shared};
-use crate::raft::node::RaftStatus;
+use crate::rpc::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
 
@@ -139,7 +139,8 @@ pub(super) struct Session {
     due: BTreeSet<u32>,
     due_target: i64,
     ticker: Option<(Duration, Pin<Box<Sleep>>)>,
-    leader: Option<LeaderGuard>,
+    /// Of a stream that requires a leader.
+    leader_lost: Option<BoxFuture<'static, ()>>,
 }
 
 impl Drop for Session {
@@ -161,10 +162,10 @@ impl Session {
     ) -> Self {
         Self {
             stream: StreamHandle::open(&shared.hub),
-            leader: needs_leader.then(|| LeaderGuard {
-                changes: WatchStream::new(shared.leadership.clone()),
-                patience: shared.config.election_timeout * NO_LEADER_ELECTIONS,
-                deadline: None,
+            leader_lost: needs_leader.then(|| {
+                require_leader::lost(shared.leadership.clone(), shared.config.election_timeout)
+                    .fuse()
+                    .boxed()
             }),
             shared,
             metadata,
@@ -188,8 +189,10 @@ impl Session {
         cx: &mut Context<'_>,
         out: &mut BytesMut,
     ) -> Result<(), Status> {
-        if let Some(guard) = &mut self.leader {
-            guard.poll(cx)?;
+        if let Some(lost) = &mut self.leader_lost
+            && lost.poll_unpin(cx).is_ready()
+        {
+            return Err(Error::NoLeader.into());
         }
         loop {
             self.poll_requests(cx, out)?;
@@ -502,30 +505,5 @@ impl Session {
             term: self.shared.leadership.borrow().term,
             fragment_bytes: self.shared.config.fragment_bytes,
         }
-    }
-}
-
-/// Ends a stream that requires a leader when there has been none for long.
-struct LeaderGuard {
-    changes: WatchStream<RaftStatus>,
-    patience: Duration,
-    deadline: Option<Pin<Box<Sleep>>>,
-}
-
-impl LeaderGuard {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        while let Poll::Ready(Some(status)) = Pin::new(&mut self.changes).poll_next(cx) {
-            if status.leader != 0 {
-                self.deadline = None;
-            } else if self.deadline.is_none() {
-                self.deadline = Some(Box::pin(tokio::time::sleep(self.patience)));
-            }
-        }
-        if let Some(deadline) = &mut self.deadline
-            && deadline.as_mut().poll(cx).is_ready()
-        {
-            return Err(Error::NoLeader.into());
-        }
-        Ok(())
     }
 }

@@ -1,0 +1,33 @@
+//! Ends the streams of clients that would rather go to another member than stay with one that has no leader.
+//!
+//! etcd: `WithRequireLeader`, and monitorLeader in server/etcdserver/api/v3rpc/interceptor.go.
+
+use std::time::Duration;
+
+use http::HeaderMap;
+use tokio::sync::watch;
+
+use crate::raft::RaftStatus;
+
+/// Election timeouts without a leader after which such streams end, as in etcd.
+const NO_LEADER_ELECTIONS: u32 = 3;
+
+/// Whether the call's metadata requires a leader.
+pub(super) fn is_asked(metadata: &HeaderMap) -> bool {
+    metadata
+        .get("hasleader")
+        .is_some_and(|value| value == "true")
+}
+
+/// Resolves when the member has been without a leader for too long.
+pub(super) async fn lost(mut changes: watch::Receiver<RaftStatus>, election: Duration) {
+    while changes.wait_for(|now| now.leader == 0).await.is_ok() {
+        let back = changes.wait_for(|now| now.leader != 0);
+        let back = tokio::time::timeout(election * NO_LEADER_ELECTIONS, back);
+        if !matches!(back.await, Ok(Ok(_))) {
+            return;
+        }
+    }
+    // The member is stopping, which ends its streams in another way.
+    std::future::pending::<()>().await;
+}

@@ -1,0 +1,95 @@
+//! What a member without a majority answers: etcd's words, codes and patience.
+
+use ballast_api::etcdserverpb as pb;
+use futures::StreamExt;
+use pb::cluster_client::ClusterClient;
+use tonic::{Code, Request, Status};
+
+use crate::harness::{Cluster, eventually, is};
+
+const NO_LEADER: &str = "etcdserver: no leader";
+
+async fn leave_the_first_alone(cluster: &mut Cluster) {
+    cluster.members[1].kill();
+    cluster.members[2].kill();
+    eventually("that nobody leads", || async {
+        (cluster.members[0].status().await.ok()?.leader == 0).then_some(())
+    })
+    .await;
+}
+
+#[track_caller]
+fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
+    let status = answer.unwrap_err();
+    assert!(is(&status, code, text), "{status}");
+}
+
+fn a_learner() -> pb::MemberAddRequest {
+    pb::MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", crate::ports::free_port())],
+        is_learner: true,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_call_ends_as_it_does_in_etcd() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    let mut lease = cluster.members[0].lease();
+    let grant = |id| pb::LeaseGrantRequest { ttl: 600, id };
+    lease.lease_grant(grant(9)).await.unwrap();
+    let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
+    let mut request = Request::new(once.chain(futures::stream::pending()));
+    request
+        .metadata_mut()
+        .insert("hasleader", "true".parse().unwrap());
+    let mut kept = lease.lease_keep_alive(request).await.unwrap().into_inner();
+    assert_eq!(kept.message().await.unwrap().unwrap().ttl, 600);
+
+    leave_the_first_alone(&mut cluster).await;
+    let listed = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
+    assert_eq!(
+        listed.unwrap().into_inner().leases,
+        [pb::LeaseStatus { id: 9 }]
+    );
+    let (mut other, mut members) = (lease.clone(), cluster.members[0].cluster());
+    let (stream, granted, time_to_live, promoted) = tokio::join!(
+        tokio::time::timeout(std::time::Duration::from_mins(1), kept.message()),
+        lease.lease_grant(grant(10)),
+        other.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 9, keys: false }),
+        members.member_promote(pb::MemberPromoteRequest { id: 1 }),
+    );
+    refused(stream.unwrap(), Code::Unavailable, NO_LEADER);
+    refused(granted, Code::DeadlineExceeded, "context deadline exceeded");
+    refused(time_to_live, Code::Unavailable, NO_LEADER);
+    refused(promoted, Code::Unavailable, NO_LEADER);
+    let added = members.member_add(a_learner()).await;
+    refused(added, Code::Unavailable, "etcdserver: unhealthy cluster");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_members_waits_for_a_leader_as_long_as_its_client_does() {
+    let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]).await;
+    leave_the_first_alone(&mut cluster).await;
+    let endpoint = tonic::transport::Endpoint::from_shared(cluster.members[0].client_url());
+    let mut patient = ClusterClient::new(endpoint.unwrap().connect().await.unwrap());
+    let added = tokio::spawn(async move { patient.member_add(a_learner()).await });
+    // Takes all the time that other requests are given.
+    cluster.members[0].put("k", "v").await.unwrap_err();
+    cluster.run(1, "new");
+    assert_eq!(added.await.unwrap().unwrap().into_inner().members.len(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_member_is_not_removed() {
+    let cluster = Cluster::start(1, &[]).await;
+    let only = &cluster.members[0];
+    let request = pb::MemberRemoveRequest {
+        id: only.id().await,
+    };
+    let text = "etcdserver: re-configuration failed due to not enough started members";
+    refused(
+        only.cluster().member_remove(request).await,
+        Code::Unknown,
+        text,
+    );
+}
