@@ -24,6 +24,7 @@ pub mod raft;
 pub mod rpc;
 pub mod serve;
 pub mod spans;
+pub mod spool;
 pub mod tasks;
 pub mod tls;
 mod unenforced_auth;

@@ -16,6 +16,7 @@ mod lone_commit;
 pub mod members;
 pub mod node;
 pub mod open;
+mod purge;
 mod receive;
 pub(crate) mod snapshot;
 pub mod state_machine;

@@ -1,4 +1,4 @@
-//! `propose`, `read_barrier`, who leads, and when the log is purged.
+//! `propose`, `read_barrier`, and the start and the stop of the library.
 //!
 //! Promises: an answered proposal is committed and applied here. A read after `read_barrier` sees every write that was answered
 //! before the barrier was asked for.
@@ -30,7 +30,7 @@ use crate::clock::Clock;
 use crate::peer::identity::Whose;
 use crate::peer::{Dial, Peers};
 use crate::raft::barrier::Barrier;
-use crate::raft::command::{Command, Nodes, PeerNode, TypeConfig, committed_leader, position};
+use crate::raft::command::{Command, Nodes, PeerNode, TypeConfig, committed_leader};
 use crate::raft::disk_watch::DiskWatch;
 use crate::raft::forward::{Forwarder, Outcome, Waiting, request_id};
 use crate::raft::given_up::GivenUp;
@@ -45,10 +45,6 @@ use crate::tasks::blocking;
 
 /// Entries committed but not applied before proposals are refused (etcd: maxGapBetweenApplyAndCommitIndex).
 const APPLY_GAP_MAX: u64 = 5000;
-
-/// When the log reaches back so many times `snapshot_count` entries further than it is to, whoever reads there must come nearer to the end, or do with
-/// a snapshot.
-const READ_BEHIND_ROUNDS: u64 = 3;
 
 /// A read that waits longer for its barrier is counted as slow (etcd: readIndexRetryTime).
 const SLOW_BARRIER: Duration = Duration::from_millis(500);
@@ -305,7 +301,7 @@ pub struct RaftNode {
     /// What is no record of a snapshot of another member, while it is received.
     pub(super) snapshot_path: PathBuf,
     pub(super) sending: Sending,
-    given_up: GivenUp,
+    pub(super) given_up: GivenUp,
     stopping: watch::Sender<bool>,
     pub(super) failure: Failure,
     pub(super) timeout: Duration,
@@ -713,53 +709,6 @@ impl RaftNode {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "closing the write-ahead log"),
             Err(error) => tracing::error!(%error, "closing the write-ahead log"),
-        }
-    }
-
-    /// Every `snapshot_count` entries: flush the engine, then let the log go up to there, less what laggards may need.
-    async fn purge_regularly(self: Arc<Self>, snapshot_count: u64, catchup_entries: u64) {
-        let mut applied = self.applied.clone();
-        let mut stopping = self.stopping.subscribe();
-        let mut last = *applied.borrow();
-        loop {
-            tokio::select! {
-                reached = applied.wait_for(|applied| *applied >= last + snapshot_count) => {
-                    match reached {
-                        Ok(index) => last = *index,
-                        Err(_) => return,
-                    }
-                }
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            }
-            // Whoever gets a snapshot goes on from the log as it was then.
-            if self.sending.any() {
-                tokio::select! {
-                    () = self.sending.ended() => {}
-                    _ = stopping.wait_for(|stopping| *stopping) => return,
-                }
-            }
-            // The library does not purge what somebody reads. It may also be long because it was kept, above.
-            let needed = last.saturating_sub(snapshot_count + catchup_entries);
-            if self.purged_index() + READ_BEHIND_ROUNDS * snapshot_count < needed {
-                self.given_up.up_to(needed);
-            }
-            if self.raft.trigger().snapshot().await.is_err() {
-                return;
-            }
-            // The library ignores an order that comes while it still works on the last one.
-            let marked = self.raft.wait(None);
-            let marked = marked.metrics(
-                |metrics| {
-                    metrics
-                        .snapshot
-                        .is_some_and(|at| position(&at).index >= last)
-                },
-                "the marker",
-            );
-            tokio::select! {
-                marked = marked => if marked.is_err() { return },
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            }
         }
     }
 

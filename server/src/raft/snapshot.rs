@@ -35,6 +35,7 @@ use crate::raft::command::{TypeConfig, Vote, decode_stored, log_id};
 use crate::raft::node::RaftNode;
 use crate::raft::state_machine::Content;
 use crate::raft::wire;
+use crate::spool::{self, GivenUp};
 use crate::tasks::{Aside, blocking};
 
 /// The file front to back and its SHA-256.
@@ -51,9 +52,7 @@ const SHA_BYTES: u64 = 32;
 /// How long the log is kept for a member that has got a snapshot (etcd: releaseDelayAfterSnapshot).
 const KEEP_LOG: Duration = Duration::from_secs(30);
 const ENDED_STEP: Duration = Duration::from_millis(100);
-/// A member that takes no further part for so long stands still, as does one that has them all and does not say for so long that they are installed. The
-/// log would be kept for it for ever.
-const PART_MAX: Duration = Duration::from_mins(1);
+/// A member that has all parts and does not say for so long that they are installed stands still.
 const INSTALL_MAX: Duration = Duration::from_mins(10);
 
 /// Snapshots on their way to others: the log is not purged meanwhile.
@@ -163,38 +162,16 @@ pub(crate) fn parts(
     parts
 }
 
-/// The parts as they are taken, and what ends when the member stands still.
-pub(crate) fn watched(
-    parts: mpsc::Receiver<pb::SnapshotPart>,
-) -> (
-    impl Stream<Item = pb::SnapshotPart> + Send + 'static,
-    impl Future<Output = ()> + Send,
-) {
-    let (take, mut taken) = watch::channel(());
-    let mut take = Some(take);
-    // Who has asked for what is behind the last has them all.
-    let end = futures::stream::once(std::future::ready(None));
-    let parts = ReceiverStream::new(parts).map(Some).chain(end);
-    let parts = parts.filter_map(move |part| {
-        match &take {
-            Some(take) if part.is_some() => take.send_replace(()),
-            _ => take = None,
+/// Feeds a member with the parts, and ends when the member is given up.
+pub(crate) async fn given_up(relayed: impl Future<Output = Result<(), GivenUp>>) -> Status {
+    match relayed.await {
+        // When the member has ended the call, its own answer says why.
+        Ok(()) | Err(GivenUp::Gone) => {
+            tokio::time::sleep(INSTALL_MAX).await;
+            Status::deadline_exceeded("the member does not install the snapshot")
         }
-        std::future::ready(part)
-    });
-    let stands_still = async move {
-        // To make the first may be to read the whole store.
-        let mut offered = taken.changed().await;
-        while offered.is_ok() {
-            match tokio::time::timeout(PART_MAX, taken.changed()).await {
-                Ok(next) => offered = next,
-                Err(_) => return,
-            }
-        }
-        // It has them all.
-        tokio::time::sleep(INSTALL_MAX).await;
-    };
-    (parts, stands_still)
+        Err(why) => why.into(),
+    }
 }
 
 type Parts = mpsc::Sender<pb::SnapshotPart>;
@@ -331,11 +308,16 @@ impl RaftNode {
         known: u32,
     ) -> impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + use<> {
         let on_its_way = self.sending.begin();
-        let parts = parts(store, pb::Vote::default(), known);
-        let parts = ReceiverStream::new(parts).map(Ok);
-        // Whoever reads it to the end has got it.
-        let end = futures::stream::once(async move { on_its_way.arrived() });
-        parts.chain(end.filter_map(|()| std::future::ready(None)))
+        let parts = parts(Arc::clone(&store), pb::Vote::default(), known);
+        let (parts, relayed) = spool::relay(store, parts);
+        tokio::spawn(async move {
+            match relayed.await {
+                Ok(()) => on_its_way.arrived(),
+                // The other side finds it too short.
+                Err(error) => tracing::warn!(%error, "failed to send a snapshot for a rebuild"),
+            }
+        });
+        ReceiverStream::new(parts).map(Ok)
     }
 
     /// Takes a snapshot of the leader. The store refuses a second one until the first is installed, though its sender may be gone.
@@ -664,32 +646,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_takes_nothing_or_never_installs_stands_still() {
-        let part = pb::SnapshotPart::default;
-        let (sender, parts) = mpsc::channel(PIECES_AHEAD);
-        let (mut parts, stands_still) = watched(parts);
+    async fn a_member_that_takes_nothing_or_never_installs_is_given_up() {
         let begun = tokio::time::Instant::now();
-        let stands_still = tokio::spawn(async move {
-            stands_still.await;
-            begun.elapsed()
-        });
-        tokio::time::sleep(2 * PART_MAX).await;
-        for _ in 0..3 {
-            sender.send(part()).await.unwrap();
-            tokio::time::sleep(PART_MAX / 2).await;
-            parts.next().await.unwrap();
-        }
-        assert!(!stands_still.is_finished());
-        let after_three = begun.elapsed();
-        assert_eq!(stands_still.await.unwrap(), after_three + PART_MAX);
-
-        let (sender, parts) = mpsc::channel(PIECES_AHEAD);
-        let (parts, stands_still) = watched(parts);
-        sender.send(part()).await.unwrap();
-        drop(sender);
-        let begun = tokio::time::Instant::now();
-        assert_eq!(parts.collect::<Vec<_>>().await.len(), 1);
-        stands_still.await;
+        given_up(async { Err(GivenUp::Stalled) }).await;
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+        given_up(async { Ok(()) }).await;
         assert_eq!(begun.elapsed(), INSTALL_MAX);
     }
 

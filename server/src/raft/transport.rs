@@ -39,6 +39,7 @@ use crate::raft::node::Failure;
 use crate::raft::snapshot::{self, Sending};
 use crate::raft::state_machine::Content;
 use crate::raft::wire::{self, WireError};
+use crate::spool;
 
 /// Between attempts at a peer that does not answer.
 const RETRY: Duration = Duration::from_millis(100);
@@ -262,11 +263,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let timed = SnapshotTimer::sending(&target);
         let store = Arc::clone(&self.store);
         let parts = snapshot::parts(store, wire::vote_out(&vote), answer.snapshot_format);
-        let (parts, stands_still) = snapshot::watched(parts);
+        let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
         tokio::pin!(cancel);
         let reply = tokio::select! {
-            reply = client.snapshot(parts) => reply,
-            () = stands_still => Err(Status::deadline_exceeded("the member stands still")),
+            reply = client.snapshot(ReceiverStream::new(parts)) => reply,
+            status = snapshot::given_up(relayed) => Err(status),
             closed = cancel.as_mut() => return Err(StreamingError::Closed(closed)),
         };
         let reply = match reply {

@@ -1,11 +1,10 @@
 //! The stream of a snapshot: etcd's file, made piece by piece while it is sent.
 //!
-//! Promises: a part is never taken for the whole; a client that does not read holds nothing up for long.
+//! Promises: a part is never taken for the whole; a client that reads slowly or not at all holds nothing up for long (`spool.rs`).
 //!
 //! etcd: the Snapshot of server/etcdserver/api/v3rpc/maintenance.go.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
@@ -17,46 +16,34 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::clock::Clock;
+use crate::spool::{self, GivenUp};
 
 /// Several of etcd's pages: fewer messages for the same bytes.
 const PIECE_BYTES: usize = 128 * 1024;
 /// Pieces made ahead of the client.
 const PIECES_MAX: usize = 4;
-/// A client that takes no piece for so long gets none any more.
-const STALL_MAX: Duration = Duration::from_secs(60);
 
 type Piece = Result<pb::SnapshotResponse, Status>;
 
-/// Keeps `turn` until the last piece is made; each piece says the storage `version`. Must be called within a runtime.
+/// Keeps `turn` until the last piece is taken; each piece says the storage `version`. Must be called within a runtime.
 pub(super) fn stream(
     store: Arc<Store>,
     version: String,
     turn: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Piece> + Send + use<> {
-    stream_with_patience(store, version, turn, STALL_MAX)
-}
-
-fn stream_with_patience(
-    store: Arc<Store>,
-    version: String,
-    turn: OwnedSemaphorePermit,
-    stall_max: Duration,
-) -> impl Stream<Item = Piece> + Send + use<> {
-    let (pieces, stream) = mpsc::channel(PIECES_MAX);
+    let (pieces, made) = mpsc::channel(PIECES_MAX);
+    let (stream, relayed) = spool::relay(Arc::clone(&store), made);
+    let making = tokio::task::spawn_blocking(move || send_snapshot(&store, &version, &pieces));
     let (ended, end) = oneshot::channel();
-    let runtime = tokio::runtime::Handle::current();
-    tokio::task::spawn_blocking(move || {
+    tokio::spawn(async move {
         let _turn = turn;
-        let wanted = || !pieces.is_closed();
-        let send = |piece| match runtime
-            .block_on(async { tokio::time::timeout(stall_max, pieces.send(piece)).await })
-        {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(Unsent::Gone),
-            Err(_) => Err(Unsent::Stalled),
-        };
+        let relayed = relayed.await.inspect_err(|why| match why {
+            GivenUp::Gone => tracing::info!("the client of a snapshot went away"),
+            why => tracing::warn!(error = %why, "failed to send database snapshot to client"),
+        });
+        let made = making.await.unwrap_or_else(|_| Err(Error::Stopped.into()));
         // Nobody hears it when the client is gone.
-        let _ = ended.send(send_snapshot(&store, &version, stall_max, &wanted, send));
+        let _ = ended.send(made.and(relayed.map_err(Status::from)));
     });
     whole(stream, end)
 }
@@ -77,20 +64,11 @@ fn whole(
     ReceiverStream::new(pieces).map(Ok).chain(failure)
 }
 
-/// Why a piece did not go.
-enum Unsent {
-    Gone,
-    Stalled,
-}
-
-/// Makes the file piece by piece, as fast as it is read. The last piece is the hash. Compaction waits for the end of it, and so for no client
-/// that does not read.
+/// Makes the file piece by piece, as long as they are taken. The last piece is the hash. Compaction waits for the end of it.
 fn send_snapshot(
     store: &Store,
     version: &str,
-    stall_max: Duration,
-    wanted: &(dyn Fn() -> bool + Sync),
-    send: impl Fn(pb::SnapshotResponse) -> Result<(), Unsent>,
+    pieces: &mpsc::Sender<pb::SnapshotResponse>,
 ) -> Result<(), Status> {
     let failed = |error: StorageError| {
         tracing::error!(error = %error, "failed to make a snapshot");
@@ -98,9 +76,7 @@ fn send_snapshot(
         Status::unknown(error.to_string())
     };
     let started = Clock::default().now();
-    let gone = || tracing::info!("the client of a snapshot went away");
-    let Some(mut snapshot) = store.snapshot(wanted).map_err(failed)? else {
-        gone();
+    let Some(mut snapshot) = store.snapshot(&|| !pieces.is_closed()).map_err(failed)? else {
         return Ok(());
     };
     let total = snapshot.size();
@@ -118,22 +94,8 @@ fn send_snapshot(
             blob,
             version: version.to_owned(),
         };
-        match send(piece) {
-            Ok(()) => {}
-            Err(Unsent::Gone) => {
-                gone();
-                return Ok(());
-            }
-            Err(Unsent::Stalled) => {
-                tracing::warn!(
-                    waited = ?stall_max,
-                    sent_bytes = sent,
-                    "a client does not read its snapshot; giving it up"
-                );
-                return Err(Status::deadline_exceeded(
-                    "ballast: the snapshot was not read in time",
-                ));
-            }
+        if pieces.blocking_send(piece).is_err() {
+            return Ok(());
         }
     }
     crate::metrics::disk::SNAPSHOT.observe((Clock::default().now() - started).as_secs_f64());
@@ -146,6 +108,8 @@ fn send_snapshot(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use ballast_storage::LogPosition;
     use ballast_storage::mvcc::StoreOptions;
@@ -198,16 +162,11 @@ mod tests {
         }
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test(start_paused = true)]
     async fn a_snapshot_that_nobody_reads_is_given_up_and_does_not_end_as_if_whole() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(&dir);
-        let mut stream = Box::pin(stream_with_patience(
-            Arc::clone(&store),
-            VERSION.to_owned(),
-            turn(),
-            Duration::from_millis(50),
-        ));
+        let mut stream = Box::pin(stream(Arc::clone(&store), VERSION.to_owned(), turn()));
         assert!(stream.next().await.unwrap().is_ok());
         // Compaction has to wait for a snapshot, and this one is not read on.
         let index = VALUES + 1;
@@ -216,11 +175,12 @@ mod tests {
         let compaction = txn.compact(VALUES as i64).unwrap();
         txn.commit();
         let waiting = tokio::task::spawn_blocking(move || compaction.wait());
-        tokio::time::timeout(Duration::from_secs(30), waiting)
-            .await
-            .expect("the compaction ends")
-            .unwrap()
-            .unwrap();
+        // The clock does not move by itself while a blocking task runs.
+        while !waiting.is_finished() {
+            tokio::time::advance(spool::STALL_MAX).await;
+        }
+        waiting.await.unwrap().unwrap();
+        tokio::time::sleep(2 * spool::STALL_MAX).await;
         let rest: Vec<Piece> = stream.collect().await;
         let (last, before) = rest.split_last().unwrap();
         assert!(before.iter().all(Result::is_ok));

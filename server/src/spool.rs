@@ -1,0 +1,249 @@
+//! Passes the pieces of a snapshot on to their reader, through a file when the reader keeps a compaction waiting.
+//!
+//!     store --pieces--> reader                as long as no compaction has waited for long
+//!     store --pieces--> file --> reader       from then on: the store is read at the disk's speed, and lets the compaction go
+//!
+//! Promises: pieces keep their order. The file has no name, so nothing is left of it after a crash, and it leaves room on the disk. Without room the
+//! compaction waits longer, and then the snapshot is given up, as is one that is not read at all.
+//!
+//! etcd: none; a slow reader makes its database grow instead.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_storage::mvcc::Store;
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::tasks::blocking;
+
+/// A reader that takes no piece for so long gets none any more.
+pub const STALL_MAX: Duration = Duration::from_mins(1);
+/// A compaction waits so long for a reader before the file is used,
+const COMPACTION_WAIT: Duration = Duration::from_secs(20);
+/// and so long when the disk has no room for the file.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(10);
+/// The file leaves so much of the disk to the database and the log.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+/// Written between two syncs of the file, so that no sync of the log waits behind gigabytes.
+const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pieces ready for the reader.
+const PIECES_AHEAD: usize = 2;
+
+/// Why the reader did not get all pieces.
+#[derive(Debug, thiserror::Error)]
+pub enum GivenUp {
+    #[error("the reader of the snapshot went away")]
+    Gone,
+    #[error("the snapshot was not read in time")]
+    Stalled,
+    #[error(
+        "the snapshot is read too slowly: a compaction waits for it, and the disk has no room for a copy"
+    )]
+    TooSlow,
+    #[error("the copy of a snapshot that is read slowly: {0}")]
+    File(#[from] io::Error),
+}
+
+impl From<GivenUp> for Status {
+    fn from(why: GivenUp) -> Self {
+        let text = format!("ballast: {why}");
+        match why {
+            GivenUp::Stalled | GivenUp::TooSlow => Status::deadline_exceeded(text),
+            GivenUp::Gone | GivenUp::File(_) => Status::aborted(text),
+        }
+    }
+}
+
+/// The reader's end, and the work that feeds it. That work drops `source` when it ends or is dropped, which lets go of the store.
+pub fn relay<M: Message + Default>(
+    store: Arc<Store>,
+    source: mpsc::Receiver<M>,
+) -> (
+    mpsc::Receiver<M>,
+    impl Future<Output = Result<(), GivenUp>> + Send,
+) {
+    let mut dir = store.database_path();
+    dir.pop();
+    let (reader, pieces) = mpsc::channel(PIECES_AHEAD);
+    let spool = Spool::new(dir, FREE_BYTES_MIN);
+    (
+        pieces,
+        run(source, reader, spool, move || store.is_compacting()),
+    )
+}
+
+async fn run<M: Message + Default>(
+    mut source: mpsc::Receiver<M>,
+    reader: mpsc::Sender<M>,
+    mut spool: Spool,
+    is_compacting: impl Fn() -> bool,
+) -> Result<(), GivenUp> {
+    let mut looks = tokio::time::interval(LOOK_INTERVAL);
+    let mut taken_at = Instant::now();
+    let mut compaction_since = None;
+    let mut spools = false;
+    loop {
+        tokio::select! {
+            biased;
+            _ = looks.tick() => {
+                if taken_at.elapsed() >= STALL_MAX {
+                    return Err(GivenUp::Stalled);
+                }
+                let holds_up = !source.is_closed() && is_compacting();
+                compaction_since = holds_up.then(|| compaction_since.unwrap_or_else(Instant::now));
+                let waited = compaction_since.map_or(Duration::ZERO, |since| since.elapsed());
+                spools = waited >= COMPACTION_WAIT && spool.has_room()?;
+                if !spools && waited >= COMPACTION_WAIT_MAX {
+                    return Err(GivenUp::TooSlow);
+                }
+            }
+            room = reader.reserve() => {
+                let room = room.map_err(|_| GivenUp::Gone)?;
+                let mut piece = spool.pop().await?;
+                if piece.is_none() {
+                    piece = tokio::select! {
+                        biased;
+                        piece = source.recv() => piece,
+                        () = reader.closed() => return Err(GivenUp::Gone),
+                    };
+                }
+                let Some(piece) = piece else { return Ok(()) };
+                room.send(piece);
+                taken_at = Instant::now();
+            }
+            Some(piece) = source.recv(), if spools => {
+                spool.push(&piece).await?;
+                spools = spool.has_room()?;
+            }
+        }
+    }
+}
+
+/// A queue of pieces in a file.
+struct Spool {
+    dir: PathBuf,
+    free_bytes_min: u64,
+    file: Option<Arc<File>>,
+    /// Offset and length of each piece.
+    pieces: VecDeque<(u64, usize)>,
+    end: u64,
+}
+
+impl Spool {
+    fn new(dir: PathBuf, free_bytes_min: u64) -> Self {
+        Self {
+            dir,
+            free_bytes_min,
+            file: None,
+            pieces: VecDeque::new(),
+            end: 0,
+        }
+    }
+
+    fn has_room(&self) -> io::Result<bool> {
+        let disk = rustix::fs::statvfs(&self.dir)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize) > self.free_bytes_min)
+    }
+
+    async fn push(&mut self, piece: &impl Message) -> io::Result<()> {
+        let file = if let Some(file) = &self.file {
+            Arc::clone(file)
+        } else {
+            tracing::info!(
+                "a compaction waits for a snapshot that is read slowly; copying the rest of it to a temporary file"
+            );
+            let dir = self.dir.clone();
+            let file = blocking(|| tempfile::tempfile_in(dir)).await??;
+            Arc::clone(self.file.insert(Arc::new(file)))
+        };
+        let (offset, bytes) = (self.end, piece.encode_to_vec());
+        self.pieces.push_back((offset, bytes.len()));
+        self.end += bytes.len() as u64;
+        let syncs = offset / UNSYNCED_BYTES_MAX < self.end / UNSYNCED_BYTES_MAX;
+        blocking(move || {
+            file.write_all_at(&bytes, offset)?;
+            if syncs { file.sync_data() } else { Ok(()) }
+        })
+        .await?
+    }
+
+    async fn pop<M: Message + Default>(&mut self) -> io::Result<Option<M>> {
+        let Some(((offset, length), file)) = self.pieces.pop_front().zip(self.file.clone()) else {
+            return Ok(None);
+        };
+        let read = blocking(move || {
+            let mut bytes = vec![0; length];
+            file.read_exact_at(&mut bytes, offset).map(|()| bytes)
+        });
+        Ok(Some(M::decode(Bytes::from(read.await??))?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PIECES: u64 = 100;
+
+    /// A reader takes a piece after each pause. Gives what it got, for how long the store was held, and the outcome.
+    async fn read(
+        pause: Duration,
+        compacting: bool,
+        free_bytes_min: u64,
+    ) -> (Vec<u64>, Duration, Result<(), GivenUp>) {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, source) = mpsc::channel(1);
+        let (reader, mut pieces) = mpsc::channel(1);
+        let began = Instant::now();
+        let held = async move {
+            for piece in 0..PIECES {
+                let _ = store.send(piece).await;
+            }
+            began.elapsed()
+        };
+        let got = async {
+            let mut got = Vec::new();
+            while let Some(piece) = pieces.recv().await {
+                got.push(piece);
+                tokio::time::sleep(pause).await;
+            }
+            got
+        };
+        let spool = Spool::new(dir.path().to_owned(), free_bytes_min);
+        tokio::join!(got, held, run(source, reader, spool, || compacting))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_gets_every_piece_and_lets_the_compaction_go() {
+        let (got, held, outcome) = read(Duration::from_secs(50), true, 0).await;
+        assert_eq!(got, (0..PIECES).collect::<Vec<_>>());
+        assert_eq!(held, COMPACTION_WAIT);
+        outcome.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_room_a_slow_reader_is_given_up_only_for_a_compaction() {
+        let (_, held, outcome) = read(Duration::from_secs(50), true, u64::MAX).await;
+        assert_eq!(held, COMPACTION_WAIT_MAX);
+        assert!(matches!(outcome, Err(GivenUp::TooSlow)));
+        let (got, ..) = read(Duration::from_secs(50), false, u64::MAX).await;
+        assert_eq!(got, (0..PIECES).collect::<Vec<_>>());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_takes_nothing_is_given_up() {
+        let (_, held, outcome) = read(2 * STALL_MAX, false, 0).await;
+        assert_eq!(held, STALL_MAX);
+        assert!(matches!(outcome, Err(GivenUp::Stalled)));
+    }
+}
