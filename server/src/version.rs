@@ -38,14 +38,13 @@ pub struct Version {
 }
 
 impl Version {
-    /// Of "3.7", "3.7.0" and the like.
+    /// Reads "3.7" or a semantic version: "3.7.0", "3.7.0-rc.1+build".
     pub fn parse(text: &str) -> Option<Self> {
-        let numbers: Option<Vec<u64>> = text.split('.').map(|part| part.parse().ok()).collect();
-        match numbers?.as_slice() {
-            [major, minor] | [major, minor, _] => Some(Self {
-                major: *major,
-                minor: *minor,
-            }),
+        let core = without_label(without_label(text, '+')?, '-')?;
+        let numbers: Option<Vec<u64>> = core.split('.').map(|part| part.parse().ok()).collect();
+        match numbers?[..] {
+            [major, minor] if core == text => Some(Self { major, minor }),
+            [major, minor, _] => Some(Self { major, minor }),
             _ => None,
         }
     }
@@ -73,6 +72,15 @@ impl Version {
     pub fn short(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }
+}
+
+/// Cuts off the pre-release or build label that follows `mark`. None when the label is malformed.
+fn without_label(text: &str, mark: char) -> Option<&str> {
+    let (rest, label) = text.split_once(mark).unwrap_or((text, ""));
+    let is_word = |word: &str| {
+        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    (label.is_empty() || label.split('.').all(is_word)).then_some(rest)
 }
 
 /// As it is stored.
@@ -269,10 +277,16 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_two_or_three_numbers() {
+    fn versions_are_two_numbers_or_semantic() {
         for (text, expected) in [
             ("3.7", Some("3.7.0")),
             ("3.7.3", Some("3.7.0")),
+            ("3.6.0-rc.1", Some("3.6.0")),
+            ("3.6.4+k3s-1", Some("3.6.0")),
+            ("3.6.0-alpha.0+git", Some("3.6.0")),
+            ("3.6-rc.1", None),
+            ("3.6.0-rc..1", None),
+            ("v3.6.0", None),
             ("3", None),
             ("3.x", None),
             ("3.7.3.1", None),
