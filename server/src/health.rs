@@ -2,7 +2,6 @@
 //!
 //! etcd: server/etcdserver/api/etcdhttp, and the access controller in server/embed/serve.go.
 
-use std::convert::Infallible;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,6 @@ use tonic::body::Body;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::rpc::Context;
-use crate::serve::HttpOnly;
 use crate::{logging, metrics};
 
 /// Which endpoints a listener has.
@@ -112,8 +110,13 @@ impl Http {
         }
     }
 
-    /// Answers on a client URL: without TLS only to known hosts, and with what browsers want to hear.
-    pub async fn answer<B>(&self, request: Request<B>, secure: bool) -> Reply {
+    /// Lets `answer` reply on a client URL: without TLS only under known host names, and with the headers of CORS.
+    pub async fn guard<B, F: Future<Output = Reply>>(
+        &self,
+        request: Request<B>,
+        secure: bool,
+        answer: impl FnOnce(Request<B>) -> F,
+    ) -> Reply {
         let host = host_name(&request);
         if !secure && !HttpAccess::allows(&self.access.hosts, &host) {
             tracing::warn!(%host, "rejecting HTTP request to prevent DNS rebinding attacks");
@@ -123,7 +126,7 @@ impl Http {
         let mut reply = if request.method() == Method::OPTIONS {
             Response::new(Body::default())
         } else {
-            self.serve(request, Endpoints::Client).await
+            answer(request).await
         };
         if let Some(origin) = origin {
             let headers = reply.headers_mut();
@@ -145,7 +148,7 @@ impl Http {
     }
 
     /// What is told to a browser about the page that asks.
-    fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
+    pub fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
         if HttpAccess::allows(&self.access.origins, "*") {
             return Some(header::HeaderValue::from_static("*"));
         }
@@ -161,6 +164,9 @@ impl Http {
             || path.starts_with("/livez")
             || path.starts_with("/readyz");
         let known = match endpoints {
+            Endpoints::Client if path == "/debug/requests" => {
+                logging::level() >= LevelFilter::DEBUG
+            }
             Endpoints::Client => health || matches!(path, "/version" | "/debug/vars"),
             Endpoints::Metrics => health,
             Endpoints::Peer => matches!(path, "/version" | "/members"),
@@ -168,7 +174,8 @@ impl Http {
         if !known {
             return not_found();
         }
-        if request.method() != Method::GET {
+        let any_method = matches!(path, "/metrics" | "/debug/requests");
+        if !any_method && request.method() != Method::GET {
             let mut reply = text(
                 StatusCode::METHOD_NOT_ALLOWED,
                 "Method Not Allowed\n".to_owned(),
@@ -188,6 +195,7 @@ impl Http {
                     Body::new(Full::new(Bytes::from(metrics::render(&self.context))));
                 reply
             }
+            "/debug/requests" => text(StatusCode::OK, metrics::grpc::summary()),
             "/debug/vars" => json(
                 StatusCode::OK,
                 format!("{{\"version\": \"{API_VERSION}\"}}\n"),
@@ -268,6 +276,11 @@ impl Http {
             .unwrap_or_else(|| "not_decided".to_owned());
         let own = env!("CARGO_PKG_VERSION");
         let storage = self.context.cluster.storage_version();
+        let storage = if storage.is_empty() {
+            "unknown"
+        } else {
+            &storage
+        };
         format!(
             r#"{{"etcdserver":"{API_VERSION}","etcdcluster":"{cluster}","storage":"{storage}","ballast":"{own}"}}"#
         )
@@ -485,23 +498,6 @@ fn reply(status: StatusCode, content_type: &'static str, body: String) -> Reply 
         header::HeaderValue::from_static("nosniff"),
     );
     reply
-}
-
-/// HTTP alone, without gRPC.
-pub async fn serve_http_only(
-    only: HttpOnly,
-    request: Request<hyper::body::Incoming>,
-) -> Result<Reply, Infallible> {
-    let HttpOnly {
-        http,
-        endpoints,
-        secure,
-    } = only;
-    Ok(match endpoints {
-        Endpoints::Client => http.answer(request, secure).await,
-        Endpoints::Metrics => http.answer_operator(request).await,
-        Endpoints::Peer => http.serve(request, endpoints).await,
-    })
 }
 
 #[cfg(test)]

@@ -30,12 +30,11 @@ use crate::rpc::budget::Budget;
 use crate::rpc::header::Headers;
 use crate::rpc::kv::WideReads;
 use crate::rpc::members::MemberRules;
-use crate::rpc::mux::Mux;
 use crate::rpc::peer::PeerMux;
 use crate::rpc::{Context, Limits, RequestIds, WholeReads};
 use crate::serve::room::{Room, TooFewFiles};
 use crate::serve::stream::Security;
-use crate::serve::{Connections, HttpOnly, Listener, Served};
+use crate::serve::{Connections, Listener, Routes, Served};
 use crate::spans::Exporting;
 use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
@@ -349,7 +348,7 @@ impl Node {
         http: &Arc<Http>,
     ) {
         let split = !config.listen_client_http_urls.is_empty();
-        let mux = Mux::new(&self.context, (!split).then(|| Arc::clone(http)));
+        let routes = Routes::new(&self.context, http, config);
         let settings = Connections {
             concurrent_streams_max: config.concurrent_streams_max,
             keepalive_interval: config.keepalive_interval,
@@ -363,12 +362,8 @@ impl Node {
         } in listeners.0
         {
             let served = match traffic {
-                Traffic::Grpc => Served::Grpc(Box::new(mux.clone())),
-                Traffic::Http(endpoints) => Served::HttpOnly(HttpOnly {
-                    http: Arc::clone(http),
-                    endpoints,
-                    secure: false,
-                }),
+                Traffic::Grpc => Served::Grpc(Arc::clone(&routes)),
+                Traffic::Http(endpoints) => Served::HttpOnly(Arc::clone(&routes), endpoints),
             };
             let serving = listener.serve(
                 served,

@@ -4,36 +4,34 @@
 
 pub mod pings;
 pub mod room;
+mod route;
 pub mod stream;
+mod tcp;
 
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::Either;
-use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use socket2::{Domain, Protocol, Type};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
-use tower::Service;
 
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::urls::{Endpoint, Url};
 use crate::gather::{self, Gather};
-use crate::health::{self, Endpoints, Http};
-use crate::rpc::mux::{Mux, Remote};
-use crate::rpc::peer::PeerMux;
+use crate::rpc::mux::Remote;
 use crate::tasks::Tasks;
 use pings::Calm;
 use room::Room;
+use route::Client;
+pub use route::{Routes, Served};
 use stream::{Security, Socket, Stream};
 
-const BACKLOG: i32 = 1024;
+/// The headers of one HTTP/2 request: grpc-go's limit.
+const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
+/// The head of one HTTP/1 request: the limit of Go's HTTP server.
+const HTTP1_HEAD_BYTES_MAX: usize = 1024 * 1024 + 4096;
 /// Room for a few of the largest requests in flight on one stream, and several streams on a connection.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// A piece of a snapshot fits: each frame is a system call on both sides.
@@ -63,36 +61,6 @@ pub struct Connections {
     pub keepalive_min_time: Option<Duration>,
 }
 
-/// What is served on a listener.
-#[derive(Clone, Debug)]
-pub enum Served {
-    /// gRPC, and HTTP unless it has listeners of its own.
-    Grpc(Box<Mux>),
-    HttpOnly(HttpOnly),
-    /// What members ask each other.
-    Peer(Box<PeerMux>),
-}
-
-/// HTTP alone.
-#[derive(Clone, Debug)]
-pub struct HttpOnly {
-    pub http: Arc<Http>,
-    pub endpoints: Endpoints,
-    /// Of one client.
-    pub secure: bool,
-}
-
-impl Served {
-    /// What one client is served.
-    fn of(self, remote: Remote, secure: bool) -> Self {
-        match self {
-            Served::Grpc(mux) => Served::Grpc(Box::new(mux.of(remote, secure))),
-            Served::HttpOnly(only) => Served::HttpOnly(HttpOnly { secure, ..only }),
-            other @ Served::Peer(_) => other,
-        }
-    }
-}
-
 impl Listener {
     pub fn bind(url: &Url, config: &Config) -> std::io::Result<Self> {
         let endpoint = url
@@ -104,26 +72,7 @@ impl Listener {
                 let _ = std::fs::remove_file(&path);
                 Ok(Listener::Unix(UnixListener::bind(path)?))
             }
-            Endpoint::Tcp { host, port } => {
-                let address: SocketAddr = (host.as_str(), port)
-                    .to_socket_addrs()?
-                    .find(|address| host != "localhost" || address.is_ipv4())
-                    .ok_or_else(|| std::io::Error::from(std::io::ErrorKind::AddrNotAvailable))?;
-                let socket = socket2::Socket::new(
-                    Domain::for_address(address),
-                    Type::STREAM,
-                    Some(Protocol::TCP),
-                )?;
-                // Go's listeners have it always: a restart must not wait for old connections.
-                socket.set_reuse_address(true)?;
-                if config.reuse_port {
-                    socket.set_reuse_port(true)?;
-                }
-                socket.set_nonblocking(true)?;
-                socket.bind(&address.into())?;
-                socket.listen(BACKLOG)?;
-                Ok(Listener::Tcp(TcpListener::from_std(socket.into())?))
-            }
+            Endpoint::Tcp { host, port } => tcp::listen(&host, port, config).map(Listener::Tcp),
         }
     }
 
@@ -154,8 +103,7 @@ impl Listener {
                             opened = Stream::open(socket, security) => opened,
                         };
                         if let Some(stream) = opened {
-                            let served = served.of(remote, stream.is_secure());
-                            connection(stream, served, settings, stop).await;
+                            connection(stream, remote, served, settings, stop).await;
                         }
                     });
                 }
@@ -181,12 +129,16 @@ impl Listener {
 
 async fn connection(
     stream: Stream,
+    remote: Remote,
     served: Served,
     settings: Connections,
     stop: CancellationToken,
 ) {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .max_buf_size(HTTP1_HEAD_BYTES_MAX);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -200,20 +152,19 @@ async fn connection(
         .keep_alive_timeout(settings.keepalive_timeout);
     if matches!(served, Served::Peer(_)) {
         builder.http2().max_frame_size(PEER_FRAME_BYTES);
+    } else {
+        builder.http2().max_header_list_size(METADATA_BYTES_MAX);
     }
-    let service = service_fn(move |request: hyper::Request<Incoming>| match &served {
-        Served::Grpc(mux) => Either::Left(mux.clone().call(request)),
-        Served::HttpOnly(only) => {
-            Either::Right(health::serve_http_only(only.clone(), request).boxed())
-        }
-        Served::Peer(mux) => Either::Right(mux.clone().call(request)),
-    });
+    let client = Client {
+        remote,
+        secure: stream.is_secure(),
+    };
+    let ping_min_time = settings
+        .keepalive_min_time
+        .filter(|_| served.limits_pings(&client));
+    let service = service_fn(move |request| served.answer(request, &client));
     let stream = Gather::new(stream);
-    let calm = Calm::new(
-        stream.clone(),
-        Clock::default(),
-        settings.keepalive_min_time,
-    );
+    let calm = Calm::new(stream.clone(), Clock::default(), ping_min_time);
     let connection = builder.serve_connection(TokioIo::new(calm), service);
     let outcome = gather::drive(stream, async {
         tokio::pin!(connection);

@@ -252,6 +252,25 @@ pub fn method(service: &str, name: &str) -> Option<&'static Method> {
     METHODS[at].iter().find(|method| method.name == name)
 }
 
+/// The page `/debug/requests`: for each method that was called, how many calls are open and how the others ended.
+pub fn summary() -> String {
+    let mut page = String::from("gRPC calls since the start, by method\n");
+    for method in METHODS
+        .iter()
+        .flatten()
+        .filter(|method| method.started.get() > 0)
+    {
+        let ended: Vec<u64> = method.handled.iter().map(IntCounter::get).collect();
+        let active = method.started.get().saturating_sub(ended.iter().sum());
+        page += &format!("/{}/{} active={active}", method.service, method.name);
+        for (code, count) in CODES.iter().zip(ended).filter(|(_, count)| *count > 0) {
+            page += &format!(" {code}={count}");
+        }
+        page.push('\n');
+    }
+    page
+}
+
 /// Makes all series; with `extensive` also how long calls take.
 pub(super) fn start(extensive: bool) {
     LazyLock::force(&METHODS);

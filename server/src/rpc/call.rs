@@ -201,11 +201,7 @@ impl Future for Handling {
         if call.method.kind == Kind::Unary {
             call.method.sent.inc();
             call.handled(Code::Ok);
-            let mut response = response;
-            return Poll::Ready(Ok(match response.extensions_mut().remove::<Share>() {
-                Some(share) => response.map(|body| Body::new(HeldBody::new(body, share))),
-                None => response,
-            }));
+            return Poll::Ready(Ok(within_budget(response)));
         }
         let method = call.method;
         Poll::Ready(Ok(response.map(|body| {
@@ -213,6 +209,15 @@ impl Future for Handling {
                 call.handled(code);
             }))
         })))
+    }
+}
+
+/// Makes the body of a large response hold its share of the budget. The share stays among the extensions, which go when the headers
+/// are sent, so that a layer that recodes the body can do the same for the new one.
+pub fn within_budget(response: Response<Body>) -> Response<Body> {
+    match response.extensions().get::<Share>().cloned() {
+        Some(share) => response.map(|body| Body::new(HeldBody::new(body, share))),
+        None => response,
     }
 }
 

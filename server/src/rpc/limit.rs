@@ -12,7 +12,13 @@ use tonic::Status;
 
 use crate::metrics::grpc::{Method, RECEIVED_BYTES};
 
-const FRAME_HEADER_BYTES: usize = 5;
+pub(super) const FRAME_HEADER_BYTES: usize = 5;
+
+pub(super) fn too_large(length: usize, bytes_max: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({length} vs. {bytes_max})"
+    ))
+}
 
 /// Follows the messages in a gRPC body, however it is cut.
 #[derive(Clone, Debug, Default)]
@@ -86,9 +92,7 @@ impl<B> LimitedBody<B> {
         let (bytes_max, method) = (self.message_bytes_max, self.method);
         self.follower.try_follow(data, |length| {
             if length > bytes_max {
-                return Err(Status::resource_exhausted(format!(
-                    "grpc: received message larger than max ({length} vs. {bytes_max})"
-                )));
+                return Err(too_large(length, bytes_max));
             }
             if let Some(method) = method {
                 method.received.inc();

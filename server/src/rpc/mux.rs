@@ -1,4 +1,4 @@
-//! One port for all: gRPC by service name, and what is not gRPC to the HTTP handler.
+//! Hands each gRPC call to its service, after the checks that all calls share.
 //!
 //! A match on the path instead of a router: it is on the way of every request.
 
@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use ballast_api::error::Error;
@@ -14,7 +13,8 @@ use ballast_api::etcdserverpb::{
     auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
     lease_server::LeaseServer, maintenance_server::MaintenanceServer,
 };
-use http::{Request, Response, header::CONTENT_TYPE};
+use futures::TryFutureExt;
+use http::{Request, Response};
 use hyper::body::Incoming;
 use tokio::sync::watch;
 use tonic::Status;
@@ -26,20 +26,20 @@ use super::Context;
 use super::auth::AuthService;
 use super::call::{Call, Handling};
 use super::cluster::ClusterService;
-use super::http2_debug;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::limit::LimitedBody;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
+use super::{gzip, http2_debug};
 use crate::cluster::Cluster;
-use crate::health::Http;
 use crate::metrics;
 use crate::raft::node::RaftStatus;
 use crate::watch::Speaker;
 
 /// Metadata of a client that would rather be refused than served by a member without a leader.
 const REQUIRE_LEADER: &str = "hasleader";
+const API_VERSION: &str = "client-api-version";
 /// What gRPC itself adds to `--max-request-bytes` in etcd.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
@@ -55,8 +55,11 @@ type Answering = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>>
 /// The client at the other end; None for a socket file.
 pub type Remote = Option<SocketAddr>;
 
-/// Everything served on a client port. Cloned per connection.
-#[derive(Clone, Debug)]
+/// The body of a call: as the connection delivers it, or recoded.
+pub type RequestBody = http_body_util::Either<Incoming, Body>;
+
+/// All gRPC services for clients.
+#[derive(Debug)]
 pub struct Mux {
     kv: KvServer<KvService>,
     watch: WatchService,
@@ -65,18 +68,14 @@ pub struct Mux {
     maintenance: MaintenanceServer<MaintenanceService>,
     auth: AuthServer<AuthService>,
     health: HealthServer<tonic_health::server::HealthService>,
-    /// None when HTTP has listeners of its own.
-    http: Option<Arc<Http>>,
     leadership: watch::Receiver<RaftStatus>,
     members: Arc<Cluster>,
     message_bytes_max: usize,
     slow_after: Duration,
-    remote: Remote,
-    secure: bool,
 }
 
 impl Mux {
-    pub fn new(context: &Arc<Context>, http: Option<Arc<Http>>) -> Self {
+    pub fn new(context: &Arc<Context>) -> Self {
         let share = || Arc::clone(context);
         let any = usize::MAX;
         Self {
@@ -98,43 +97,28 @@ impl Mux {
             health: HealthServer::new(tonic_health::server::HealthService::from_health_reporter(
                 tonic_health::server::HealthReporter::new(),
             )),
-            http,
             leadership: context.raft.changes(),
             members: Arc::clone(&context.cluster),
             message_bytes_max: context.limits.request_bytes_max + GRPC_OVERHEAD_BYTES,
             slow_after: context.limits.slow_request,
-            remote: None,
-            secure: false,
         }
     }
 
-    /// The same for the connection of one client.
-    #[must_use]
-    pub fn of(self, remote: Remote, secure: bool) -> Self {
-        Self {
-            remote,
-            secure,
-            ..self
+    pub fn answer(&self, mut request: Request<RequestBody>, remote: Remote) -> Handling {
+        match gzip::take_encoding(request.headers_mut()) {
+            Ok(false) => self.answer_plain(request, remote),
+            Ok(true) => {
+                let limit = self.message_bytes_max;
+                let request =
+                    request.map(|body| RequestBody::Right(gzip::inflate(Body::new(body), limit)));
+                let answering = self.answer_plain(request, remote).map_ok(gzip::compress);
+                Handling::new(Box::pin(answering), None)
+            }
+            Err(status) => Handling::new(refuse(status), None),
         }
     }
 
-    fn answer(&mut self, request: Request<Incoming>) -> Handling {
-        let grpc = request
-            .headers()
-            .get(CONTENT_TYPE)
-            .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-        if !grpc {
-            let Some(http) = self.http.clone() else {
-                let mut refusal = Response::new(Body::default());
-                *refusal.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
-                return Handling::new(Box::pin(async { Ok(refusal) }), None);
-            };
-            let secure = self.secure;
-            return Handling::new(
-                Box::pin(async move { Ok(http.answer(request, secure).await) }),
-                None,
-            );
-        }
+    fn answer_plain(&self, request: Request<RequestBody>, remote: Remote) -> Handling {
         http2_debug::tell(request.uri());
         let path = request.uri().path();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
@@ -143,52 +127,46 @@ impl Mux {
         };
         let method = metrics::grpc::method(service, method);
         metrics::count_client(request.headers(), method);
-        let call = method
-            .map(|method| Call::begin(method, request.headers(), self.remote, self.slow_after));
+        let call =
+            method.map(|method| Call::begin(method, request.headers(), remote, self.slow_after));
         let limit = self.message_bytes_max;
         let request = request.map(|body| LimitedBody::new(body, limit, method));
         Handling::new(self.serve(request), call)
     }
 
-    fn serve(&mut self, request: Request<LimitedBody<Incoming>>) -> Answering {
+    fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> Answering {
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         let requires_leader = request
             .headers()
             .get(REQUIRE_LEADER)
             .is_some_and(|value| value == "true");
         if !LEARNERS_TOO.contains(&request.uri().path()) && self.members.is_learner() {
-            return Box::pin(async { Ok(Status::from(Error::NotSupportedForLearner).into_http()) });
+            return refuse(Error::NotSupportedForLearner.into());
+        }
+        let version = request.headers().get(API_VERSION);
+        if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
+            return refuse(Error::InvalidClientAPIVersion.into());
         }
         if requires_leader && self.leadership.borrow().leader == 0 {
-            return Box::pin(async { Ok(Status::from(Error::NoLeader).into_http()) });
+            return refuse(Error::NoLeader.into());
         }
         match service {
-            "etcdserverpb.KV" => self.kv.call(request),
-            "etcdserverpb.Lease" => self.lease.call(request),
-            "etcdserverpb.Watch" => self.watch.call(request),
-            "etcdserverpb.Maintenance" => self.maintenance.call(request),
-            "etcdserverpb.Cluster" => self.cluster.call(request),
-            "etcdserverpb.Auth" => self.auth.call(request),
-            "grpc.health.v1.Health" => self.health.call(request),
+            "etcdserverpb.KV" => self.kv.clone().call(request),
+            "etcdserverpb.Lease" => self.lease.clone().call(request),
+            "etcdserverpb.Watch" => self.watch.clone().call(request),
+            "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
+            "etcdserverpb.Cluster" => self.cluster.clone().call(request),
+            "etcdserverpb.Auth" => self.auth.clone().call(request),
+            "grpc.health.v1.Health" => self.health.clone().call(request),
             _ => unknown(format!("unknown service {service}")),
         }
     }
 }
 
-impl Service<Request<Incoming>> for Mux {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Handling;
-
-    fn poll_ready(&mut self, _: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Incoming>) -> Handling {
-        self.answer(request)
-    }
+fn unknown(text: String) -> Answering {
+    refuse(Status::unimplemented(text))
 }
 
-fn unknown(text: String) -> Answering {
-    Box::pin(async move { Ok(Status::unimplemented(text).into_http()) })
+fn refuse(status: Status) -> Answering {
+    Box::pin(async move { Ok(status.into_http()) })
 }

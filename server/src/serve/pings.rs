@@ -46,7 +46,7 @@ pub struct Calm<S> {
     io: S,
     clock: Clock,
     min_time: Option<Duration>,
-    /// How much of the preface was seen; None for a client that speaks something else.
+    /// How much of the preface was seen; None when frames are not followed: there is no limit, or the client speaks HTTP/1.
     preface: Option<usize>,
     inbound: Frames,
     outbound: Frames,
@@ -55,7 +55,7 @@ pub struct Calm<S> {
     newest: u32,
     last_ping: Option<Instant>,
     strikes: u32,
-    /// Something was sent since the last ping: whoever gets data may well ask how far away we are.
+    /// Something was sent since the last ping: clients then ping to measure the round trip, which is allowed.
     sent: bool,
     /// The last words of this connection, as far as they are not written yet; empty once all is said.
     farewell: Option<Vec<u8>>,
@@ -123,7 +123,7 @@ impl<S> Calm<S> {
             io,
             clock,
             min_time,
-            preface: Some(0),
+            preface: min_time.map(|_| 0),
             inbound: Frames::default(),
             outbound: Frames::default(),
             open: HashSet::new(),
@@ -164,7 +164,6 @@ impl<S> Calm<S> {
     }
 
     fn pinged(&mut self) {
-        // Peers ping as they need to.
         let Some(min_time) = self.min_time else {
             return;
         };
@@ -254,7 +253,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Calm<S> {
             buf.set_filled(before);
         }
         if !this.outbound.between() {
-            // Whoever writes the rest of that frame wakes this.
+            // Writing the rest of that frame wakes this.
             return Poll::Pending;
         }
         // To the library this is the client's end.

@@ -59,7 +59,12 @@ impl Socket {
     /// The other end; None for a socket file.
     pub fn remote(&self) -> Option<SocketAddr> {
         match self {
-            Socket::Tcp(stream) => stream.peer_addr().ok(),
+            Socket::Tcp(stream) => {
+                // A socket for both families shows IPv4 clients as ::ffff:a.b.c.d.
+                let mut remote = stream.peer_addr().ok()?;
+                remote.set_ip(remote.ip().to_canonical());
+                Some(remote)
+            }
             Socket::Unix(_) | Socket::Other(_) => None,
         }
     }

@@ -1,0 +1,106 @@
+//! Takes a gRPC body apart into whole messages and puts messages together, for the layers that recode them: gzip and the JSON gateway.
+//!
+//! Ordinary calls do not come here: tonic decodes them straight from the connection.
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::HeaderMap;
+use http_body_util::BodyExt;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::limit::{FRAME_HEADER_BYTES, too_large};
+
+/// A larger message is recoded on a blocking thread, so that it does not delay other calls.
+const INLINE_BYTES_MAX: usize = 16 * 1024;
+
+/// What a gRPC body consists of.
+#[derive(Debug)]
+pub enum Part {
+    Message { compressed: bool, bytes: Bytes },
+    Trailers(HeaderMap),
+}
+
+/// Reads a body part by part.
+#[derive(Debug)]
+pub struct Reader {
+    body: Body,
+    buffer: BytesMut,
+    message_bytes_max: usize,
+}
+
+impl Reader {
+    pub fn new(body: Body, message_bytes_max: usize) -> Self {
+        Self {
+            body,
+            buffer: BytesMut::new(),
+            message_bytes_max,
+        }
+    }
+
+    /// None at the end of the body.
+    pub async fn next(&mut self) -> Result<Option<Part>, Status> {
+        loop {
+            if let Some(message) = self.take_message()? {
+                return Ok(Some(message));
+            }
+            let Some(frame) = self.body.frame().await else {
+                if self.buffer.is_empty() {
+                    return Ok(None);
+                }
+                return Err(Status::internal("unexpected EOF"));
+            };
+            match frame?.into_data() {
+                Ok(data) => self.buffer.extend_from_slice(&data),
+                Err(frame) => return Ok(frame.into_trailers().ok().map(Part::Trailers)),
+            }
+        }
+    }
+
+    fn take_message(&mut self) -> Result<Option<Part>, Status> {
+        let Some(&[flag, length @ ..]) = self.buffer.first_chunk::<FRAME_HEADER_BYTES>() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(length) as usize;
+        if length > self.message_bytes_max {
+            return Err(too_large(length, self.message_bytes_max));
+        }
+        if flag > 1 {
+            return Err(Status::internal(format!(
+                "grpc: received unexpected payload format {flag}"
+            )));
+        }
+        if self.buffer.len() < FRAME_HEADER_BYTES + length {
+            return Ok(None);
+        }
+        self.buffer.advance(FRAME_HEADER_BYTES);
+        let bytes = self.buffer.split_to(length).freeze();
+        if self.buffer.is_empty() {
+            // An idle stream must not keep the memory of its largest message.
+            self.buffer = BytesMut::new();
+        }
+        Ok(Some(Part::Message {
+            compressed: flag == 1,
+            bytes,
+        }))
+    }
+}
+
+/// A message with gRPC's five bytes in front.
+pub fn framed(compressed: bool, message: &[u8]) -> Bytes {
+    let length = (message.len() as u32).to_be_bytes();
+    [&[u8::from(compressed)], &length[..], message]
+        .concat()
+        .into()
+}
+
+/// Runs `work` on a message, on a blocking thread if the message is large.
+pub async fn recode(
+    message: Bytes,
+    work: impl FnOnce(Bytes) -> Result<Bytes, Status> + Send + 'static,
+) -> Result<Bytes, Status> {
+    if message.len() <= INLINE_BYTES_MAX {
+        return work(message);
+    }
+    let done = tokio::task::spawn_blocking(move || work(message)).await;
+    done.map_err(|_| ballast_api::error::Error::Stopped)?
+}
