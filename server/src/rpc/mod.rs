@@ -12,6 +12,7 @@ pub mod budget;
 pub mod call;
 pub mod check;
 pub mod cluster;
+pub mod deadline;
 mod gzip;
 pub mod header;
 mod http2_debug;

@@ -31,9 +31,9 @@ use super::lease::LeaseService;
 use super::limit::LimitedBody;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
-use super::{gzip, http2_debug};
+use super::{deadline, gzip, http2_debug};
 use crate::cluster::Cluster;
-use crate::metrics;
+use crate::metrics::{self, grpc::Kind};
 use crate::raft::node::RaftStatus;
 use crate::watch::Speaker;
 
@@ -50,7 +50,8 @@ const LEARNERS_TOO: [&str; 3] = [
     "/etcdserverpb.Maintenance/Snapshot",
 ];
 
-type Answering = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+pub(super) type Answering =
+    Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// The client at the other end; None for a socket file.
 pub type Remote = Option<SocketAddr>;
@@ -131,7 +132,16 @@ impl Mux {
             method.map(|method| Call::begin(method, request.headers(), remote, self.slow_after));
         let limit = self.message_bytes_max;
         let request = request.map(|body| LimitedBody::new(body, limit, method));
-        Handling::new(self.serve(request), call)
+        let timeout = request
+            .headers()
+            .get(&deadline::TIMEOUT)
+            .and_then(deadline::parse);
+        let mut answering = self.serve(request);
+        if let Some(timeout) = timeout {
+            let streams = method.is_some_and(|method| method.kind != Kind::Unary);
+            answering = deadline::limit(answering, timeout, streams);
+        }
+        Handling::new(answering, call)
     }
 
     fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> Answering {

@@ -1,0 +1,93 @@
+//! Ends a call when its `grpc-timeout` has passed, also for a client that does not reset the stream itself.
+//!
+//! etcd: grpc-go gives each handler a context with that deadline.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body::{Body as _, Frame};
+use tokio::time::{Instant, Sleep};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::mux::Answering;
+use crate::clock::Clock;
+
+pub static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
+/// Reads a number and a unit, such as `250m`.
+pub fn parse(value: &HeaderValue) -> Option<Duration> {
+    let (unit, count) = value.as_bytes().split_last()?;
+    let count = u64::from(str::from_utf8(count).ok()?.parse::<u32>().ok()?);
+    Some(match unit {
+        b'H' => Duration::from_secs(count * 3600),
+        b'M' => Duration::from_secs(count * 60),
+        b'S' => Duration::from_secs(count),
+        b'm' => Duration::from_millis(count),
+        b'u' => Duration::from_micros(count),
+        b'n' => Duration::from_nanos(count),
+        _ => return None,
+    })
+}
+
+/// Limits the wait for the answer and, if the call `streams`, the answer itself.
+pub(super) fn limit(answering: Answering, timeout: Duration, streams: bool) -> Answering {
+    let end = Instant::from_std(Clock::default().now()) + timeout;
+    Box::pin(async move {
+        Ok(match tokio::time::timeout_at(end, answering).await {
+            Ok(Ok(response)) if streams && !response.body().is_end_stream() => {
+                let end = Box::pin(tokio::time::sleep_until(end));
+                response.map(|body| {
+                    Body::new(LimitedStream {
+                        body: Some(body),
+                        end,
+                    })
+                })
+            }
+            Ok(Ok(response)) => response,
+            Err(_) => exceeded().into_http(),
+        })
+    })
+}
+
+fn exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
+}
+
+struct LimitedStream {
+    /// None after the trailers.
+    body: Option<Body>,
+    end: Pin<Box<Sleep>>,
+}
+
+impl http_body::Body for LimitedStream {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let Some(body) = &mut this.body else {
+            return Poll::Ready(None);
+        };
+        let frame = if this.end.as_mut().poll(cx).is_ready() {
+            let mut trailers = HeaderMap::new();
+            Some(
+                exceeded()
+                    .add_header(&mut trailers)
+                    .map(|()| Frame::trailers(trailers)),
+            )
+        } else {
+            ready!(Pin::new(body).poll_frame(cx))
+        };
+        if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
+            this.body = None;
+        }
+        Poll::Ready(frame)
+    }
+}
