@@ -2,6 +2,8 @@
 //!
 //! etcd: server/embed/{etcd,serve}.go.
 
+mod authority;
+mod frame;
 pub mod pings;
 pub mod room;
 mod route;
@@ -22,6 +24,7 @@ use crate::config::urls::{Endpoint, Url};
 use crate::gather::{self, Gather};
 use crate::rpc::mux::Remote;
 use crate::tasks::Tasks;
+use authority::AnyAuthority;
 use pings::Calm;
 use room::Room;
 use route::Client;
@@ -150,7 +153,8 @@ async fn connection(
         .max_local_error_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(settings.keepalive_interval)
         .keep_alive_timeout(settings.keepalive_timeout);
-    if matches!(served, Served::Peer(_)) {
+    let of_peer = matches!(served, Served::Peer(_));
+    if of_peer {
         builder.http2().max_frame_size(PEER_FRAME_BYTES);
     } else {
         builder.http2().max_header_list_size(METADATA_BYTES_MAX);
@@ -165,7 +169,8 @@ async fn connection(
     let service = service_fn(move |request| served.answer(request, &client));
     let stream = Gather::new(stream);
     let calm = Calm::new(stream.clone(), Clock::default(), ping_min_time);
-    let connection = builder.serve_connection(TokioIo::new(calm), service);
+    let io = TokioIo::new(AnyAuthority::new(calm, !of_peer));
+    let connection = builder.serve_connection(io, service);
     let outcome = gather::drive(stream, async {
         tokio::pin!(connection);
         tokio::select! {

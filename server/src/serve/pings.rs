@@ -19,17 +19,11 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::frame::{
+    DATA, FRAME_HEADER_BYTES, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, frame,
+};
 use crate::clock::Clock;
 
-/// What a client of HTTP/2 sends first. Anything else is HTTP/1, which has no pings.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEADER_BYTES: usize = 9;
-
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
 /// END_STREAM of DATA and HEADERS, ACK of PING.
 const FLAG_ONE: u8 = 1;
 const ENHANCE_YOUR_CALM: u32 = 0xb;
@@ -69,14 +63,6 @@ struct Frames {
     payload_left: usize,
 }
 
-/// What matters of a frame's header.
-#[derive(Clone, Copy, Debug)]
-struct Frame {
-    kind: u8,
-    flags: u8,
-    stream: u32,
-}
-
 impl Frames {
     fn follow(&mut self, mut data: &[u8], mut seen: impl FnMut(Frame)) {
         while !data.is_empty() {
@@ -92,13 +78,9 @@ impl Frames {
             data = &data[step..];
             if self.header_len == FRAME_HEADER_BYTES {
                 self.header_len = 0;
-                let [a, b, c, kind, flags, stream @ ..] = self.header;
-                self.payload_left = u32::from_be_bytes([0, a, b, c]) as usize;
-                seen(Frame {
-                    kind,
-                    flags,
-                    stream: u32::from_be_bytes(stream) & 0x7fff_ffff,
-                });
+                let frame = Frame::parse(&self.header);
+                self.payload_left = frame.payload_bytes;
+                seen(frame);
             }
         }
     }
@@ -212,13 +194,12 @@ impl<S> Calm<S> {
 }
 
 fn goaway(newest: u32) -> Vec<u8> {
-    let length = (8 + REASON.len()) as u32;
-    let mut frame = length.to_be_bytes()[1..].to_vec();
-    frame.extend([GOAWAY, 0, 0, 0, 0, 0]);
-    frame.extend(newest.to_be_bytes());
-    frame.extend(ENHANCE_YOUR_CALM.to_be_bytes());
-    frame.extend(REASON);
-    frame
+    let payload = [
+        &newest.to_be_bytes(),
+        &ENHANCE_YOUR_CALM.to_be_bytes(),
+        REASON,
+    ];
+    frame(GOAWAY, 0, 0, &payload.concat())
 }
 
 impl<S: AsyncWrite + Unpin> Calm<S> {
@@ -324,14 +305,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Calm<S> {
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-        let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
-        frame.extend([kind, flags]);
-        frame.extend(stream.to_be_bytes());
-        frame.extend(payload);
-        frame
-    }
 
     fn ping() -> Vec<u8> {
         frame(PING, 0, 0, &[7; 8])

@@ -1,0 +1,169 @@
+//! Removes an invalid `:authority` from an HPACK block (RFC 7541) without decoding the other fields.
+//!
+//! The client may have added the removed field to its dynamic table, and the library's table then lacks that entry. So references to it
+//! are removed too, and references to older entries are renumbered. Sizes and evictions need no tracking: entries are numbered from the
+//! newest, and a table that gets a subset of the client's entries keeps each at least as long as the client's does.
+
+use std::borrow::Cow;
+
+use httlib_huffman::DecoderSpeed;
+use http::uri::Authority;
+
+/// The static table's `:authority`, whose value is empty.
+const AUTHORITY_INDEX: usize = 1;
+const FIRST_DYNAMIC_INDEX: usize = 62;
+/// ":authority" in Huffman's code, in which a text has only one form.
+const AUTHORITY_CODED: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+/// Longer than any host name with a port, so not worth decoding.
+const AUTHORITY_BYTES_MAX: usize = 1024;
+
+/// The client's dynamic table, one bit for each entry, the newest lowest. Its 4096 bytes hold at most 128 entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Table {
+    authorities: u128,
+    removed: u128,
+}
+
+/// What becomes of one field.
+enum Edit<'a> {
+    Keep,
+    Remove,
+    /// The bits of `mask` begin the index; `literal` follows it.
+    Renumber {
+        mask: u8,
+        index: usize,
+        literal: &'a [u8],
+    },
+}
+
+impl Table {
+    /// The block as the library is to see it, borrowed if nothing changes. None when it is malformed.
+    pub(super) fn filter<'a>(&mut self, block: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let mut out = Vec::new();
+        let (mut rest, mut copied) = (block, 0);
+        while !rest.is_empty() {
+            let start = block.len() - rest.len();
+            let edit = self.field(&mut rest)?;
+            if matches!(edit, Edit::Keep) {
+                continue;
+            }
+            out.extend_from_slice(&block[copied..start]);
+            copied = block.len() - rest.len();
+            if let Edit::Renumber {
+                mask,
+                index,
+                literal,
+            } = edit
+            {
+                write_integer(&mut out, block[start] & !mask, mask, index);
+                out.extend_from_slice(literal);
+            }
+        }
+        if copied == 0 {
+            return Some(Cow::Borrowed(block));
+        }
+        out.extend_from_slice(&block[copied..]);
+        Some(Cow::Owned(out))
+    }
+
+    fn field<'a>(&mut self, rest: &mut &'a [u8]) -> Option<Edit<'a>> {
+        let (mask, has_value, inserts) = match rest.first()? {
+            0x80.. => (0x7f, false, false),
+            0x40.. => (0x3f, true, true),
+            // A new size of the table.
+            0x20.. => return read_integer(rest, 0x1f).map(|_| Edit::Keep),
+            _ => (0x0f, true, false),
+        };
+        let asked = read_integer(rest, mask)?;
+        let (index, mut is_authority) = self.look_up(asked)?;
+        let after_index = *rest;
+        let remove = if has_value {
+            if asked == 0 {
+                is_authority = matches!(
+                    read_text(rest)?,
+                    (false, b":authority") | (true, AUTHORITY_CODED)
+                );
+            }
+            let (coded, value) = read_text(rest)?;
+            is_authority && !is_valid(coded, value)
+        } else {
+            index == AUTHORITY_INDEX
+        };
+        if inserts {
+            self.authorities = self.authorities << 1 | u128::from(is_authority);
+            self.removed = self.removed << 1 | u128::from(remove);
+        }
+        Some(if remove {
+            Edit::Remove
+        } else if index == asked {
+            Edit::Keep
+        } else {
+            let literal = &after_index[..after_index.len() - rest.len()];
+            Edit::Renumber {
+                mask,
+                index,
+                literal,
+            }
+        })
+    }
+
+    /// The library's index for the client's, and whether the entry is an authority. A removed entry maps to the static one.
+    fn look_up(&self, index: usize) -> Option<(usize, bool)> {
+        let Some(age) = index.checked_sub(FIRST_DYNAMIC_INDEX) else {
+            return Some((index, index == AUTHORITY_INDEX));
+        };
+        let bit = 1u128.checked_shl(u32::try_from(age).ok()?)?;
+        if self.removed & bit != 0 {
+            return Some((AUTHORITY_INDEX, true));
+        }
+        let removed_since = (self.removed & (bit - 1)).count_ones() as usize;
+        Some((index - removed_since, self.authorities & bit != 0))
+    }
+}
+
+/// The test that the library would apply.
+fn is_valid(coded: bool, value: &[u8]) -> bool {
+    if value.len() > AUTHORITY_BYTES_MAX {
+        return false;
+    }
+    if !coded {
+        return Authority::try_from(value).is_ok();
+    }
+    let mut plain = Vec::new();
+    httlib_huffman::decode(value, &mut plain, DecoderSpeed::FourBits).is_ok()
+        && Authority::try_from(plain).is_ok()
+}
+
+/// Reads at most five bytes, as the library does.
+fn read_integer(rest: &mut &[u8], mask: u8) -> Option<usize> {
+    let mut value = usize::from(rest.split_off_first()? & mask);
+    if value < usize::from(mask) {
+        return Some(value);
+    }
+    for shift in [0, 7, 14, 21] {
+        let byte = rest.split_off_first()?;
+        value += usize::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+fn write_integer(out: &mut Vec<u8>, pattern: u8, mask: u8, value: usize) {
+    match value.checked_sub(usize::from(mask)) {
+        None => out.push(pattern | value as u8),
+        Some(excess) => {
+            out.push(pattern | mask);
+            // HPACK continues an integer as protobuf writes one.
+            prost::encoding::encode_varint(excess as u64, out);
+        }
+    }
+}
+
+/// Whether the text is in Huffman's code, and its bytes.
+fn read_text<'a>(rest: &mut &'a [u8]) -> Option<(bool, &'a [u8])> {
+    let coded = rest.first()? & 0x80 != 0;
+    let length = read_integer(rest, 0x7f)?;
+    Some((coded, rest.split_off(..length)?))
+}
