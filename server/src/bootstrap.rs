@@ -21,9 +21,11 @@ use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
 use bytes::Bytes;
 use prost::Message;
+use tokio::task::{JoinError, spawn_blocking};
 
 use crate::cluster;
 use crate::config::Config;
+use crate::config::initial_cluster::{self, Members};
 use crate::config::urls::Url;
 use crate::peer::{Dial, channel};
 use crate::tls::Tls;
@@ -38,6 +40,10 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub enum BootstrapError {
     #[error(transparent)]
     Storage(#[from] StorageError),
+    #[error("{0}")]
+    InitialCluster(String),
+    #[error("resolving the names of --initial-cluster: {0}")]
+    Resolving(#[from] JoinError),
     #[error("{path} holds entries but no cluster and member id")]
     NoIdentity { path: PathBuf },
     #[error("member {id:x} has already been bootstrapped")]
@@ -82,10 +88,14 @@ pub async fn identity(
             path: path.to_owned(),
         });
     }
-    let identity = if config.initial_cluster_is_new {
-        found(config, tls).await?
+    let initial_cluster = config.initial_cluster.clone();
+    let listed = spawn_blocking(move || initial_cluster.members()).await?;
+    let listed = listed.map_err(BootstrapError::InitialCluster)?;
+    let dial = Dial::new(Some(Arc::clone(tls)), ANSWER_MAX).bound_to(config.peer_local_address);
+    let identity = if config.initial_cluster.is_new {
+        found(config, &listed, &dial).await?
     } else {
-        join(config, tls).await?
+        join(config, &listed, &dial).await?
     };
     remember(store, &identity)?;
     tracing::info!(
@@ -142,15 +152,15 @@ fn stored(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapE
 }
 
 /// The founding members are the state before the first entry, equal on all of them.
-async fn found(config: &Config, tls: &Arc<Tls>) -> Result<Identity, BootstrapError> {
-    let founders = cluster::founders(&config.initial_cluster, &config.initial_cluster_token);
+async fn found(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity, BootstrapError> {
+    let founders = cluster::founders(listed, &config.initial_cluster_token);
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let own = founders
         .iter()
         .find(|member| member.name == config.name)
         .map_or(0, |member| member.id);
     let cluster_id = cluster::cluster_id(&ids);
-    let asked = ask_each(others(config), tls).await;
+    let asked = ask_each(others(config, listed), dial).await;
     let started = asked
         .iter()
         .filter(|known| known.cluster_id == cluster_id)
@@ -174,9 +184,9 @@ async fn found(config: &Config, tls: &Arc<Tls>) -> Result<Identity, BootstrapErr
     })
 }
 
-async fn join(config: &Config, tls: &Arc<Tls>) -> Result<Identity, BootstrapError> {
-    let own: Vec<String> = texts(&config.advertise_peer_urls);
-    let others = others(config);
+async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity, BootstrapError> {
+    let own = &listed[&config.name];
+    let others = others(config, listed);
     if others.is_empty() {
         return Err(BootstrapError::NobodyToAsk);
     }
@@ -186,9 +196,10 @@ async fn join(config: &Config, tls: &Arc<Tls>) -> Result<Identity, BootstrapErro
         if attempt > 0 {
             tokio::time::sleep(JOIN_RETRY).await;
         }
-        let answers = ask_each(others.clone(), tls).await;
+        let answers = ask_each(others.clone(), dial).await;
         // One that waits to join itself knows nobody.
         answered = answers.iter().any(|known| !known.members.is_empty());
+        let own = own_urls_in(&answers, own.clone()).await?;
         let is_me = |member: &&Member| member.peer_ur_ls.iter().any(|url| own.contains(url));
         // Some may be behind: whoever knows that this member has run is right.
         let mut listed = answers.iter().flat_map(|known| &known.members);
@@ -213,10 +224,19 @@ async fn join(config: &Config, tls: &Arc<Tls>) -> Result<Identity, BootstrapErro
     }
     if answered {
         return Err(BootstrapError::NotAdded {
-            urls: own.join(","),
+            urls: texts(own).join(","),
         });
     }
     Err(BootstrapError::NobodyAnswers { urls: asked })
+}
+
+/// This member's peer URLs as the cluster spells them.
+async fn own_urls_in(answers: &[KnownCluster], own: Vec<Url>) -> Result<Vec<String>, JoinError> {
+    let members = answers.iter().flat_map(|known| &known.members);
+    let urls = members
+        .flat_map(|member| member.peer_ur_ls.clone())
+        .collect();
+    spawn_blocking(move || initial_cluster::spelling_in(urls, &own)).await
 }
 
 /// A member that has run may have voted, and acknowledged entries of the log: with its id and an empty disk it would take both back.
@@ -246,18 +266,15 @@ fn leave_out_removed(answers: &mut [KnownCluster]) {
 }
 
 /// The peer URLs of all but this member.
-fn others(config: &Config) -> Vec<Url> {
-    let others = config
-        .initial_cluster
-        .iter()
-        .filter(|(name, _)| **name != config.name);
+fn others(config: &Config, listed: &Members) -> Vec<Url> {
+    let others = listed.iter().filter(|(name, _)| **name != config.name);
     others.flat_map(|(_, urls)| urls.clone()).collect()
 }
 
 /// Those who answer, all asked at once.
-async fn ask_each(urls: Vec<Url>, tls: &Arc<Tls>) -> Vec<KnownCluster> {
+async fn ask_each(urls: Vec<Url>, dial: &Dial) -> Vec<KnownCluster> {
     let asked = urls.into_iter().map(|url| async move {
-        match tokio::time::timeout(ANSWER_MAX, ask(&url, tls)).await {
+        match tokio::time::timeout(ANSWER_MAX, ask(&url, dial)).await {
             Ok(Ok(known)) => Some(known),
             Ok(Err(error)) => {
                 tracing::debug!(%url, %error, "a member does not say who is in its cluster");
@@ -272,9 +289,8 @@ async fn ask_each(urls: Vec<Url>, tls: &Arc<Tls>) -> Vec<KnownCluster> {
     answers
 }
 
-async fn ask(url: &Url, tls: &Arc<Tls>) -> Result<KnownCluster, tonic::Status> {
-    let dial = Dial::new(Some(Arc::clone(tls)), ANSWER_MAX);
-    let channel = channel::open(std::slice::from_ref(url), &dial);
+async fn ask(url: &Url, dial: &Dial) -> Result<KnownCluster, tonic::Status> {
+    let channel = channel::open(std::slice::from_ref(url), dial);
     let reply = PeerClient::new(channel).members(MembersRequest {}).await?;
     let reply = reply.into_inner();
     Ok(KnownCluster {

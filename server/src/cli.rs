@@ -20,9 +20,9 @@ use rustix::mm::MlockAllFlags;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Asked, Config, Stop, Values, flags};
-use crate::logging;
 use crate::node::{Node, StartError};
 use crate::raft::End;
+use crate::{data_dir, logging};
 
 /// Runs the command that `args` (without the program's name) ask for.
 pub fn run(args: &[String]) -> ExitCode {
@@ -104,6 +104,13 @@ fn serve(config: Config) -> ExitCode {
     }
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    // Checked before the directory is made, so that a wrong list leaves nothing behind.
+    if data_dir::is_free(&config.data_dir)
+        && let Err(why) = config.initial_cluster.members()
+    {
+        tracing::error!(error = %why, "failed to verify flags");
+        return ExitCode::FAILURE;
     }
     tracing::info!(
         name = %config.name,

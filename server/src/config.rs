@@ -4,14 +4,18 @@
 //!
 //! etcd: server/embed/config.go.
 
+mod advertise;
 pub mod auto_defrag;
+mod default_route;
 pub mod flags;
+pub mod gates;
+pub mod initial_cluster;
 pub mod memory;
 pub mod tls;
 pub mod urls;
 pub mod values;
 
-use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,6 +29,7 @@ use crate::rpc::mux::GRPC_OVERHEAD_BYTES;
 use crate::rpc::watch::WatchConfig;
 use crate::spans::{SAMPLING_RATE_MAX, Tracing};
 pub use auto_defrag::AutoDefrag;
+use initial_cluster::InitialCluster;
 use tls::TlsOptions;
 use urls::Url;
 pub use values::{Asked, Stop, Values};
@@ -64,11 +69,10 @@ pub struct Config {
     pub listen_metrics_urls: Vec<Url>,
     pub listen_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
-    pub advertise_peer_urls: Vec<Url>,
-    /// Name to peer URLs of each founding member.
-    pub initial_cluster: BTreeMap<String, Vec<Url>>,
+    /// The source address of connections to peers; None leaves it to the kernel.
+    pub peer_local_address: Option<IpAddr>,
+    pub initial_cluster: InitialCluster,
     pub initial_cluster_token: String,
-    pub initial_cluster_is_new: bool,
     /// Refuse membership changes that a majority of members that run would not survive.
     pub strict_reconfig_check: bool,
     pub learners_max: usize,
@@ -208,17 +212,15 @@ impl Config {
                 "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
             ));
         }
-        // In a file the default stays, as in etcd.
-        if values.from_file.is_none()
-            && values.is_given("listen-client-urls")
-            && !values.is_given("advertise-client-urls")
-        {
-            return Err(
-                "--advertise-client-urls is required when --listen-client-urls is set explicitly"
-                    .to_owned(),
-            );
-        }
-        let advertise_peer_urls = advertised(values, "initial-advertise-peer-urls")?;
+        let advertise_client_urls = advertise::to_clients(values, &listen_client_urls, &mut warnings)?;
+        let listen_peer_urls = bind("listen-peer-urls")?;
+        let initial_cluster = advertise::to_peers(values, &listen_peer_urls, &mut warnings)?;
+        let gates = gates(values)?;
+        let peer_local_address = if gates.contains(&"SetMemberLocalAddr") {
+            advertise::local_address(&initial_cluster.advertised, &mut warnings)
+        } else {
+            None
+        };
         let (heartbeat, election) = timing(values)?;
         let quota_bytes = quota(values, &mut warnings);
         let request_bytes_max = values.u64("max-request-bytes");
@@ -230,9 +232,8 @@ impl Config {
         let (log_outputs, log_rotation) = log_outputs(values)?;
         let (client_tls, peer_tls) = tls::from_values(values, &mut warnings)?;
         let mut config = Self {
-            initial_cluster: initial_cluster(values, &name, &advertise_peer_urls)?,
+            initial_cluster,
             initial_cluster_token: values.text("initial-cluster-token").to_owned(),
-            initial_cluster_is_new: values.text("initial-cluster-state") == "new",
             strict_reconfig_check: values.bool("strict-reconfig-check"),
             learners_max: usize::try_from(values.i64("max-learners")).unwrap_or_default(),
             force_new_cluster: values.bool("force-new-cluster"),
@@ -246,9 +247,8 @@ impl Config {
             listen_client_urls,
             listen_client_http_urls,
             listen_metrics_urls: bind("listen-metrics-urls")?,
-            listen_peer_urls: bind("listen-peer-urls")?,
-            advertise_client_urls: advertised(values, "advertise-client-urls")?,
-            advertise_peer_urls,
+            listen_peer_urls,
+            advertise_client_urls, peer_local_address,
             heartbeat,
             election,
             lease_reads: values.bool("leader-lease-reads"),
@@ -319,7 +319,7 @@ impl Config {
             warn_apply_after: values.duration("warning-apply-duration"),
             tracing: tracing(values)?,
             extensive_metrics: values.text("metrics") == "extensive",
-            gates: gates(values)?,
+            gates,
             log_level: logging::level_of(values.text("log-level")).unwrap_or(LevelFilter::ERROR),
             log_format: match values.text("log-format") {
                 "console" => LogFormat::Console,
@@ -340,18 +340,6 @@ fn bind_urls(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
     let urls = Url::parse_list(values.text(flag))?;
     for url in &urls {
         url.endpoint()?;
-    }
-    Ok(urls)
-}
-
-fn advertised(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
-    let urls = Url::parse_list(values.text(flag))?;
-    for url in &urls {
-        if url.host() == Some("") {
-            return Err(format!(
-                "--{flag} \"{url}\" must be \"host:port\" (unexpected empty host ({url}))"
-            ));
-        }
     }
     Ok(urls)
 }
@@ -394,56 +382,6 @@ fn quota(values: &Values, warnings: &mut Vec<String>) -> Option<u64> {
     Some(quota)
 }
 
-/// Name to peer URLs. This member must stand in it with the URLs it advertises.
-fn initial_cluster(
-    values: &Values,
-    name: &str,
-    advertised: &[Url],
-) -> Result<BTreeMap<String, Vec<Url>>, String> {
-    let mut cluster: BTreeMap<String, Vec<Url>> = BTreeMap::new();
-    if !values.is_given("initial-cluster") && name != "default" {
-        cluster.insert(name.to_owned(), advertised.to_vec());
-        return Ok(cluster);
-    }
-    for part in values
-        .text("initial-cluster")
-        .split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
-    {
-        let (member, url) = part.split_once('=').ok_or_else(|| {
-            format!("--initial-cluster: \"{part}\" does not have the form name=url")
-        })?;
-        cluster
-            .entry(member.to_owned())
-            .or_default()
-            .push(Url::parse(url)?);
-    }
-    for urls in cluster.values_mut() {
-        urls.sort();
-    }
-    let Some(own) = cluster.get(name) else {
-        return Err(format!(
-            "couldn't find local name \"{name}\" in the initial cluster configuration"
-        ));
-    };
-    if own != advertised {
-        let list = |urls: &[Url]| {
-            urls.iter()
-                .map(|url| format!("{name}={url}"))
-                .collect::<Vec<_>>()
-                .join(",")
-        };
-        let advertised_list: Vec<&str> = advertised.iter().map(Url::as_str).collect();
-        return Err(format!(
-            "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
-            list(own),
-            advertised_list.join(",")
-        ));
-    }
-    Ok(cluster)
-}
-
 /// Hours when the retention is a number alone, as etcd reads it.
 fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, String> {
     let number = retention.parse::<i64>().ok();
@@ -476,7 +414,7 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, String
 }
 
 fn gates(values: &Values) -> Result<Vec<&'static str>, String> {
-    let gates = values::parse_gates(values.text("feature-gates"))?;
+    let gates = gates::parse(values.text("feature-gates"))?;
     if gates.contains(&"LeaseCheckpointPersist") && !gates.contains(&"LeaseCheckpoint") {
         return Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint".to_owned());
     }
@@ -524,7 +462,7 @@ fn corruption(values: &Values, election: Duration) -> Result<Checks, String> {
     if compactions.is_zero() {
         return Err("--compact-hash-check-time must be >0 (set to 0s)".to_owned());
     }
-    let gates = values::parse_gates(values.text("feature-gates"))?;
+    let gates = gates::parse(values.text("feature-gates"))?;
     Ok(Checks {
         every: Some(values.duration("corrupt-check-time")).filter(|time| !time.is_zero()),
         compactions_every: gates.contains(&"CompactHashCheck").then_some(compactions),
@@ -593,7 +531,7 @@ mod tests {
         assert_eq!(config.lease_ttl_secs_min(), 2);
         assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
         assert_eq!(config.auto_compaction, AutoCompaction::Off);
-        assert!(config.initial_cluster.contains_key("default"));
+        assert!(config.initial_cluster.members().unwrap().contains_key("default"));
     }
 
     #[test]
@@ -611,14 +549,6 @@ mod tests {
             (
                 "--listen-client-urls http://example.com:1 --advertise-client-urls http://example.com:1",
                 "expected IP in URL for binding",
-            ),
-            (
-                "--initial-cluster b=http://h:1",
-                "couldn't find local name \"default\"",
-            ),
-            (
-                "--name a --initial-cluster a=http://h:1",
-                "but missing from --initial-advertise-peer-urls",
             ),
             (
                 "--auto-compaction-mode hourly",
@@ -723,6 +653,6 @@ mod tests {
     #[test]
     fn a_name_alone_names_the_cluster() {
         let config = config("--name a --initial-advertise-peer-urls http://h:1").unwrap();
-        assert_eq!(config.initial_cluster["a"][0].as_str(), "http://h:1");
+        assert_eq!(config.initial_cluster.text, "a=http://h:1");
     }
 }

@@ -29,7 +29,8 @@ use prometheus::{
 
 use crate::apply::{Applied, ApplyError};
 use crate::clock::Clock;
-use crate::config::{Config, flags};
+use crate::config::Config;
+use crate::config::gates::GATES;
 use crate::logging::Limit;
 use crate::raft::node::ApplyObserver;
 use crate::rpc::Context;
@@ -354,13 +355,9 @@ pub fn start(member_id: u64, config: &Config) {
         &["name", "stage"],
     )
     .expect("names are constants");
-    for (gate, _) in flags::GATES {
-        let stage = match *gate {
-            "AllBeta" | "FastLeaseKeepAlive" | "TxnModeWriteWithSharedBuffer" => "BETA",
-            _ => "ALPHA",
-        };
+    for (gate, stage, _) in GATES {
         let is = f64::from(u8::from(config.gate(gate)));
-        gates.with_label_values(&[*gate, stage]).set(is);
+        gates.with_label_values(&[*gate, stage.label()]).set(is);
     }
     add_or_keep(gates);
 }

@@ -14,6 +14,7 @@ pub mod identity;
 pub mod probe;
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -67,7 +68,16 @@ impl Dial {
         Self {
             tls,
             ping_timeout,
-            network: Arc::new(OperatingSystem),
+            network: Arc::new(OperatingSystem::default()),
+        }
+    }
+
+    /// Over the operating system's network, from this source address if one is given.
+    #[must_use]
+    pub fn bound_to(self, source: Option<IpAddr>) -> Self {
+        Self {
+            network: Arc::new(OperatingSystem { source }),
+            ..self
         }
     }
 }

@@ -151,7 +151,8 @@ async fn replace(
 ) -> Result<LogPosition, Failure> {
     let whose = whose(store, &config.data_dir)?;
     let mut others = Vec::new();
-    let dial = Dial::new(Some(Arc::clone(tls)), config.election);
+    let dial =
+        Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
     let peers = Peers::new(whose, dial, Clock::default());
     for (_, stored) in store.table(Table::Member)? {
         let Ok(member) = Member::decode(stored) else {

@@ -485,6 +485,12 @@ fn run_restore(args: &Restore) -> Result<String, Failure> {
         return Err(Failure::BadArgs(text.to_owned()));
     }
     let config = server_config(args).map_err(Failure::BadArgs)?;
+    let mut initial_cluster = config.initial_cluster.clone();
+    // Unlike a server, a restore does not derive the list from the member's name.
+    if !args.initial_cluster.is_empty() {
+        initial_cluster.text.clone_from(&args.initial_cluster);
+    }
+    let members = initial_cluster.members().map_err(Failure::BadArgs)?;
     let wal_dir = config.wal_dir.as_deref().filter(|wal_dir| wal_dir.exists());
     if let Some(wal_dir) = wal_dir {
         return Err(Failure::WalDirExists(wal_dir.to_owned()));
@@ -495,7 +501,7 @@ fn run_restore(args: &Restore) -> Result<String, Failure> {
     }
     check_hash(&args.file, args.skip_hash_check)?;
     let file = BoltFile::open(&args.file)?;
-    let founders = cluster::founders(&config.initial_cluster, &config.initial_cluster_token);
+    let founders = cluster::founders(&members, &config.initial_cluster_token);
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let own = founders.iter().find(|member| member.name == config.name);
     let options = RestoreOptions {
@@ -699,7 +705,7 @@ mod tests {
         let config = server_config(&restore_args(&[])).unwrap();
         assert_eq!(config.data_dir, Path::new("default.etcd"));
         let words = ["--initial-cluster", "b=http://h:1"];
-        let error = server_config(&restore_args(&words)).unwrap_err();
+        let error = run_restore(&restore_args(&words)).unwrap_err().to_string();
         assert!(
             error.contains("couldn't find local name \"default\""),
             "{error}"

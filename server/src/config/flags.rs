@@ -452,23 +452,12 @@ pub const SECURITY_OPTIONS: &[(&str, Option<&str>, &str)] = &[
     ),
 ];
 
-/// etcd's feature gates and their defaults, which are etcd's but for one: `LeaseCheckpoint` is on here.
-pub const GATES: &[(&str, bool)] = &[
-    ("StopGRPCServiceOnDefrag", false),
-    ("InitialCorruptCheck", false),
-    ("CompactHashCheck", false),
-    ("TxnModeWriteWithSharedBuffer", true),
-    ("LeaseCheckpoint", true),
-    ("LeaseCheckpointPersist", false),
-    ("SetMemberLocalAddr", false),
-    ("FastLeaseKeepAlive", true),
-    ("PriorityRequest", false),
-    ("AllAlpha", false),
-    ("AllBeta", false),
-];
-
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
+}
+
+pub fn default_of(name: &str) -> &'static str {
+    find(name).map_or("", |flag| flag.default)
 }
 
 /// `some-flag` is `ETCD_SOME_FLAG`.

@@ -38,8 +38,12 @@ impl Url {
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let bad_scheme = || format!("URL scheme must be http, https, unix, or unixs: {text}");
-        let (scheme, address) = text.split_once("://").ok_or_else(bad_scheme)?;
-        let scheme = match scheme {
+        let (scheme_name, rest) = text.split_once(':').ok_or_else(bad_scheme)?;
+        let scheme_name = scheme_name.to_ascii_lowercase();
+        // `unix:/run/etcd.sock` has a path and no host.
+        let path = rest.starts_with('/').then_some(rest);
+        let address = rest.strip_prefix("//").or(path).ok_or_else(bad_scheme)?;
+        let scheme = match scheme_name.as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
             "unix" => Scheme::Unix,
@@ -47,7 +51,7 @@ impl Url {
             _ => return Err(bad_scheme()),
         };
         let url = Self {
-            text: text.to_owned(),
+            text: format!("{scheme_name}:{rest}"),
             scheme,
             address: address.to_owned(),
         };
@@ -65,7 +69,7 @@ impl Url {
         Ok(url)
     }
 
-    /// Comma-separated; sorted, as etcd keeps them. An empty text is no URL.
+    /// Comma-separated; sorted and each once, as etcd keeps them. An empty text is no URL.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         if text.is_empty() {
             return Ok(Vec::new());
@@ -75,6 +79,7 @@ impl Url {
             .map(Url::parse)
             .collect::<Result<Vec<_>, _>>()?;
         urls.sort();
+        urls.dedup();
         Ok(urls)
     }
 
@@ -101,6 +106,12 @@ impl Url {
     /// True when what goes through it is encrypted.
     pub fn is_secure(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
+    }
+
+    /// None for a socket.
+    pub fn port(&self) -> Option<u16> {
+        self.host()?;
+        split_host_port(&self.address).map(|(_, port)| port)
     }
 
     /// The host to connect to, None for a socket.
@@ -171,6 +182,7 @@ mod tests {
                 port: 2379
             })
         );
+        assert_eq!(endpoint("unix:/a/b"), Ok(Endpoint::Unix("/a/b".into())));
         assert_eq!(endpoint("unix:///a/b"), Ok(Endpoint::Unix("/a/b".into())));
         assert_eq!(
             endpoint("http://example.com:1"),
@@ -179,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_sorted_and_keeps_its_texts() {
-        let urls = Url::parse_list("http://b:2, http://a:1").unwrap();
+    fn a_list_is_sorted_and_has_each_url_once() {
+        let urls = Url::parse_list("http://b:2, http://a:1,HTTP://b:2").unwrap();
         let texts: Vec<&str> = urls.iter().map(Url::as_str).collect();
         assert_eq!(texts, ["http://a:1", "http://b:2"]);
     }

@@ -9,9 +9,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::flags::{
-    self, ANCIENT, AUTO, DEPRECATED, Effect, FLAGS, Flag, Form, GATES, SECURITY_OPTIONS,
-};
+use super::flags::{self, ANCIENT, AUTO, DEPRECATED, Effect, FLAGS, Flag, Form, SECURITY_OPTIONS};
 use super::urls::Url;
 
 /// Why the process ends before it serves.
@@ -49,7 +47,7 @@ impl Values {
 
     /// The given text, or the default.
     pub fn text(&self, name: &str) -> &str {
-        let default = || flags::find(name).map_or("", |flag| flag.default);
+        let default = || flags::default_of(name);
         self.given.get(name).map_or_else(default, String::as_str)
     }
 
@@ -350,38 +348,13 @@ pub fn check(flag: &Flag, value: &str) -> Result<(), String> {
                 Err(format!("must be one of {}", choices.join(", ")))
             }
         }
-        Form::Gates => parse_gates(value).map(|_| ()),
+        Form::Gates => super::gates::parse(value).map(|_| ()),
         Form::AutoDefrag => super::auto_defrag::parse(value).map(|_| ()),
     }
 }
 
-/// The gates that are on, defaults included.
-pub fn parse_gates(text: &str) -> Result<Vec<&'static str>, String> {
-    let mut states: Vec<(&'static str, bool)> = GATES.to_vec();
-    for part in text
-        .split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
-    {
-        let (name, value) = part
-            .split_once('=')
-            .ok_or_else(|| format!("missing bool value for {part}"))?;
-        let on =
-            parse_bool(value.trim()).ok_or_else(|| format!("invalid value of {name}: {value}"))?;
-        let state = states
-            .iter_mut()
-            .find(|(known, _)| *known == name.trim())
-            .ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
-        state.1 = on;
-    }
-    Ok(states
-        .into_iter()
-        .filter(|(_, on)| *on)
-        .map(|(name, _)| name)
-        .collect())
-}
-
-fn parse_bool(text: &str) -> Option<bool> {
+/// Go's notation.
+pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -736,22 +709,5 @@ mod tests {
         ] {
             assert_eq!(parse_duration(text), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn gates_are_known_ones() {
-        assert_eq!(
-            parse_gates("").unwrap(),
-            [
-                "TxnModeWriteWithSharedBuffer",
-                "LeaseCheckpoint",
-                "FastLeaseKeepAlive"
-            ]
-        );
-        assert_eq!(
-            parse_gates("FastLeaseKeepAlive=false,LeaseCheckpoint=false").unwrap(),
-            ["TxnModeWriteWithSharedBuffer"]
-        );
-        assert!(parse_gates("Nope=true").is_err());
     }
 }

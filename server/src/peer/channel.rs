@@ -8,11 +8,12 @@
 //! etcd: server/etcdserver/api/rafthttp/{peer,urlpick}.go.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
@@ -37,15 +38,21 @@ pub trait Network: std::fmt::Debug + Send + Sync {
 }
 
 /// TCP, and socket files.
-#[derive(Clone, Copy, Debug)]
-pub struct OperatingSystem;
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OperatingSystem {
+    /// The source address of TCP connections; None leaves it to the kernel.
+    pub source: Option<IpAddr>,
+}
 
 impl Network for OperatingSystem {
     fn connect<'a>(&'a self, url: &'a Url) -> BoxFuture<'a, io::Result<Socket>> {
         Box::pin(async move {
             match url.scheme {
                 Scheme::Http | Scheme::Https => {
-                    let stream = TcpStream::connect(url.address.as_str()).await?;
+                    let stream = match self.source {
+                        Some(source) => connect_from(source, &url.address).await?,
+                        None => TcpStream::connect(url.address.as_str()).await?,
+                    };
                     stream.set_nodelay(true)?;
                     Ok(Socket::Tcp(stream))
                 }
@@ -55,6 +62,24 @@ impl Network for OperatingSystem {
             }
         })
     }
+}
+
+/// Connects to the first address of `target` that has the family of `source` and answers.
+async fn connect_from(source: IpAddr, target: &str) -> io::Result<TcpStream> {
+    let mut last = io::Error::other(format!("no address of the same family as {source}"));
+    for address in tokio::net::lookup_host(target).await? {
+        let socket = match (source, address.ip()) {
+            (IpAddr::V4(_), IpAddr::V4(_)) => TcpSocket::new_v4()?,
+            (IpAddr::V6(_), IpAddr::V6(_)) => TcpSocket::new_v6()?,
+            _ => continue,
+        };
+        socket.bind((source, 0).into())?;
+        match socket.connect(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
 }
 
 /// A connection to whoever listens at one of the URLs, not made yet.
@@ -101,4 +126,19 @@ async fn connect_once(url: &Url, dial: &Dial) -> io::Result<Stream> {
     let host = url.host().unwrap_or(SOCKET_FILE_HOST);
     let stream = tls.connect(host, socket).await?;
     Ok(Stream::Tls(Box::new(stream.into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_peer_is_dialled_from_the_source_address() {
+        let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("http://{}", peer.local_addr().unwrap())).unwrap();
+        let source = IpAddr::from([127, 0, 0, 2]);
+        let dial = Dial::new(None, CONNECT_TIMEOUT).bound_to(Some(source));
+        let _stream = connect(&url, &dial).await.unwrap();
+        assert_eq!(peer.accept().await.unwrap().1.ip(), source);
+    }
 }

@@ -1,0 +1,116 @@
+//! The URLs that a member advertises, and the address that it dials peers from.
+//!
+//! etcd: UpdateDefaultClusterFromName and InferLocalAddr in server/embed/config.go.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::initial_cluster::{self, InitialCluster};
+use super::urls::Url;
+use super::{Values, default_route, flags};
+
+const CLIENTS: &str = "advertise-client-urls";
+const PEERS: &str = "initial-advertise-peer-urls";
+
+/// `--advertise-client-urls` of a member that listens on `listen`.
+pub(super) fn to_clients(
+    values: &Values,
+    listen: &[Url],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Url>, String> {
+    // In a file the default stays, as in etcd.
+    if values.from_file.is_none()
+        && values.is_given("listen-client-urls")
+        && !values.is_given(CLIENTS)
+    {
+        return Err(format!(
+            "--{CLIENTS} is required when --listen-client-urls is set explicitly"
+        ));
+    }
+    let given = given(values, CLIENTS)?;
+    Ok(on_default_route(CLIENTS, &given, listen, warnings).unwrap_or(given))
+}
+
+/// `--initial-advertise-peer-urls`, and `--initial-cluster`, whose default follows from them.
+pub(super) fn to_peers(
+    values: &Values,
+    listen: &[Url],
+    warnings: &mut Vec<String>,
+) -> Result<InitialCluster, String> {
+    let name = values.text("name");
+    let mut text = values.text("initial-cluster").to_owned();
+    let is_default = text == flags::default_of("initial-cluster");
+    let given = given(values, PEERS)?;
+    // Replacing a URL that the list repeats would only make the two contradict each other.
+    let is_repeated = !is_default
+        && initial_cluster::parse(&text).is_ok_and(|members| members.get(name) == Some(&given));
+    let routed = if is_repeated {
+        None
+    } else {
+        on_default_route(PEERS, &given, listen, warnings)
+    };
+    let is_alone = is_default && (name != flags::default_of("name") || routed.is_some());
+    let advertised = routed.unwrap_or(given);
+    if is_alone {
+        let parts = advertised.iter().map(|url| format!("{name}={url}"));
+        text = parts.collect::<Vec<_>>().join(",");
+    }
+    Ok(InitialCluster {
+        text,
+        own_name: name.to_owned(),
+        advertised,
+        is_new: values.text("initial-cluster-state") == "new",
+    })
+}
+
+/// For the gate `SetMemberLocalAddr`: the first advertised address that other machines can reach.
+pub(super) fn local_address(advertised: &[Url], warnings: &mut Vec<String>) -> Option<IpAddr> {
+    let mut addresses = advertised.iter().filter_map(|url| url.host()?.parse().ok());
+    let found = addresses.find(|at: &IpAddr| !at.is_loopback() && !at.is_unspecified());
+    if found.is_none() {
+        warnings.push(format!(
+            "unable to set a member local address due to lack of suitable local addresses in --{PEERS}"
+        ));
+    }
+    found
+}
+
+fn given(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
+    let urls = Url::parse_list(match values.text(flag) {
+        "" => flags::default_of(flag),
+        text => text,
+    })?;
+    match urls.iter().find(|url| url.host() == Some("")) {
+        Some(url) => Err(format!(
+            "--{flag} \"{url}\" must be \"host:port\" (unexpected empty host ({url}))"
+        )),
+        None => Ok(urls),
+    }
+}
+
+/// What replaces the default URL, on localhost, when the member listens on all addresses.
+fn on_default_route(
+    flag: &str,
+    given: &[Url],
+    listen: &[Url],
+    warnings: &mut Vec<String>,
+) -> Option<Vec<Url>> {
+    let listen = listen.first().filter(|url| url.host() == Some("0.0.0.0"))?;
+    if !matches!(given, [only] if only.as_str() == flags::default_of(flag)) {
+        return None;
+    }
+    match default_route::address() {
+        Ok(address) => {
+            let url = format!("http://{}", SocketAddr::new(address, listen.port()?));
+            warnings.push(format!(
+                "detected default host for advertise: --{flag}={url}"
+            ));
+            Url::parse_list(&url).ok()
+        }
+        Err(error) => {
+            warnings.push(format!(
+                "failed to detect default host for --{flag}: {error}"
+            ));
+            None
+        }
+    }
+}
