@@ -11,6 +11,7 @@ pub mod flags;
 pub mod gates;
 pub mod initial_cluster;
 pub mod memory;
+pub mod text;
 pub mod tls;
 pub mod urls;
 pub mod values;
@@ -212,7 +213,8 @@ impl Config {
                 "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
             ));
         }
-        let advertise_client_urls = advertise::to_clients(values, &listen_client_urls, &mut warnings)?;
+        let advertise_client_urls =
+            advertise::to_clients(values, &listen_client_urls, &mut warnings)?;
         let listen_peer_urls = bind("listen-peer-urls")?;
         let initial_cluster = advertise::to_peers(values, &listen_peer_urls, &mut warnings)?;
         let gates = gates(values)?;
@@ -248,7 +250,8 @@ impl Config {
             listen_client_http_urls,
             listen_metrics_urls: bind("listen-metrics-urls")?,
             listen_peer_urls,
-            advertise_client_urls, peer_local_address,
+            advertise_client_urls,
+            peer_local_address,
             heartbeat,
             election,
             lease_reads: values.bool("leader-lease-reads"),
@@ -531,7 +534,13 @@ mod tests {
         assert_eq!(config.lease_ttl_secs_min(), 2);
         assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
         assert_eq!(config.auto_compaction, AutoCompaction::Off);
-        assert!(config.initial_cluster.members().unwrap().contains_key("default"));
+        assert!(
+            config
+                .initial_cluster
+                .members()
+                .unwrap()
+                .contains_key("default")
+        );
     }
 
     #[test]

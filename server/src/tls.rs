@@ -5,31 +5,37 @@
 //! last good ones stay in use.
 //! A side with an authority, or told to ask for certificates, lets nobody in without one.
 //!
+//! rustls speaks the protocol; OpenSSL handles certificates and keys, and is not initialized by a member that has none.
+//!
 //! Not here: flags (`config/tls.rs`), listening (`serve.rs`).
 //!
 //! etcd: client/pkg/transport/listener.go, client/pkg/tlsutil.
 
 pub mod auto;
+mod chain;
+mod keys;
 pub mod names;
+mod pem;
 pub mod suites;
-pub mod verify;
+mod verify;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustls::client::WebPkiServerVerifier;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::sign::CertifiedKey;
-use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use rustls::client::Resumption;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client};
 
 use crate::config::tls::{Side, TlsOptions};
-use verify::{Allowed, AllowedClients, Servers, Trust};
+use chain::Certificate;
+use keys::Key;
+use verify::Verifier;
 
 /// What a client may speak after the handshake, the better first.
 const SERVED_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -45,21 +51,18 @@ pub enum TlsError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("{flag} {path} holds no {what} in PEM{why}")]
-    Nothing {
+    #[error("{flag} {path} {why}")]
+    Content {
         flag: String,
         path: PathBuf,
-        what: &'static str,
         why: String,
     },
-    #[error("{flags} {files} cannot be used together: {why}")]
-    Pair {
-        flags: String,
-        files: String,
-        why: String,
-    },
-    #[error("{flag}: {why}")]
-    Authorities { flag: String, why: String },
+    #[error(
+        "{flags} {files} cannot be used together: private key does not match public key of the first certificate"
+    )]
+    Pair { flags: String, files: String },
+    #[error("{flag} is needed: the system has no authorities to check certificates with")]
+    NoAuthorities { flag: String },
     #[error("{flag}: cannot make a certificate in {path}: {source}")]
     Auto {
         flag: String,
@@ -84,8 +87,7 @@ struct Loaded {
     files: Files,
     /// None without a certificate.
     server: Option<Arc<ServerConfig>>,
-    /// Made when it is asked for first: without a file of authorities the system's are read, which is not for nothing.
-    client: OnceLock<Arc<ClientConfig>>,
+    client: Arc<ClientConfig>,
 }
 
 /// What the files held.
@@ -160,7 +162,7 @@ impl Tls {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let loaded = self.fresh().await;
-        let config = loaded.client(&self.options).map_err(io::Error::other)?;
+        let config = Arc::clone(&loaded.client);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         TlsConnector::from(config).connect(name, stream).await
@@ -232,161 +234,101 @@ impl Files {
 }
 
 impl File {
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
-        let why = match found {
-            Ok(found) if !found.is_empty() => return Ok(found),
-            Ok(_) => String::new(),
-            Err(error) => format!(": {error}"),
-        };
-        Err(self.nothing("certificate", why))
+    fn certificates(&self) -> Result<Vec<Certificate>, TlsError> {
+        let found = pem::certificates(&self.bytes).map_err(|why| self.unusable(why))?;
+        let now = UnixTime::now();
+        for expired in found.iter().filter(|each| each.not_after < now) {
+            tracing::warn!(
+                flag = self.flag,
+                path = %self.path.display(),
+                subject = expired.name(),
+                not_after = %date(expired.not_after),
+                "certificate has expired"
+            );
+        }
+        Ok(found)
     }
 
-    fn nothing(&self, what: &'static str, why: String) -> TlsError {
-        TlsError::Nothing {
+    fn unusable(&self, why: String) -> TlsError {
+        TlsError::Content {
             flag: self.flag.clone(),
             path: self.path.clone(),
-            what,
             why,
         }
     }
 }
 
 impl Pair {
-    fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        PrivateKeyDer::from_pem_slice(&self.key.bytes)
-            .map_err(|error| self.key.nothing("private key", format!(": {error}")))
-    }
-
-    fn check(&self, options: &TlsOptions) -> Result<(), TlsError> {
-        let provider = &options.versions.provider;
-        CertifiedKey::from_der(self.cert.certificates()?, self.key()?, provider)
-            .map(|_| ())
-            .map_err(|error| self.unfit(&error))
-    }
-
-    fn unfit(&self, error: &rustls::Error) -> TlsError {
+    fn load(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
         let (cert, key) = (&self.cert, &self.key);
-        TlsError::Pair {
-            flags: format!("{} and {}", cert.flag, key.flag),
-            files: format!("{} and {}", cert.path.display(), key.path.display()),
-            why: error.to_string(),
+        let chain = cert.certificates()?;
+        let private = pem::private_key(&key.bytes).map_err(|why| key.unusable(why))?;
+        if !chain[0].key.public_eq(&private) {
+            return Err(TlsError::Pair {
+                flags: format!("{} and {}", cert.flag, key.flag),
+                files: format!("{} and {}", cert.path.display(), key.path.display()),
+            });
         }
+        let private = Key::new(private).map_err(|why| key.unusable(why))?;
+        let chain = chain.into_iter().map(|each| each.der).collect();
+        Ok(Arc::new(CertifiedKey::new(chain, Arc::new(private)).into()))
     }
 }
 
 impl Loaded {
     fn new(options: &TlsOptions, files: Files) -> Result<Self, TlsError> {
-        let given = match &files.authorities {
-            Some(file) => Some(Arc::new(authorities(file)?)),
-            None => None,
-        };
-        let server = match &files.own {
-            Some(own) => Some(Arc::new(server_config(options, own, given.as_ref())?)),
-            None => None,
-        };
-        if let Some(own_client) = &files.own_client {
-            own_client.check(options)?;
-        }
+        let trusted = files.authorities.as_ref().map(File::certificates);
+        let verifier = Arc::new(Verifier::new(options, trusted.transpose()?));
+        let own = files.own.as_ref().map(Pair::load).transpose()?;
+        let own_client = files.own_client.as_ref().map(Pair::load).transpose()?;
+        let client = client_config(options, own_client.or(own.clone()), Arc::clone(&verifier))?;
+        let server = own.map(|own| server_config(options, own, verifier));
         Ok(Self {
             files,
-            server,
-            client: OnceLock::new(),
+            server: server.transpose()?.map(Arc::new),
+            client: Arc::new(client),
         })
     }
-
-    fn client(&self, options: &TlsOptions) -> Result<Arc<ClientConfig>, TlsError> {
-        if let Some(client) = self.client.get() {
-            return Ok(Arc::clone(client));
-        }
-        let made = Arc::new(client_config(options, &self.files)?);
-        Ok(Arc::clone(self.client.get_or_init(|| made)))
-    }
-}
-
-fn authorities(file: &File) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in file.certificates()? {
-        roots
-            .add(certificate)
-            .map_err(|error| TlsError::Authorities {
-                flag: file.flag.clone(),
-                why: format!("{}: {error}", file.path.display()),
-            })?;
-    }
-    Ok(roots)
-}
-
-/// Those of the system, where no file names others.
-fn system_authorities() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
 }
 
 fn server_config(
     options: &TlsOptions,
-    own: &Pair,
-    given: Option<&Arc<RootCertStore>>,
+    own: Arc<SingleCertAndKey>,
+    verifier: Arc<Verifier>,
 ) -> Result<ServerConfig, TlsError> {
-    let provider = &options.versions.provider;
-    let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&options.versions.provider))
         .with_protocol_versions(&options.versions.protocols)?;
-    let builder = if given.is_some() || options.client_cert_auth {
-        let roots = given.map_or_else(|| Arc::new(system_authorities()), Arc::clone);
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build();
-        let verifier = verifier.map_err(|error| TlsError::Authorities {
-            flag: options.side.flag("trusted-ca-file"),
-            why: error.to_string(),
-        })?;
-        builder.with_client_cert_verifier(match Allowed::of(options) {
-            Some(allowed) => Arc::new(AllowedClients {
-                inner: verifier,
-                allowed,
-            }),
-            None => verifier,
-        })
+    let mut config = if options.trusted_ca_file.is_some() || options.client_cert_auth {
+        if verifier.trusted().is_empty() {
+            let flag = options.side.flag("trusted-ca-file");
+            return Err(TlsError::NoAuthorities { flag });
+        }
+        let builder = builder.with_client_cert_verifier(verifier);
+        let mut config = builder.with_cert_resolver(own);
+        // A resumed session skips the verifier, and so would outlive its certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config
     } else {
-        builder.with_no_client_auth()
+        builder.with_no_client_auth().with_cert_resolver(own)
     };
-    let mut config = builder
-        .with_single_cert(own.cert.certificates()?, own.key()?)
-        .map_err(|error| own.unfit(&error))?;
     config.alpn_protocols = SERVED_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
     Ok(config)
 }
 
-fn client_config(options: &TlsOptions, files: &Files) -> Result<ClientConfig, TlsError> {
-    let provider = &options.versions.provider;
-    let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
-        .with_protocol_versions(&options.versions.protocols)?;
-    let trust = if options.auto {
-        Trust::SelfMade
-    } else {
-        let roots = match &files.authorities {
-            Some(file) => authorities(file)?,
-            None => system_authorities(),
-        };
-        let provider = Arc::clone(provider);
-        match WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build() {
-            Ok(verifier) => Trust::Authorities(verifier),
-            Err(_) => Trust::Nobody,
-        }
-    };
-    let builder = builder
+fn client_config(
+    options: &TlsOptions,
+    own: Option<Arc<SingleCertAndKey>>,
+    verifier: Arc<Verifier>,
+) -> Result<ClientConfig, TlsError> {
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&options.versions.provider))
+        .with_protocol_versions(&options.versions.protocols)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Servers {
-            trust,
-            allowed: Allowed::of(options),
-            provider: Arc::clone(provider),
-        }));
-    let mut config = match files.own_client.as_ref().or(files.own.as_ref()) {
-        Some(own) => builder
-            .with_client_auth_cert(own.cert.certificates()?, own.key()?)
-            .map_err(|error| own.unfit(&error))?,
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(own),
         None => builder.with_no_client_auth(),
     };
+    config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![PEER_PROTOCOL.to_vec()];
     Ok(config)
 }
@@ -402,18 +344,60 @@ pub fn words(error: &io::Error) -> String {
         Some(rustls::Error::NoCertificatesPresented) => {
             "tls: client didn't provide a certificate".to_owned()
         }
-        Some(rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => "tls: failed to verify certificate: x509: certificate signed by unknown authority"
-            .to_owned(),
-        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForName)) => {
-            "client certificate authentication failed".to_owned()
-        }
+        Some(rustls::Error::InvalidCertificate(error)) => certificate_words(error),
         Some(rustls::Error::InvalidMessage(_)) => {
             "tls: first record does not look like a TLS handshake".to_owned()
         }
         _ => error.to_string(),
     }
+}
+
+fn certificate_words(error: &CertificateError) -> String {
+    const OUT_OF_DATE: &str = "certificate has expired or is not yet valid: current time";
+    let why = match error {
+        CertificateError::NotValidForName => {
+            return "client certificate authentication failed".to_owned();
+        }
+        CertificateError::BadSignature => {
+            return "tls: invalid signature by the certificate".to_owned();
+        }
+        CertificateError::BadEncoding => "malformed certificate".to_owned(),
+        CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
+        CertificateError::ExpiredContext { time, not_after } => {
+            format!(
+                "{OUT_OF_DATE} {} is after {}",
+                date(*time),
+                date(*not_after)
+            )
+        }
+        CertificateError::NotValidYetContext { time, not_before } => {
+            format!(
+                "{OUT_OF_DATE} {} is before {}",
+                date(*time),
+                date(*not_before)
+            )
+        }
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => {
+            let (expected, names) = (expected.to_str(), presented.join(", "));
+            if names.is_empty() {
+                format!(
+                    "cannot validate certificate for {expected} because it doesn't contain any SANs"
+                )
+            } else {
+                format!("certificate is valid for {names}, not {expected}")
+            }
+        }
+        CertificateError::Other(why) => why.to_string(),
+        other => other.to_string(),
+    };
+    format!("tls: failed to verify certificate: x509: {why}")
+}
+
+fn date(time: UnixTime) -> jiff::Timestamp {
+    jiff::Timestamp::from_second(time.as_secs() as i64).unwrap_or(jiff::Timestamp::MAX)
 }
 
 fn alert_words(alert: AlertDescription) -> Option<&'static str> {

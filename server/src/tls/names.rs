@@ -21,12 +21,13 @@ impl Names {
     /// None when it is no certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let common_name = parsed.subject().iter_common_name().next();
+        // Of several, Go takes the last.
+        let common_name = parsed.subject().iter_common_name().last();
         let mut names = Names {
             common_name: common_name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
             ..Names::default()
         };
-        let alternatives = parsed.subject_alternative_name().ok().flatten();
+        let alternatives = parsed.subject_alternative_name().ok()?;
         for name in alternatives.iter().flat_map(|all| &all.value.general_names) {
             match name {
                 GeneralName::DNSName(host) => names.hosts.push((*host).to_owned()),
@@ -35,6 +36,21 @@ impl Names {
             }
         }
         Some(names)
+    }
+
+    /// Go's `VerifyHostname`: only alternative names count, and a wildcard stands for exactly one label.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            return self.addresses.contains(&address.to_canonical());
+        }
+        let relative = host.strip_suffix('.').unwrap_or(host);
+        let parent = relative
+            .split_once('.')
+            .filter(|(label, _)| !label.is_empty());
+        self.hosts.iter().any(|name| match name.strip_prefix("*.") {
+            Some(domain) => parent.is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain)),
+            None => name.eq_ignore_ascii_case(relative) || name.eq_ignore_ascii_case(host),
+        })
     }
 
     /// Whether a connection from `remote` may be this certificate's owner; if not, why.
@@ -109,6 +125,21 @@ mod tests {
             ("a.example", "b.a.example", false),
         ] {
             assert_eq!(covers(host, name), expected, "{host} {name}");
+        }
+    }
+
+    #[test]
+    fn host_names_are_matched_as_go_matches_them() {
+        let names = Names {
+            common_name: Some("common".to_owned()),
+            addresses: vec!["::1".parse().unwrap()],
+            hosts: ["*.etcd", "Node_1", "10.0.0.1"].map(str::to_owned).to_vec(),
+        };
+        for host in ["m0.etcd", "M0.ETCD.", "*.etcd", "node_1", "::1", "[::1]"] {
+            assert!(names.is_valid_for(host), "{host}");
+        }
+        for host in ["etcd", ".etcd", "a.m0.etcd", "common", "10.0.0.1", ""] {
+            assert!(!names.is_valid_for(host), "{host}");
         }
     }
 

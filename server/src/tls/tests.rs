@@ -10,6 +10,7 @@ use authority::Authority;
 
 #[path = "../../tests/common/authority.rs"]
 mod authority;
+mod certificates;
 
 impl Authority {
     /// The peers' side of the flags in `line`; `{}` stands for the folder of the certificates.

@@ -1,176 +1,160 @@
-//! Checks of the other side's certificate beyond its signature: allowed names, and none at all for certificates that peers make
-//! for themselves.
+//! What rustls asks about the other side's certificate: its chain, its names, and its signature of the handshake.
 //!
 //! etcd: client/pkg/transport/listener.go (VerifyPeerCertificate).
 
-use std::sync::Arc;
+use std::sync::OnceLock;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion,
+    SignatureScheme,
+};
 
+use super::chain::{self, Certificate, Usage};
+use super::keys;
 use super::names::Names;
 use crate::config::tls::TlsOptions;
 
-/// Who may be at the other end.
-#[derive(Clone, Debug)]
-pub struct Allowed {
-    common_names: Vec<String>,
-    hosts: Vec<ServerName<'static>>,
+/// The subjects must fit one handshake message, of at most 64 KiB.
+const HINT_BYTES_MAX: usize = 60_000;
+
+/// One side's rules for the certificates of clients and of servers.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    /// From the file; without one the system's, which are read at the first use.
+    trusted: OnceLock<Vec<Certificate>>,
+    /// The subjects in the file, by which a client chooses among its certificates.
+    hints: Vec<DistinguishedName>,
+    /// With `--peer-auto-tls` no authority vouches for a peer.
+    accepts_any_server: bool,
+    allowed_common_names: Vec<String>,
+    allowed_hosts: Vec<String>,
 }
 
-impl Allowed {
-    /// None when anybody with a good certificate may.
-    pub fn of(options: &TlsOptions) -> Option<Self> {
-        if options.allowed_cns.is_empty() && options.allowed_hostnames.is_empty() {
-            return None;
+impl Verifier {
+    pub(super) fn new(options: &TlsOptions, trusted: Option<Vec<Certificate>>) -> Self {
+        let subjects = trusted.iter().flatten().map(|each| &each.subject);
+        let bytes: usize = subjects.clone().map(|subject| 2 + subject.len()).sum();
+        let subjects = subjects.filter(|_| bytes <= HINT_BYTES_MAX);
+        Self {
+            hints: subjects.cloned().map(DistinguishedName::from).collect(),
+            trusted: trusted.map(OnceLock::from).unwrap_or_default(),
+            accepts_any_server: options.auto,
+            allowed_common_names: options.allowed_cns.clone(),
+            allowed_hosts: options.allowed_hostnames.clone(),
         }
-        let hosts = &options.allowed_hostnames;
-        Some(Self {
-            common_names: options.allowed_cns.clone(),
-            // What is no name is in no certificate.
-            hosts: (hosts.iter().cloned())
-                .filter_map(|host| ServerName::try_from(host).ok())
-                .collect(),
+    }
+
+    pub(super) fn trusted(&self) -> &[Certificate] {
+        self.trusted.get_or_init(|| {
+            let found = rustls_native_certs::load_native_certs().certs;
+            found
+                .iter()
+                .flat_map(|der| Certificate::parse(der))
+                .collect()
         })
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let name = Names::of(certificate).and_then(|names| names.common_name);
-        if name.is_some_and(|name| self.common_names.contains(&name)) {
-            return Ok(());
-        }
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        if (self.hosts.iter()).any(|host| verify_server_name(&parsed, host).is_ok()) {
-            return Ok(());
-        }
-        // It becomes the alert that etcd sends.
-        Err(Error::InvalidCertificate(CertificateError::NotValidForName))
+    fn check_allowed(&self, names: &Names) -> Result<(), CertificateError> {
+        let (common_names, hosts) = (&self.allowed_common_names, &self.allowed_hosts);
+        let is_allowed = (common_names.is_empty() && hosts.is_empty())
+            || names
+                .common_name
+                .as_ref()
+                .is_some_and(|name| common_names.contains(name))
+            || hosts.iter().any(|host| names.is_valid_for(host));
+        // This error becomes the alert that etcd sends.
+        is_allowed
+            .then_some(())
+            .ok_or(CertificateError::NotValidForName)
     }
 }
 
-/// Clients with a good certificate that are allowed.
-#[derive(Debug)]
-pub struct AllowedClients {
-    pub inner: Arc<dyn ClientCertVerifier>,
-    pub allowed: Allowed,
-}
-
-impl ClientCertVerifier for AllowedClients {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .inner
-            .verify_client_cert(end_entity, intermediates, now)?;
-        self.allowed.check(end_entity)?;
-        Ok(verified)
+        chain::verify(leaf, intermediates, self.trusted(), Usage::Client, now)?;
+        self.check_allowed(&Names::of(leaf).ok_or(CertificateError::BadEncoding)?)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        keys::verify(ProtocolVersion::TLSv1_2, message, cert, signed)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        keys::verify(ProtocolVersion::TLSv1_3, message, cert, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        keys::schemes()
     }
 }
 
-/// Who says that a certificate is good.
-#[derive(Debug)]
-pub enum Trust {
-    Authorities(Arc<dyn ServerCertVerifier>),
-    /// Peers make their certificates themselves: nobody could vouch for them.
-    SelfMade,
-    /// No file names an authority and the system has none.
-    Nobody,
-}
-
-/// Servers with a good certificate that are allowed.
-#[derive(Debug)]
-pub struct Servers {
-    pub trust: Trust,
-    pub allowed: Option<Allowed>,
-    pub provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let authorities = match &self.trust {
-            Trust::Authorities(authorities) => authorities,
-            Trust::SelfMade => return Ok(ServerCertVerified::assertion()),
-            Trust::Nobody => {
-                return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
-            }
-        };
-        let verified = authorities.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        )?;
-        if let Some(allowed) = &self.allowed {
-            allowed.check(end_entity)?;
+        if self.accepts_any_server {
+            return Ok(ServerCertVerified::assertion());
         }
-        Ok(verified)
+        chain::verify(leaf, intermediates, self.trusted(), Usage::Server, now)?;
+        let names = Names::of(leaf).ok_or(CertificateError::BadEncoding)?;
+        if !names.is_valid_for(&server_name.to_str()) {
+            let addresses = names.addresses.iter().map(ToString::to_string);
+            return Err(Error::from(CertificateError::NotValidForNameContext {
+                expected: server_name.to_owned(),
+                presented: addresses.chain(names.hosts).collect(),
+            }));
+        }
+        self.check_allowed(&names)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, cert, dss, algorithms)
+        keys::verify(ProtocolVersion::TLSv1_2, message, cert, signed)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, dss, algorithms)
+        keys::verify(ProtocolVersion::TLSv1_3, message, cert, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
+        keys::schemes()
     }
 }

@@ -336,5 +336,5 @@ fn a_bad_file_ends_the_start_and_is_named() {
     assert!(told.contains(&expected), "{told}");
     fs::write(&absent, "-----BEGIN nothing").unwrap();
     let told = run(&absent);
-    assert!(told.contains("holds no certificate in PEM"), "{told}");
+    assert!(told.contains("is damaged at certificate 1"), "{told}");
 }

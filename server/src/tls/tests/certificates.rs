@@ -1,0 +1,415 @@
+//! Certificates and keys as people make them, shown in both directions. The verdicts are those of Go.
+
+use openssl::asn1::Asn1Time;
+use openssl::bn::BigNum;
+use openssl::ec::{EcGroup, EcKey};
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::{Id, PKey, Private};
+use openssl::rsa::Rsa;
+use openssl::symm::Cipher;
+use openssl::x509::{X509, X509Extension, X509Name};
+
+use super::*;
+
+/// Extensions as in OpenSSL's configuration files, separated by blanks.
+const CA: &str = "basicConstraints=critical,CA:true";
+const HOST: &str = "subjectAltName=IP:127.0.0.1";
+
+/// A certificate to be made.
+#[derive(Clone)]
+struct Request {
+    name: &'static str,
+    /// Without any the certificate has version 1.
+    extensions: String,
+    key: PKey<Private>,
+    /// From and until, counted from now.
+    days: (i64, i64),
+    digest: MessageDigest,
+}
+
+struct Issued {
+    certificate: X509,
+    key: PKey<Private>,
+}
+
+fn request(name: &'static str, extensions: &str) -> Request {
+    Request {
+        name,
+        extensions: extensions.to_owned(),
+        key: ec_key(Nid::X9_62_PRIME256V1),
+        days: (-1, 1),
+        digest: MessageDigest::sha256(),
+    }
+}
+
+fn ec_key(curve: Nid) -> PKey<Private> {
+    let key = EcKey::generate(&EcGroup::from_curve_name(curve).unwrap());
+    key.unwrap().try_into().unwrap()
+}
+
+fn rsa_key(bits: u32) -> PKey<Private> {
+    Rsa::generate(bits).unwrap().try_into().unwrap()
+}
+
+impl Request {
+    fn key(mut self, key: &PKey<Private>) -> Self {
+        self.key = key.clone();
+        self
+    }
+
+    fn days(mut self, from: i64, until: i64) -> Self {
+        self.days = (from, until);
+        self
+    }
+
+    fn by(self, issuer: &Issued) -> Issued {
+        self.sign(Some(issuer))
+    }
+
+    fn self_signed(self) -> Issued {
+        self.sign(None)
+    }
+
+    fn sign(self, issuer: Option<&Issued>) -> Issued {
+        let mut name = X509Name::builder().unwrap();
+        name.append_entry_by_text("CN", self.name).unwrap();
+        let name = name.build();
+        let now = UnixTime::now().as_secs() as i64;
+        let day = |days: i64| Asn1Time::from_unix(now + days * 86_400).unwrap();
+        let serial = BigNum::from_u32(rand::random()).unwrap().to_asn1_integer();
+        let parent = issuer.map(|issuer| &*issuer.certificate);
+        let issuer_name = parent.map_or(&*name, |parent| parent.subject_name());
+        let mut made = X509::builder().unwrap();
+        made.set_serial_number(&serial.unwrap()).unwrap();
+        made.set_subject_name(&name).unwrap();
+        made.set_issuer_name(issuer_name).unwrap();
+        made.set_not_before(&day(self.days.0)).unwrap();
+        made.set_not_after(&day(self.days.1)).unwrap();
+        made.set_pubkey(&self.key).unwrap();
+        for extension in self.extensions.split_whitespace() {
+            made.set_version(2).unwrap();
+            let (name, value) = extension.split_once('=').unwrap();
+            let context = made.x509v3_context(parent, None);
+            #[expect(deprecated, reason = "unsafe for texts from outside only")]
+            let extension = X509Extension::new(None, Some(&context), name, value);
+            made.append_extension(extension.unwrap()).unwrap();
+        }
+        let signer = issuer.map_or(&self.key, |issuer| &issuer.key);
+        let digest = match signer.id() {
+            Id::ED25519 => MessageDigest::null(),
+            _ => self.digest,
+        };
+        made.sign(signer, digest).unwrap();
+        Issued {
+            certificate: made.build(),
+            key: self.key,
+        }
+    }
+}
+
+fn pem_of(all: &[&Issued]) -> Vec<u8> {
+    all.iter()
+        .flat_map(|each| each.certificate.to_pem().unwrap())
+        .collect()
+}
+
+/// A member, and the folder of its files.
+fn member(shown: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls>, Authority) {
+    let folder = Authority::new();
+    let key = shown[0].key.private_key_to_pem_pkcs8().unwrap();
+    fs::write(folder.file("a.key"), key).unwrap();
+    fs::write(folder.file("a.crt"), pem_of(shown)).unwrap();
+    fs::write(folder.file("ca.crt"), pem_of(trusted)).unwrap();
+    let tls = folder.peer(&format!("{MUTUAL} --tls-max-version {version}"));
+    (tls.unwrap(), folder)
+}
+
+/// Asserts what a member that trusts `trusted` says of `shown`: from a client, and from a server. None is for accepted.
+#[track_caller]
+fn judged(shown: &[&Issued], trusted: &[&Issued], expected: [Option<&str>; 2]) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let own = request("judge", HOST).self_signed();
+    for version in ["TLS1.2", "TLS1.3"] {
+        let (judge, _files) = member(&[&own], trusted, version);
+        let (other, _files) = member(shown, &[&own], version);
+        let of_client = runtime
+            .block_on(meet(&other, &judge))
+            .err()
+            .map(|why| why.1);
+        let of_server = runtime
+            .block_on(meet(&judge, &other))
+            .err()
+            .map(|why| why.0);
+        for (got, expected) in [of_client, of_server].iter().zip(expected) {
+            match (got, expected) {
+                (Some(got), Some(expected)) => assert!(got.contains(expected), "{version}: {got}"),
+                _ => assert_eq!(got.as_deref(), expected, "{version}"),
+            }
+        }
+    }
+}
+
+#[track_caller]
+fn accepted(shown: &[&Issued], trusted: &[&Issued]) {
+    judged(shown, trusted, [None; 2]);
+}
+
+#[track_caller]
+fn refused(shown: &[&Issued], trusted: &[&Issued], why: &str) {
+    judged(shown, trusted, [Some(why); 2]);
+}
+
+fn host() -> Request {
+    request("host", HOST)
+}
+
+#[test]
+fn of_authorities_with_one_name_only_the_valid_ones_vouch() {
+    let [expired, old, new, future] = [(-9, -1), (-9, 1), (-1, 9), (1, 9)]
+        .map(|(from, until)| request("ca", CA).days(from, until).self_signed());
+    let bundle = [&expired, &future, &old, &new];
+    accepted(&[&host().by(&old)], &bundle);
+    accepted(&[&host().by(&new)], &bundle);
+    refused(&[&host().by(&expired)], &bundle, "is after");
+    refused(&[&host().by(&future)], &bundle, "is before");
+    let stranger = request("ca", CA).self_signed();
+    refused(
+        &[&host().by(&stranger), &stranger],
+        &bundle,
+        "unknown authority",
+    );
+}
+
+#[test]
+fn an_authority_renewed_with_its_key_vouches_for_earlier_certificates() {
+    let expired = request("ca", CA).days(-9, -1).self_signed();
+    let renewed = request("ca", CA).key(&expired.key).self_signed();
+    let with_serial = format!("{HOST} authorityKeyIdentifier=issuer:always");
+    for extensions in [HOST, &with_serial] {
+        let leaf = request("host", extensions);
+        accepted(
+            &[&leaf.clone().by(&expired), &expired],
+            &[&expired, &renewed],
+        );
+        refused(&[&leaf.days(-9, -1).by(&expired)], &[&renewed], "is after");
+    }
+}
+
+#[test]
+fn a_certificate_may_have_the_subject_of_its_authority() {
+    let ca = request("host", CA).self_signed();
+    accepted(&[&host().by(&ca)], &[&ca]);
+    refused(&[&host().self_signed()], &[&ca], "unknown authority");
+    let expired = request("host", CA).days(-9, -1).self_signed();
+    refused(&[&host().by(&expired)], &[&expired], "is after");
+}
+
+#[test]
+fn version_1_is_good_for_clients_and_roots_but_not_for_intermediates() {
+    let ca = request("ca", "").self_signed();
+    let client = request("127.0.0.1", "").by(&ca);
+    accepted(&[&host().by(&ca)], &[&ca]);
+    judged(&[&client], &[&ca], [None, Some("doesn't contain any SANs")]);
+    refused(
+        &[&host().by(&client), &client],
+        &[&ca],
+        "not authorized to sign",
+    );
+}
+
+#[test]
+fn a_pinned_certificate_vouches_for_itself_alone() {
+    let ca = request("ca", CA).self_signed();
+    let also_ca = request("host", &format!("{CA} {HOST}")).self_signed();
+    for pinned in [host().self_signed(), host().by(&ca), also_ca] {
+        accepted(&[&pinned], &[&pinned]);
+        refused(&[&host().by(&ca)], &[&pinned], "unknown authority");
+    }
+    let expired = host().days(-9, -1).by(&ca);
+    refused(&[&expired], &[&expired], "is after");
+    let pinned = request("pinned", HOST).self_signed();
+    refused(&[&host().by(&pinned)], &[&pinned], "not authorized to sign");
+}
+
+#[test]
+fn intermediates_are_shown_in_any_order_or_trusted_themselves() {
+    let root = request("root", CA).self_signed();
+    let upper = request("upper", CA).by(&root);
+    let lower = request("lower", CA).by(&upper);
+    let leaf = host().by(&lower);
+    accepted(&[&leaf, &root, &upper, &lower], &[&root]);
+    accepted(&[&leaf], &[&lower]);
+    refused(&[&leaf, &lower], &[&root], "unknown authority");
+    let expired = request("lower", CA).key(&lower.key).days(-9, -1).by(&root);
+    refused(&[&leaf, &expired], &[&root], "is after");
+    accepted(&[&leaf, &expired, &lower, &upper], &[&root]);
+}
+
+#[test]
+fn the_limits_of_an_authority_hold() {
+    for (limit, why) in [
+        (",pathlen:0", "path length"),
+        (" keyUsage=digitalSignature", "not authorized to sign"),
+        (" extendedKeyUsage=codeSigning", "incompatible key usage"),
+        (
+            " nameConstraints=permitted;IP:10.0.0.0/255.0.0.0",
+            "subtree",
+        ),
+        (" 1.2.3.4=critical,DER:05:00", "critical extension"),
+    ] {
+        let root = request("root", &format!("{CA}{limit}")).self_signed();
+        let middle = request("middle", CA).by(&root);
+        refused(&[&host().by(&middle), &middle], &[&root], why);
+        let namesake = request("middle", HOST).by(&middle);
+        refused(&[&namesake, &middle], &[&root], "x509: ");
+    }
+    let root = request(
+        "root",
+        &format!("{CA} nameConstraints=permitted;DNS:a.test"),
+    )
+    .self_signed();
+    accepted(&[&request("b.test", HOST).by(&root)], &[&root]);
+}
+
+#[test]
+fn only_extended_key_usages_say_what_a_certificate_is_for() {
+    let ca = request("ca", CA).self_signed();
+    let wrong = Some("incompatible key usage");
+    for (usage, expected) in [
+        ("extendedKeyUsage=clientAuth", [None, wrong]),
+        ("extendedKeyUsage=serverAuth", [wrong, None]),
+        ("extendedKeyUsage=1.2.3.4", [wrong, wrong]),
+        ("extendedKeyUsage=anyExtendedKeyUsage", [None, None]),
+        ("keyUsage=dataEncipherment nsCertType=email", [None, None]),
+    ] {
+        let leaf = request("host", &format!("{HOST} {usage}")).by(&ca);
+        judged(&[&leaf], &[&ca], expected);
+    }
+}
+
+#[test]
+fn every_kind_of_key_serves_hosts_and_authorities() {
+    let ed25519 = PKey::generate_ed25519().unwrap();
+    for key in [
+        rsa_key(1024),
+        rsa_key(2048),
+        ec_key(Nid::SECP384R1),
+        ec_key(Nid::SECP521R1),
+        ed25519,
+    ] {
+        let ca = request("ca", CA).key(&key).self_signed();
+        accepted(&[&host().key(&key).by(&ca)], &[&ca]);
+    }
+    let weak = request("ca", CA).key(&rsa_key(512)).self_signed();
+    refused(&[&host().by(&weak)], &[&weak], "too weak");
+}
+
+#[test]
+fn sha_1_is_refused_except_in_the_signature_of_a_root() {
+    let digest = MessageDigest::sha1();
+    let ca = Request {
+        digest,
+        ..request("ca", CA)
+    }
+    .self_signed();
+    accepted(&[&host().by(&ca)], &[&ca]);
+    refused(
+        &[&Request { digest, ..host() }.by(&ca)],
+        &[&ca],
+        "insecure algorithm",
+    );
+}
+
+#[test]
+fn the_search_among_certificates_that_sign_each_other_ends() {
+    let first = request("ca", CA).self_signed();
+    let copies = [(); 20].map(|()| request("ca", CA).key(&first.key).self_signed());
+    let leaf = host().by(&first);
+    let shown: Vec<_> = [&leaf].into_iter().chain(&copies).collect();
+    refused(&shown, &[&host().self_signed()], "limit reached");
+}
+
+#[tokio::test]
+async fn a_certificate_is_of_no_use_without_its_key() {
+    let own = host().self_signed();
+    for version in ["TLS1.2", "TLS1.3"] {
+        let (honest, _files) = member(&[&own], &[&own], version);
+        let (other, _files) = member(&[&own], &[&own], version);
+        let key = Arc::new(Key::new(host().key).unwrap());
+        let chain = vec![own.certificate.to_der().unwrap().into()];
+        let pair = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+        {
+            let mut current = other.current.lock();
+            let loaded = Arc::get_mut(&mut current).unwrap();
+            Arc::make_mut(&mut loaded.client).client_auth_cert_resolver = pair.clone();
+            Arc::make_mut(loaded.server.as_mut().unwrap()).cert_resolver = pair;
+        }
+        let expected = "tls: invalid signature by the certificate";
+        assert_eq!(meet(&other, &honest).await.unwrap_err().1, expected);
+        assert_eq!(meet(&honest, &other).await.unwrap_err().0, expected);
+    }
+}
+
+#[test]
+fn keys_are_read_in_pkcs_1_pkcs_8_and_sec_1_whatever_their_label() {
+    let (rsa, ec) = (rsa_key(1024), ec_key(Nid::SECP521R1));
+    for (key, written) in [
+        (&rsa, rsa.rsa().unwrap().private_key_to_pem()),
+        (&rsa, rsa.private_key_to_pem_pkcs8()),
+        (&ec, ec.ec_key().unwrap().private_key_to_pem()),
+        (&ec, ec.private_key_to_pem_pkcs8()),
+    ] {
+        let text = String::from_utf8(written.unwrap()).unwrap();
+        let unlabelled = text.replace("RSA ", "").replace("EC ", "");
+        let mislabelled = unlabelled.replace(" PRIVATE", " RSA PRIVATE");
+        let after_curve = format!(
+            "-----BEGIN EC PARAMETERS-----\nBgUrgQQAIw==\n-----END EC PARAMETERS-----\n{text}"
+        );
+        for text in [text, unlabelled, mislabelled, after_curve] {
+            assert!(pem::private_key(text.as_bytes()).unwrap().public_eq(key));
+        }
+    }
+    let cipher = Cipher::aes_128_cbc();
+    for (written, expected) in [
+        (
+            rsa.private_key_to_pem_pkcs8_passphrase(cipher, b"word"),
+            "passphrase",
+        ),
+        (
+            rsa.rsa()
+                .unwrap()
+                .private_key_to_pem_passphrase(cipher, b"word"),
+            "passphrase",
+        ),
+        (rsa.private_key_to_der(), "it is in DER"),
+        (rsa.public_key_to_pem(), "of the kind PUBLIC KEY"),
+    ] {
+        let why = pem::private_key(&written.unwrap()).unwrap_err();
+        assert!(why.contains(expected), "{why}");
+    }
+}
+
+#[test]
+fn a_bundle_is_read_whole_however_it_was_saved_and_joined() {
+    let one = String::from_utf8(pem_of(&[&host().self_signed()])).unwrap();
+    let utf16 = format!("\u{feff}{one}{one}")
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
+    let texts = [
+        format!("\u{feff}{one}\u{feff}{one}"),
+        one.repeat(2).replace('\n', "\r\n"),
+        one.repeat(2).replace('\n', " \n  "),
+        one.trim_end().repeat(2),
+        format!("{one}# {}\n{one}", one.replace('\n', "\n# ")),
+    ];
+    for bytes in texts.map(String::into_bytes).into_iter().chain([utf16]) {
+        assert_eq!(pem::certificates(&bytes).unwrap().len(), 2);
+    }
+    let cut = format!("{one}{}", &one[..200]);
+    let why = pem::certificates(cut.as_bytes()).unwrap_err();
+    assert!(why.contains("damaged at certificate 2"), "{why}");
+}
