@@ -72,7 +72,7 @@ fn configure(args: &[String]) -> Result<Config, Stop> {
         Asked::Run(values) => values,
     };
     let env: Vec<(String, String)> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .map(|(name, value)| (name.display().to_string(), value.display().to_string()))
         .collect();
     let mut config = Config::from_values(&values.complete(&env)?).map_err(Stop::BadConfig)?;
     // Who was forced alone has others by now, or there would be no snapshot.

@@ -7,6 +7,7 @@
 mod advertise;
 pub mod auto_defrag;
 mod default_route;
+mod file;
 pub mod flags;
 pub mod gates;
 pub mod initial_cluster;
@@ -15,6 +16,7 @@ pub mod text;
 pub mod tls;
 pub mod urls;
 pub mod values;
+mod yaml;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -144,6 +146,8 @@ pub struct Config {
     pub log_outputs: Vec<Target>,
     pub log_rotation: Option<Rotation>,
     pub http_access: HttpAccess,
+    /// Serve the API as JSON over HTTP too.
+    pub grpc_gateway: bool,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
 }
@@ -183,18 +187,7 @@ impl Config {
     /// Checks what was given and fills in the rest.
     pub fn from_values(values: &Values) -> Result<Self, String> {
         let name = values.text("name").to_owned();
-        let mut warnings = values.warnings.clone();
-        if let Some(path) = &values.from_file {
-            warnings.push(format!(
-                "loaded server configuration from {path}, other configuration command line flags and environment variables will be ignored if provided"
-            ));
-        }
-        if name == "default" {
-            warnings.push(
-                "it isn't recommended to use default name, please set a value for --name"
-                    .to_owned(),
-            );
-        }
+        let mut warnings = first_warnings(values);
         let data_dir = match values.text("data-dir") {
             "" => {
                 warnings.push(format!("'data-dir' was empty; using default {name}.etcd"));
@@ -292,11 +285,12 @@ impl Config {
             auto_compaction: auto_compaction(
                 values.text("auto-compaction-mode"),
                 values.text("auto-compaction-retention"),
+                &mut warnings,
             )?,
             txn_ops_max: values.u64("max-txn-ops") as usize,
             request_bytes_max: request_bytes_max as usize,
-            concurrent_streams_max: u32::try_from(values.u64("max-concurrent-streams"))
-                .unwrap_or(u32::MAX),
+            concurrent_streams_max: some_or(values.u64("max-concurrent-streams"), u32::MAX.into())
+                as u32,
             // Either at 0 switches the pings off.
             keepalive_interval: Some(values.duration("grpc-keepalive-interval")).filter(|time| {
                 !time.is_zero() && !values.duration("grpc-keepalive-timeout").is_zero()
@@ -318,7 +312,10 @@ impl Config {
             ),
             downgrade_check_every: values.duration("downgrade-check-time"),
             corruption: corruption(values, election)?,
-            warn_request_after: values.duration("warning-unary-request-duration"),
+            warn_request_after: or_default(
+                values.duration("warning-unary-request-duration"),
+                Duration::from_millis(300),
+            ),
             warn_apply_after: values.duration("warning-apply-duration"),
             tracing: tracing(values)?,
             extensive_metrics: values.text("metrics") == "extensive",
@@ -331,12 +328,32 @@ impl Config {
             log_outputs,
             log_rotation,
             http_access: HttpAccess::new(values.text("cors"), values.text("host-whitelist")),
+            grpc_gateway: values.bool("enable-grpc-gateway"),
             warnings: Vec::new(),
         };
         tls::check_urls(&config, &mut warnings)?;
         config.warnings = warnings;
         Ok(config)
     }
+}
+
+fn first_warnings(values: &Values) -> Vec<String> {
+    let mut warnings = values.warnings.clone();
+    if let Some(path) = &values.from_file {
+        warnings.push(format!(
+            "loaded server configuration from {path}, other configuration command line flags and environment variables will be ignored if provided"
+        ));
+    }
+    if values.text("name") == "default" {
+        warnings.push(
+            "it isn't recommended to use default name, please set a value for --name".to_owned(),
+        );
+    }
+    if values.bool("enable-pprof") {
+        warnings
+            .push("--enable-pprof changes nothing: there is no Go runtime; use perf".to_owned());
+    }
+    warnings
 }
 
 fn bind_urls(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
@@ -385,35 +402,40 @@ fn quota(values: &Values, warnings: &mut Vec<String>) -> Option<u64> {
     Some(quota)
 }
 
-/// Hours when the retention is a number alone, as etcd reads it.
-fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, String> {
-    let number = retention.parse::<i64>().ok();
-    match mode {
-        "periodic" => {
-            let time = match number {
-                Some(hours) => u64::try_from(hours)
-                    .ok()
-                    .map(|hours| Duration::from_secs(hours * 3600)),
-                None => values::parse_duration(retention),
-            };
-            match time {
-                Some(Duration::ZERO) => Ok(AutoCompaction::Off),
-                Some(time) => Ok(AutoCompaction::Periodic(time)),
-                None => Err(format!(
-                    "error parsing --auto-compaction-retention \"{retention}\""
-                )),
-            }
+/// A number alone is hours or revisions, by the mode.
+fn auto_compaction(
+    mode: &str,
+    retention: &str,
+    warnings: &mut Vec<String>,
+) -> Result<AutoCompaction, String> {
+    let number = match retention {
+        "" => Some(0),
+        _ => retention.parse::<i64>().ok().filter(|number| *number >= 0),
+    };
+    let duration = |text: &str| {
+        values::parse_duration(text)
+            .ok_or_else(|| format!("error parsing --auto-compaction-retention \"{retention}\""))
+    };
+    let chosen = match (mode, number) {
+        ("periodic", Some(hours)) => AutoCompaction::Periodic(duration(&format!("{hours}h"))?),
+        ("periodic", None) => AutoCompaction::Periodic(duration(retention)?),
+        ("revision", Some(revisions)) => AutoCompaction::Revision(revisions),
+        ("revision", None) => {
+            let revisions = duration(retention)?.as_nanos() as i64;
+            warnings.push(format!(
+                "--auto-compaction-retention={retention} keeps {revisions} revisions, one for each nanosecond, as in etcd; a time needs --auto-compaction-mode=periodic"
+            ));
+            AutoCompaction::Revision(revisions)
         }
-        "revision" => match number {
-            Some(0) => Ok(AutoCompaction::Off),
-            Some(revisions) if revisions > 0 => Ok(AutoCompaction::Revision(revisions)),
-            _ => Err(format!(
-                "error parsing --auto-compaction-retention \"{retention}\""
-            )),
-        },
-        "" => Err("undefined auto-compaction-mode".to_owned()),
-        other => Err(format!("unknown auto-compaction-mode \"{other}\"")),
-    }
+        ("", _) => return Err("undefined auto-compaction-mode".to_owned()),
+        _ => return Err(format!("unknown auto-compaction-mode \"{mode}\"")),
+    };
+    Ok(match chosen {
+        AutoCompaction::Periodic(Duration::ZERO) | AutoCompaction::Revision(0) => {
+            AutoCompaction::Off
+        }
+        chosen => chosen,
+    })
 }
 
 fn gates(values: &Values) -> Result<Vec<&'static str>, String> {
@@ -609,7 +631,7 @@ mod tests {
     #[test]
     fn nothing_means_etcds_default() {
         let config = config(
-            "--snapshot-count 0 --snapshot-catchup-entries 0 --grpc-keepalive-min-time 0 --grpc-keepalive-timeout 0",
+            "--snapshot-count 0 --snapshot-catchup-entries 0 --grpc-keepalive-min-time 0 --grpc-keepalive-timeout 0 --max-concurrent-streams 0",
         )
         .unwrap();
         assert_eq!(
@@ -618,6 +640,7 @@ mod tests {
         );
         assert_eq!(config.keepalive_min_time, KEEPALIVE_MIN_TIME_DEFAULT);
         assert_eq!(config.keepalive_interval, None);
+        assert_eq!(config.concurrent_streams_max, u32::MAX);
     }
 
     #[test]
@@ -649,14 +672,23 @@ mod tests {
             ),
             ("revision", "1000", AutoCompaction::Revision(1000)),
             ("revision", "0", AutoCompaction::Off),
+            ("periodic", "", AutoCompaction::Off),
         ] {
             assert_eq!(
-                auto_compaction(mode, retention),
+                auto_compaction(mode, retention, &mut Vec::new()),
                 Ok(expected),
                 "{mode} {retention}"
             );
         }
-        assert!(auto_compaction("revision", "5m").is_err());
+        let mut warnings = Vec::new();
+        for bad in ["1d", "-1", "9999999999999999"] {
+            assert!(auto_compaction("periodic", bad, &mut warnings).is_err());
+        }
+        assert_eq!(
+            auto_compaction("revision", "1h", &mut warnings),
+            Ok(AutoCompaction::Revision(3_600_000_000_000))
+        );
+        assert!(warnings[0].contains("a time needs --auto-compaction-mode=periodic"));
     }
 
     #[test]

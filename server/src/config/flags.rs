@@ -168,26 +168,36 @@ pub const FLAGS: &[Flag] = &[
     flag("max-learners", "1", Form::Int, Effect::Used),
     flag("discovery-token", "", Form::Text, DISCOVERY),
     flag("discovery-endpoints", "", Form::Text, DISCOVERY),
-    flag("discovery-dial-timeout", "2s", Form::Duration, DISCOVERY),
-    flag("discovery-request-timeout", "5s", Form::Duration, DISCOVERY),
-    flag("discovery-keepalive-time", "2s", Form::Duration, DISCOVERY),
+    flag("discovery-dial-timeout", "2s", Form::Duration, Effect::None),
+    flag(
+        "discovery-request-timeout",
+        "5s",
+        Form::Duration,
+        Effect::None,
+    ),
+    flag(
+        "discovery-keepalive-time",
+        "2s",
+        Form::Duration,
+        Effect::None,
+    ),
     flag(
         "discovery-keepalive-timeout",
         "6s",
         Form::Duration,
-        DISCOVERY,
+        Effect::None,
     ),
     flag(
         "discovery-insecure-transport",
         "true",
         Form::Bool,
-        DISCOVERY,
+        Effect::None,
     ),
     flag(
         "discovery-insecure-skip-tls-verify",
         "false",
         Form::Bool,
-        DISCOVERY,
+        Effect::None,
     ),
     flag("discovery-cert", "", Form::Text, DISCOVERY),
     flag("discovery-key", "", Form::Text, DISCOVERY),
@@ -252,12 +262,7 @@ pub const FLAGS: &[Flag] = &[
     flag("bcrypt-cost", "10", Form::Uint, Effect::None),
     flag("auth-token-ttl", "300", Form::Uint, Effect::None),
     // Observability.
-    flag(
-        "enable-pprof",
-        "false",
-        Form::Bool,
-        Effect::Missing("there is no Go runtime to look into; perf sees this server's symbols"),
-    ),
+    flag("enable-pprof", "false", Form::Bool, Effect::None),
     flag(
         "metrics",
         "basic",
@@ -328,7 +333,7 @@ pub const FLAGS: &[Flag] = &[
         Effect::Used,
     ),
     // Tuning.
-    flag("enable-grpc-gateway", "true", Form::Bool, Effect::None),
+    flag("enable-grpc-gateway", "true", Form::Bool, Effect::Used),
     flag("corrupt-check-time", "0s", Form::Duration, Effect::Used),
     flag(
         "compact-hash-check-time",
@@ -402,7 +407,7 @@ pub const ANCIENT: &[&str] = &[
     "vv",
 ];
 
-/// Said to whoever still sets one.
+/// Warnings for deprecated flags.
 pub const DEPRECATED: &[(&str, &str)] = &[
     (
         "max-snapshots",
@@ -414,43 +419,8 @@ pub const DEPRECATED: &[(&str, &str)] = &[
     ),
 ];
 
-/// What the transport security sections of a file may say, and the flag that it is in each: of clients, of peers.
-pub const SECURITY_OPTIONS: &[(&str, Option<&str>, &str)] = &[
-    ("cert-file", Some("cert-file"), "peer-cert-file"),
-    ("key-file", Some("key-file"), "peer-key-file"),
-    (
-        "client-cert-file",
-        Some("client-cert-file"),
-        "peer-client-cert-file",
-    ),
-    (
-        "client-key-file",
-        Some("client-key-file"),
-        "peer-client-key-file",
-    ),
-    (
-        "client-cert-auth",
-        Some("client-cert-auth"),
-        "peer-client-cert-auth",
-    ),
-    (
-        "trusted-ca-file",
-        Some("trusted-ca-file"),
-        "peer-trusted-ca-file",
-    ),
-    ("auto-tls", Some("auto-tls"), "peer-auto-tls"),
-    ("allowed-cn", None, "peer-cert-allowed-cn"),
-    (
-        "allowed-hostname",
-        Some("client-cert-allowed-hostname"),
-        "peer-cert-allowed-hostname",
-    ),
-    (
-        "skip-client-san-verification",
-        None,
-        "peer-skip-client-san-verification",
-    ),
-];
+/// `allowed-cn` in a file's `client-transport-security`. etcd has no flag or variable for it.
+pub const CLIENT_ALLOWED_CN: Flag = flag("client-cert-allowed-cn", "", Form::Text, Effect::Used);
 
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)

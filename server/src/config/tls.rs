@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 
 use super::Config;
+use super::flags::CLIENT_ALLOWED_CN;
 use super::urls::Url;
 use super::values::Values;
 use crate::tls::suites::{self, Versions};
@@ -100,13 +101,7 @@ impl TlsOptions {
             let flag = side.flag(name);
             values.text(flag.trim_start_matches('-')).to_owned()
         };
-        let list = |name: &str| -> Vec<String> {
-            text(name)
-                .split(',')
-                .filter(|item| !item.is_empty())
-                .map(str::to_owned)
-                .collect()
-        };
+        let list = |name: &str| values.list(side.flag(name).trim_start_matches('-'));
         let file = |name: &str| Some(text(name)).filter(|path| !path.is_empty());
         let pair = |what: &str, cert: &str, key: &str| {
             let (cert_file, key_file) = (file(cert), file(key));
@@ -133,8 +128,10 @@ impl TlsOptions {
             "client-key-file",
         )?;
         let (allowed_cns, allowed_hostnames) = match side {
-            // etcd has no such flag for common names of clients.
-            Side::Client | Side::Tool => (Vec::new(), list("client-cert-allowed-hostname")),
+            Side::Client | Side::Tool => (
+                list(CLIENT_ALLOWED_CN.name),
+                list("client-cert-allowed-hostname"),
+            ),
             Side::Peer => (list("cert-allowed-cn"), list("cert-allowed-hostname")),
         };
         if !allowed_cns.is_empty() && !allowed_hostnames.is_empty() {
@@ -169,7 +166,7 @@ impl TlsOptions {
         if self.auto_validity_years == 0 {
             return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
         }
-        // etcd drops them without a word, and whoever set them believes that peers are known.
+        // etcd drops them without a word, and the administrator believes that peers are verified.
         if self.side == Side::Peer && (self.trusted_ca_file.is_some() || self.client_cert_auth) {
             return Err(
                 "--peer-auto-tls makes a certificate that no authority has signed: --peer-trusted-ca-file and --peer-client-cert-auth cannot be used with it"

@@ -1,15 +1,16 @@
 //! From the command line, the environment or a file to one text per flag.
 //!
 //! Go's rules for flags: `-name value`, `--name=value`, a switch alone or with `=`. With a file, flags and environment are
-//! ignored; a variable for a flag that is also given is an error. What is unknown or has not its flag's form ends the process
-//! with 2, wherever it stands; etcd does so for flags, ends with 1 for the others and reads over unknown options of a file.
+//! ignored; a variable for a flag that is also given is an error. An unknown flag, or a value that has not its flag's form,
+//! ends the process with 2; etcd ends with 1 when the value is in a variable or a file.
 //!
 //! etcd: Go's package flag, pkg/flags/flag.go.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::flags::{self, ANCIENT, AUTO, DEPRECATED, Effect, FLAGS, Flag, Form, SECURITY_OPTIONS};
+use super::file;
+use super::flags::{self, ANCIENT, AUTO, DEPRECATED, Effect, FLAGS, Flag, Form};
 use super::urls::Url;
 
 /// Why the process ends before it serves.
@@ -27,6 +28,8 @@ pub enum Stop {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values {
     given: HashMap<&'static str, String>,
+    /// The items of a file's lists, which may have commas of their own.
+    lists: HashMap<&'static str, Vec<String>>,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
     pub from_file: Option<String>,
@@ -73,7 +76,51 @@ impl Values {
         parse_duration(self.text(name)).unwrap_or_default()
     }
 
-    fn set(&mut self, flag: &'static Flag, value: &str) -> Result<(), String> {
+    /// The items of a file's list, or the parts between commas; empty ones are left out.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        let parts = || self.text(name).split(',').map(str::to_owned).collect();
+        let mut items = self.lists.get(name).cloned().unwrap_or_else(parts);
+        items.retain(|item| !item.is_empty());
+        items
+    }
+
+    pub(super) fn set_list(
+        &mut self,
+        flag: &'static Flag,
+        items: Vec<String>,
+    ) -> Result<(), String> {
+        self.set(flag, &items.join(","))?;
+        self.lists.insert(flag.name, items);
+        Ok(())
+    }
+
+    fn set_from_variable(
+        &mut self,
+        flag: &'static Flag,
+        name: &str,
+        value: &str,
+    ) -> Result<(), Stop> {
+        let invalid = |why| Stop::BadFlag(format!("invalid value {value:?} for {name}: {why}"));
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(invalid("not in UTF-8".to_owned()));
+        }
+        if let (Form::Text, Some(stray)) = (flag.form, stray_characters(value)) {
+            self.warnings.push(format!(
+                "environment variable {name} is used as it is, with {stray}: {value:?}"
+            ));
+        }
+        self.set(flag, value).map_err(invalid)
+    }
+
+    pub(super) fn set(&mut self, flag: &'static Flag, value: &str) -> Result<(), String> {
+        // Other spellings that etcd's logger takes.
+        let lowercase = value.to_ascii_lowercase();
+        let value = match (flag.name, lowercase.as_str()) {
+            ("log-level" | "log-format", "") => flag.default,
+            ("log-level", "warning") => "warn",
+            ("log-level", level) => level,
+            _ => value,
+        };
         check(flag, value)
             .map_err(|why| format!("invalid value \"{value}\" for flag -{}: {why}", flag.name))?;
         if let Effect::Missing(why) = flag.effect
@@ -95,7 +142,7 @@ impl Values {
         let mut values = Values::default();
         let mut file = None;
         let mut version = false;
-        let mut rest = args.iter();
+        let mut rest = args.iter().peekable();
         while let Some(arg) = rest.next() {
             let Some(name) = arg.strip_prefix('-').filter(|name| !name.is_empty()) else {
                 return Err(Stop::BadConfig(format!("\"{arg}\" is not a valid flag")));
@@ -134,6 +181,10 @@ impl Values {
             let value = match inline {
                 Some(value) => value,
                 None if flag.is_some_and(|flag| flag.form == Form::Bool) => "true".to_owned(),
+                None if ANCIENT.contains(&name) => rest
+                    .next_if(|next| !next.starts_with('-'))
+                    .cloned()
+                    .unwrap_or_default(),
                 None => rest
                     .next()
                     .cloned()
@@ -148,7 +199,7 @@ impl Values {
         if version {
             return Ok(Asked::Version);
         }
-        values.from_file = file;
+        values.from_file = file.filter(|path| !path.is_empty());
         Ok(Asked::Run(values))
     }
 
@@ -162,7 +213,7 @@ impl Values {
             .clone()
             .or(file_in_env.map(|(_, path)| path.clone()))
         {
-            return Values::from_file(&path);
+            return file::read(&path);
         }
         let by_env: HashMap<String, &'static Flag> = FLAGS
             .iter()
@@ -176,7 +227,7 @@ impl Values {
                 None if name == "ETCD_VERSION" => self.warnings.push(format!(
                     "cannot set special environment variable {name}={value}"
                 )),
-                None if name == "ETCD_UNSUPPORTED_ARCH" => {}
+                None if name == "ETCD_UNSUPPORTED_ARCH" || name == "ETCD_CONFIG_FILE" => {}
                 None => self
                     .warnings
                     .push(format!("unrecognized environment variable {name}={value}")),
@@ -186,143 +237,23 @@ impl Values {
                     )));
                 }
                 Some(_) if value.is_empty() => {}
-                Some(flag) => self.set(flag, value).map_err(|why| {
-                    Stop::BadFlag(format!("invalid value \"{value}\" for {name}: {why}"))
-                })?,
+                Some(flag) => self.set_from_variable(flag, name, value)?,
             }
         }
         Ok(self)
     }
-
-    fn from_file(path: &str) -> Result<Self, Stop> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| Stop::BadConfig(format!("open {path}: {error}")))?;
-        let mut values =
-            Self::from_file_text(&text).map_err(|why| Stop::BadFlag(format!("{path}: {why}")))?;
-        values.from_file = Some(path.to_owned());
-        Ok(values)
-    }
-
-    /// YAML, and so JSON too. Lists become comma-separated, numbers of a duration are nanoseconds.
-    fn from_file_text(text: &str) -> Result<Self, String> {
-        let parsed: serde_yaml_ng::Value =
-            serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
-        let mut values = Values::default();
-        let map = match parsed {
-            serde_yaml_ng::Value::Null => return Ok(values),
-            serde_yaml_ng::Value::Mapping(map) => map,
-            _ => return Err("not a mapping of option names to values".to_owned()),
-        };
-        for (name, value) in map {
-            let Some(name) = name.as_str() else {
-                return Err(format!("option names are texts, not {name:?}"));
-            };
-            match name {
-                "client-transport-security" | "peer-transport-security" => {
-                    values.set_security(name, &value)?;
-                    continue;
-                }
-                "discovery-config" => {
-                    check_off(name, &value, "this release has no discovery service")?;
-                    continue;
-                }
-                "socket-options" => {
-                    values.set_socket_options(&value)?;
-                    continue;
-                }
-                _ => {}
-            }
-            let Some(flag) = flags::find(name) else {
-                return Err(format!("unknown option \"{name}\""));
-            };
-            values.set(flag, &scalar(flag, &value)?)?;
-        }
-        Ok(values)
-    }
-
-    fn set_security(&mut self, section: &str, value: &Yaml) -> Result<(), String> {
-        for (name, value) in section_options(section, value)? {
-            let known = SECURITY_OPTIONS.iter().find(|(known, _, _)| *known == name);
-            let (_, client, peer) =
-                known.ok_or_else(|| format!("{section}: unknown option \"{name}\""))?;
-            let flag = match section {
-                "peer-transport-security" => Some(*peer),
-                _ => *client,
-            };
-            match flag.and_then(flags::find) {
-                Some(flag) => self.set(flag, &scalar(flag, value)?)?,
-                None if is_off(value) => {}
-                None => {
-                    return Err(format!(
-                        "{section}: {name} is not supported: only peers are asked for it"
-                    ));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn set_socket_options(&mut self, value: &Yaml) -> Result<(), String> {
-        for (name, value) in section_options("socket-options", value)? {
-            let flag = match name {
-                "reuse-port" | "reuse-address" => flags::find(&format!("socket-{name}")),
-                _ => None,
-            };
-            let flag = flag.ok_or_else(|| format!("socket-options: unknown option \"{name}\""))?;
-            self.set(flag, &scalar(flag, value)?)?;
-        }
-        Ok(())
-    }
 }
 
-type Yaml = serde_yaml_ng::Value;
-
-/// A section of options for something that is not here: all must be off.
-fn check_off(section: &str, value: &Yaml, why: &str) -> Result<(), String> {
-    for (name, value) in section_options(section, value)? {
-        if !is_off(value) {
-            return Err(format!("{section}: {name} is not supported: {why}"));
-        }
-    }
-    Ok(())
-}
-
-fn is_off(value: &Yaml) -> bool {
-    match value {
-        Yaml::Null | Yaml::Bool(false) => true,
-        Yaml::String(text) => text.is_empty(),
-        Yaml::Sequence(list) => list.is_empty(),
-        _ => false,
-    }
-}
-
-fn section_options<'a>(section: &str, value: &'a Yaml) -> Result<Vec<(&'a str, &'a Yaml)>, String> {
-    let map = match value {
-        Yaml::Null => return Ok(Vec::new()),
-        Yaml::Mapping(map) => map,
-        _ => return Err(format!("invalid {section}: not a mapping of options")),
-    };
-    map.iter()
-        .map(|(name, value)| match name.as_str() {
-            Some(name) => Ok((name, value)),
-            None => Err(format!("{section}: option names are texts, not {name:?}")),
-        })
-        .collect()
-}
-
-fn scalar(flag: &Flag, value: &Yaml) -> Result<String, String> {
-    match value {
-        Yaml::Null => Ok(flag.default.to_owned()),
-        Yaml::Bool(value) => Ok(value.to_string()),
-        Yaml::Number(number) if flag.form == Form::Duration => Ok(format!("{number}ns")),
-        Yaml::Number(number) => Ok(number.to_string()),
-        Yaml::String(text) => Ok(text.clone()),
-        Yaml::Sequence(list) => {
-            let parts: Result<Vec<String>, String> =
-                list.iter().map(|item| scalar(flag, item)).collect();
-            Ok(parts?.join(","))
-        }
-        _ => Err(format!("{}: not a value of this option", flag.name)),
+/// Bytes that a shell would have removed, but `docker --env-file` and files from Windows leave in a value.
+fn stray_characters(value: &str) -> Option<&'static str> {
+    if value.starts_with(['"', '\'']) {
+        Some("quotes")
+    } else if value.ends_with('\\') {
+        Some("a backslash at its end")
+    } else if value.trim() != value {
+        Some("a blank or a carriage return at one end")
+    } else {
+        None
     }
 }
 
@@ -362,11 +293,12 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Go's notation: `10`, `0x10`, `0o10` or `010`, `0b10`, and `1_000` where a base is given.
+/// Go's notation: `10`, `0x10`, `0o10` or `010`, `0b10`, and `1_000`.
 fn parse_uint(text: &str) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
     let (digits, radix) = match lower.strip_prefix('0') {
-        None | Some("") => return lower.parse().ok().filter(|_| !text.starts_with('+')),
+        None if text.starts_with('_') => return None,
+        None | Some("") => (text, 10),
         Some(rest) => match rest.split_at_checked(1)? {
             ("x", digits) => (digits, 16),
             ("o", digits) => (digits, 8),
@@ -381,7 +313,7 @@ fn parse_uint(text: &str) -> Option<u64> {
     u64::from_str_radix(&digits.replace('_', ""), radix).ok()
 }
 
-fn parse_int(text: &str) -> Option<i64> {
+pub(super) fn parse_int(text: &str) -> Option<i64> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -390,8 +322,15 @@ fn parse_int(text: &str) -> Option<i64> {
     i64::try_from(if negative { -number } else { number }).ok()
 }
 
-/// Go's notation: `1h30m`, `100ms`, `0`.
+/// Go's notation: `1h30m`, `100ms`, `0`. A negative duration counts as 0.
 pub fn parse_duration(text: &str) -> Option<Duration> {
+    match text.strip_prefix('-') {
+        Some(rest) => parse_unsigned_duration(rest).map(|_| Duration::ZERO),
+        None => parse_unsigned_duration(text.strip_prefix('+').unwrap_or(text)),
+    }
+}
+
+fn parse_unsigned_duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -419,7 +358,10 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         rest = &rest[unit_len..];
         seconds += number * unit;
     }
-    Duration::try_from_secs_f64(seconds).ok()
+    // Go's limit, 292 years. Much longer ones could not be added to a time.
+    Duration::try_from_secs_f64(seconds)
+        .ok()
+        .filter(|time| i64::try_from(time.as_nanos()).is_ok())
 }
 
 #[cfg(test)]
@@ -493,6 +435,10 @@ mod tests {
         assert_eq!(args("--version"), Ok(Asked::Version));
         assert_eq!(args("-h"), Ok(Asked::Help));
         assert!(run("--auto-tls=false --snapshot 1").warnings.len() == 1);
+        assert_eq!(run("-v --name a").text("name"), "a");
+        assert_eq!(run("--config-file=").from_file, None);
+        assert!(args("--discovery-fallback=proxy").is_err());
+        assert!(args("--experimental-initial-corrupt-check").is_err());
     }
 
     /// A value that is not the default, and one of the wrong form.
@@ -507,8 +453,9 @@ mod tests {
             Form::Uint | Form::AutoUint => ("7".to_owned(), Some("-7")),
             Form::Uint32 => ("7".to_owned(), Some("4294967296")),
             Form::Int => ("7".to_owned(), Some("7.5")),
-            Form::Duration => ("7s".to_owned(), Some("7")),
+            Form::Duration => ("7s".to_owned(), Some("7d")),
             Form::Urls => ("http://127.0.0.1:7".to_owned(), Some("127.0.0.1:7")),
+            Form::Choice(choices) if flag.effect == Effect::None => (other(choices), None),
             Form::Choice(choices) => (other(choices), Some("neither")),
             Form::Gates => ("LeaseCheckpoint=true".to_owned(), Some("Nope=true")),
             Form::AutoDefrag => ("size=1GiB,free=50%".to_owned(), Some("size=lots")),
@@ -533,7 +480,7 @@ mod tests {
                     run("")
                         .complete(&variable)
                         .map_err(|stop| format!("{stop:?}")),
-                    Values::from_file_text(&file),
+                    file::parse(file.as_bytes()),
                 ]
             };
             let refused = matches!(flag.effect, Effect::Missing(_)) && sample != flag.default;
@@ -589,6 +536,24 @@ mod tests {
     }
 
     #[test]
+    fn quotes_and_backslashes_in_a_variable_are_refused_or_warned_of() {
+        let read = |name, value| run("").complete(&env(&[(name, value)]));
+        for (name, value) in [
+            ("ETCD_LISTEN_CLIENT_URLS", "\"http://h:1\""),
+            ("ETCD_LISTEN_CLIENT_URLS", "http://h:1 \\"),
+            ("ETCD_CLIENT_CERT_AUTH", "true\r"),
+            ("ETCD_DATA_DIR", "/caf\u{fffd}"),
+        ] {
+            assert!(matches!(read(name, value), Err(Stop::BadFlag(why)) if why.contains(name)));
+        }
+        for value in ["\"/d\"", "/d \\", "/d\r"] {
+            let values = read("ETCD_DATA_DIR", value).unwrap();
+            assert_eq!(values.text("data-dir"), value);
+            assert!(values.warnings[0].contains("ETCD_DATA_DIR"));
+        }
+    }
+
+    #[test]
     fn a_file_holds_alone() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c.yaml");
@@ -610,57 +575,6 @@ mod tests {
             values.duration("backend-batch-interval"),
             Duration::from_millis(5)
         );
-        for (text, why) in [
-            ("nmae: x", "unknown option \"nmae\""),
-            (
-                "client-crl-file: /x",
-                "--client-crl-file is not supported: this release reads no lists of revoked certificates",
-            ),
-            ("- a", "not a mapping of option names to values"),
-            (
-                "client-transport-security:\n  allowed-cn: [a]",
-                "client-transport-security: allowed-cn is not supported: only peers are asked for it",
-            ),
-            (
-                "client-transport-security:\n  nmae: ''",
-                "client-transport-security: unknown option \"nmae\"",
-            ),
-            (
-                "client-transport-security: 5",
-                "invalid client-transport-security: not a mapping of options",
-            ),
-            (
-                "discovery-config:\n  token: x",
-                "discovery-config: token is not supported: this release has no discovery service",
-            ),
-            (
-                "socket-options:\n  reuse-prot: true",
-                "socket-options: unknown option \"reuse-prot\"",
-            ),
-            (
-                "max-txn-ops: many",
-                "invalid value \"many\" for flag -max-txn-ops: parse error",
-            ),
-        ] {
-            assert_eq!(Values::from_file_text(text).unwrap_err(), why, "{text}");
-        }
-    }
-
-    #[test]
-    fn sections_of_a_file_are_flags_too() {
-        let values =
-            Values::from_file_text("socket-options:\n  reuse-port: true\ndiscovery-config:\n")
-                .unwrap();
-        assert!(values.bool("socket-reuse-port"));
-        assert!(!values.bool("socket-reuse-address"));
-        let values = Values::from_file_text(
-            "client-transport-security:\n  cert-file: /c\npeer-transport-security:\n  cert-file: /p\n  client-cert-auth: true\n  allowed-cn: [a, b]",
-        )
-        .unwrap();
-        assert_eq!(values.text("cert-file"), "/c");
-        assert_eq!(values.text("peer-cert-file"), "/p");
-        assert!(values.bool("peer-client-cert-auth") && !values.bool("client-cert-auth"));
-        assert_eq!(values.text("peer-cert-allowed-cn"), "a,b");
     }
 
     #[test]
@@ -668,6 +582,8 @@ mod tests {
         for (text, expected) in [
             ("0", Some(0)),
             ("17", Some(17)),
+            ("1_000", Some(1000)),
+            ("_1", None),
             ("0x1F", Some(31)),
             ("010", Some(8)),
             ("0o10", Some(8)),
@@ -706,6 +622,9 @@ mod tests {
             ("5", None),
             ("", None),
             ("5x", None),
+            ("+1s", Some(Duration::from_secs(1))),
+            ("-1s", Some(Duration::ZERO)),
+            ("9999999h", None),
         ] {
             assert_eq!(parse_duration(text), expected, "{text}");
         }

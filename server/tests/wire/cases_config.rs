@@ -191,7 +191,6 @@ fn p27_a_path_in_a_url_and_other_bad_values_end_with_two_and_are_named() {
             2,
             "flag provided but not defined: -nmae",
         ),
-        (&by_file, &[], "nmae: x", 2, "unknown option \"nmae\""),
         (
             &["--max-txn-ops=many"],
             &[],
@@ -219,13 +218,6 @@ fn p27_a_path_in_a_url_and_other_bad_values_end_with_two_and_are_named() {
             "",
             2,
             "--client-crl-file is not supported",
-        ),
-        (
-            &by_file,
-            &[],
-            "client-transport-security:\n  allowed-cn: [c]",
-            2,
-            "client-transport-security: allowed-cn is not supported: only peers are asked for it",
         ),
         (
             &by_file,

@@ -1,0 +1,202 @@
+//! `--config-file`: turns the options of a YAML or JSON file into the texts of flags.
+//!
+//! Files outlive releases, so an option that the server does not know is skipped, as in etcd, but with a warning. An option
+//! without a value has its default. Of two with the same name the last one holds.
+//!
+//! etcd: configFromFile in server/embed/config.go, sigs.k8s.io/yaml.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+
+use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
+use super::values::{self, Stop, Values};
+use super::yaml::{self, Node};
+
+/// A larger file is something else, such as a database.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+const SECTIONS: [&str; 5] = [
+    "client-transport-security",
+    "peer-transport-security",
+    "socket-options",
+    "discovery-config",
+    "discovery-config.client",
+];
+/// Options for which an empty text is a value, not the wish for the default.
+const EMPTY_IS_A_VALUE: [&str; 3] = ["name", "initial-cluster", "initial-cluster-token"];
+
+pub(super) fn read(path: &str) -> Result<Values, Stop> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| Stop::BadConfig(format!("open {path}: {error}")))?;
+    let mut values = parse(&bytes).map_err(|why| Stop::BadFlag(format!("{path}: {why}")))?;
+    for warning in &mut values.warnings {
+        *warning = format!("{path}: {warning}");
+    }
+    values.from_file = Some(path.to_owned());
+    Ok(values)
+}
+
+pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!(
+            "more than {FILE_BYTES_MAX} bytes: not a configuration file"
+        ));
+    }
+    let text = super::text::decode(bytes);
+    if text
+        .lines()
+        .any(|line| line.trim_start_matches("export ").starts_with("ETCD_") && line.contains('='))
+    {
+        return Err(
+            "holds NAME=VALUE lines, not YAML: give them to the server as its environment"
+                .to_owned(),
+        );
+    }
+    let (root, has_more) = yaml::parse(&text).map_err(|error| error.to_string())?;
+    let mut values = Values::default();
+    if has_more {
+        values.warnings.push(
+            "only the first YAML document is read; what follows its --- is ignored".to_owned(),
+        );
+    }
+    read_section(&mut values, "", &root)?;
+    Ok(values)
+}
+
+/// `section` is the prefix of its options' names: empty, or such as `socket-options.`.
+fn read_section(values: &mut Values, section: &str, node: &Node) -> Result<(), String> {
+    let entries = node
+        .entries()
+        .ok_or("not a mapping of option names to values")?;
+    let mut options = BTreeMap::new();
+    for (name, value) in entries {
+        // Text copied from a web page is indented with these, and its section would be lost.
+        if name.contains('\u{a0}') {
+            return Err(format!("{name:?} has a no-break space; use plain spaces"));
+        }
+        // Go matches the names of fields in any case.
+        let name = name.to_ascii_lowercase();
+        if options
+            .insert(name.clone(), value)
+            .is_some_and(|earlier| earlier != value)
+        {
+            values.warnings.push(format!(
+                "option \"{section}{name}\" is given twice; the last one holds"
+            ));
+        }
+    }
+    for (name, value) in options {
+        if SECTIONS.contains(&format!("{section}{name}").as_str()) {
+            read_section(values, &format!("{section}{name}."), value)
+                .map_err(|why| format!("{name}: {why}"))?;
+        } else if let Some(flag) = flag_of(section, &name) {
+            set(values, flag, value)?;
+        } else {
+            let hint = hint(section, &name).unwrap_or_default();
+            values.warnings.push(format!(
+                "unknown option \"{section}{name}\" is ignored{hint}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn flag_of(section: &str, name: &str) -> Option<&'static Flag> {
+    let prefix = match (section, name) {
+        ("", _) => "",
+        ("client-transport-security.", "allowed-cn") => return Some(&CLIENT_ALLOWED_CN),
+        ("client-transport-security.", "allowed-hostname") => "client-cert-",
+        ("client-transport-security.", "crl-file") => "client-",
+        // The other options of this section are those of the peers' section.
+        ("client-transport-security.", _) => flags::find(&format!("peer-{name}")).map(|_| "")?,
+        ("peer-transport-security.", "allowed-cn" | "allowed-hostname") => "peer-cert-",
+        ("peer-transport-security.", _) => "peer-",
+        ("socket-options.", _) => "socket-",
+        _ => "discovery-",
+    };
+    flags::find(&format!("{prefix}{name}"))
+}
+
+/// What to write instead of an unknown option.
+fn hint(section: &str, name: &str) -> Option<String> {
+    let name = name.replace('_', "-");
+    let name = name
+        .trim_start_matches('-')
+        .trim_start_matches("experimental-");
+    let instead = match name {
+        "initial-corrupt-check" => "feature-gates: InitialCorruptCheck=true",
+        "compact-hash-check-enabled" => "feature-gates: CompactHashCheck=true",
+        "ca-file" => "trusted-ca-file",
+        _ => flag_of(section, name).map(|_| name)?,
+    };
+    Some(format!("; write \"{instead}\""))
+}
+
+fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), String> {
+    let name = flag.name;
+    let scalar = |node: &Node| match node {
+        Node::Scalar(typed) if typed.contains(char::REPLACEMENT_CHARACTER) => {
+            Err(format!("{name}: the value is not in UTF-8"))
+        }
+        Node::Scalar(typed) => Ok(as_flag_text(flag.form, typed)),
+        _ => Err(format!("{name}: not a value of this option")),
+    };
+    let items = match node {
+        Node::Null => return Ok(()),
+        Node::List(items) => {
+            let filled = items.iter().filter(|item| **item != Node::Null);
+            filled.map(scalar).collect::<Result<_, _>>()?
+        }
+        _ => vec![scalar(node)?],
+    };
+    let text = items.join(",");
+    match (name, text.as_str()) {
+        (_, "") if !EMPTY_IS_A_VALUE.contains(&name) => return Ok(()),
+        ("self-signed-cert-validity", "0") => return Ok(()),
+        _ => {}
+    }
+    // A choice that older releases had, such as `discovery-fallback: proxy`.
+    if let (Effect::None, Form::Choice(choices)) = (flag.effect, flag.form)
+        && !choices.contains(&text.as_str())
+    {
+        values
+            .warnings
+            .push(format!("option \"{name}: {text}\" is ignored"));
+        return Ok(());
+    }
+    match node {
+        Node::List(_) => values.set_list(flag, items),
+        _ => values.set(flag, &text),
+    }
+}
+
+/// Rewrites the switches and numbers of YAML 1.1 in the notation of flags. A number for a duration is in nanoseconds.
+fn as_flag_text(form: Form, typed: &str) -> String {
+    let rewritten = match form {
+        Form::Bool => match typed.to_ascii_lowercase().as_str() {
+            "y" | "yes" | "on" => Some("true".to_owned()),
+            "n" | "no" | "off" => Some("false".to_owned()),
+            _ => None,
+        },
+        Form::Uint | Form::Uint32 | Form::AutoUint | Form::Int => {
+            whole_number(typed).map(|number| number.to_string())
+        }
+        Form::Duration => whole_number(typed).map(|number| format!("{number}ns")),
+        _ => None,
+    };
+    rewritten.unwrap_or_else(|| typed.to_owned())
+}
+
+/// Also `8.589934592e+09`, as Helm writes large numbers.
+fn whole_number(typed: &str) -> Option<i64> {
+    let digits = typed.replace('_', "");
+    values::parse_int(&digits).or_else(|| {
+        let number: f64 = digits.parse().ok()?;
+        (number.fract() == 0.0 && number.abs() < i64::MAX as f64).then_some(number as i64)
+    })
+}
+
+#[cfg(test)]
+mod tests;
