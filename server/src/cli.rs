@@ -8,6 +8,7 @@ mod check;
 mod defrag;
 mod rebuild;
 mod snapshot;
+mod systemd;
 mod wal;
 
 use std::fmt::Write;
@@ -144,6 +145,7 @@ fn serve(config: Config) -> ExitCode {
             _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
             _ = terminate.recv() => return Ok(Some(SignalKind::terminate())),
         };
+        systemd::notify_ready();
         let received = tokio::select! {
             _ = interrupt.recv() => SignalKind::interrupt(),
             _ = terminate.recv() => SignalKind::terminate(),

@@ -459,10 +459,8 @@ fn log_outputs(values: &Values) -> Result<(Vec<Target>, Option<Rotation>), Strin
         targets.push(match text {
             "default" | "stderr" | "" => Target::Stderr,
             "stdout" => Target::Stdout,
-            "systemd/journal" => {
-                return Err("--log-outputs systemd/journal is not supported: what is written to stderr reaches the journal too".to_owned());
-            }
-            path => Target::File(PathBuf::from(path)),
+            "systemd/journal" => Target::Journal,
+            path => Target::File(path.strip_prefix("file://").unwrap_or(path).into()),
         });
     }
     if !values.bool("enable-log-rotation") {
@@ -609,7 +607,6 @@ mod tests {
                 "--log-outputs default,/l",
                 "multi logoutput for \"default\" is not supported yet",
             ),
-            ("--log-outputs systemd/journal", "reaches the journal too"),
             (
                 "--enable-log-rotation --log-outputs stderr",
                 "requires a single file path",
@@ -645,13 +642,16 @@ mod tests {
 
     #[test]
     fn lines_go_to_all_that_is_named() {
-        let config = config("--log-outputs stderr,/l/a.log,stdout --enable-log-rotation").unwrap();
+        let config =
+            config("--log-outputs stderr,/l/a.log,stdout,systemd/journal --enable-log-rotation")
+                .unwrap();
         assert_eq!(
             config.log_outputs,
             [
                 Target::File("/l/a.log".into()),
                 Target::Stderr,
-                Target::Stdout
+                Target::Stdout,
+                Target::Journal
             ]
         );
         assert_eq!(config.log_rotation, Some(Rotation::default()));

@@ -4,6 +4,7 @@
 //!
 //! etcd: client/pkg/logutil.
 
+mod journal;
 pub mod output;
 
 use std::fmt;

@@ -2,6 +2,7 @@
 //!
 //!     server.log                             written to
 //!     server-2026-11-30T05-40-00.000.log     set aside at that time
+//!     server-2026-11-29T17-02-00.000.log.gz  and compressed
 //!
 //! Promises: a line is in one file, whole. A file that cannot be written loses its lines; the server goes on.
 //!
@@ -11,14 +12,20 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, SystemTime};
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use parking_lot::Mutex;
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::journal::{self, Journal};
 use crate::clock::Clock;
 
 const MEGABYTE: u64 = 1024 * 1024;
+const GZIP: &str = "gz";
 /// Days and milliseconds as in `server-2026-11-30T05-40-00.000.log`.
 const BACKUP_TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
@@ -27,6 +34,7 @@ const BACKUP_TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 pub enum Target {
     Stderr,
     Stdout,
+    Journal,
     File(PathBuf),
 }
 
@@ -62,25 +70,20 @@ impl Default for Rotation {
 
 impl Rotation {
     pub fn parse(json: &str) -> Result<Self, String> {
-        let rotation: Self = serde_json::from_str(json).map_err(|error| {
+        // Go matches the names of fields in any case.
+        serde_json::from_str(&json.to_ascii_lowercase()).map_err(|error| {
             let what = match error.classify() {
                 serde_json::error::Category::Data => "invalid log rotation config",
                 _ => "improperly formatted log rotation config",
             };
             format!("{what}: {error}")
-        })?;
-        if rotation.compress {
-            return Err(
-                "invalid log rotation config: files set aside are not compressed here".to_owned(),
-            );
-        }
-        Ok(rotation)
+        })
     }
 
     fn max_bytes(&self) -> u64 {
         match self.max_megabytes {
             0 => 100 * MEGABYTE,
-            some => some * MEGABYTE,
+            some => some.saturating_mul(MEGABYTE),
         }
     }
 }
@@ -93,6 +96,7 @@ pub struct Outputs(Arc<Vec<Sink>>);
 enum Sink {
     Stderr,
     Stdout,
+    Journal(Journal),
     File(Mutex<LogFile>),
 }
 
@@ -102,6 +106,7 @@ struct LogFile {
     file: File,
     bytes: u64,
     rotation: Option<Rotation>,
+    housekeeper: Option<SyncSender<()>>,
 }
 
 impl Outputs {
@@ -115,6 +120,7 @@ impl Outputs {
             Ok(match target {
                 Target::Stderr => Sink::Stderr,
                 Target::Stdout => Sink::Stdout,
+                Target::Journal => Sink::Journal(Journal::open(journal::SOCKET.as_ref())?),
                 Target::File(path) => Sink::File(Mutex::new(LogFile::open(path, rotation)?)),
             })
         };
@@ -123,21 +129,41 @@ impl Outputs {
     }
 }
 
-impl<'a> MakeWriter<'a> for Outputs {
-    type Writer = &'a Self;
+/// Writes lines of one level to all outputs.
+#[derive(Debug)]
+pub struct Lines<'a> {
+    sinks: &'a [Sink],
+    level: Level,
+}
 
-    fn make_writer(&'a self) -> Self::Writer {
-        self
+impl<'a> MakeWriter<'a> for Outputs {
+    type Writer = Lines<'a>;
+
+    fn make_writer(&'a self) -> Lines<'a> {
+        Lines {
+            sinks: &self.0,
+            level: Level::INFO,
+        }
+    }
+
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Lines<'a> {
+        Lines {
+            sinks: &self.0,
+            level: *metadata.level(),
+        }
     }
 }
 
-impl Write for &Outputs {
+impl Write for Lines<'_> {
     /// Takes the whole line, whatever becomes of it: there is nowhere to complain to.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        for sink in self.0.iter() {
+        for sink in self.sinks {
             let _ = match sink {
                 Sink::Stderr => io::stderr().write_all(line),
                 Sink::Stdout => io::stdout().write_all(line),
+                Sink::Journal(journal) => journal
+                    .send(self.level, line)
+                    .or_else(|_| io::stderr().write_all(line)),
                 Sink::File(file) => file.lock().write(line),
             };
         }
@@ -158,11 +184,13 @@ impl LogFile {
         }
         let file = append(path)?;
         let bytes = file.metadata()?.len();
+        let housekeeper = rotation.map(|rotation| start_housekeeper(path.to_owned(), rotation));
         Ok(Self {
             path: path.to_owned(),
             file,
             bytes,
             rotation,
+            housekeeper: housekeeper.transpose()?,
         })
     }
 
@@ -182,31 +210,66 @@ impl LogFile {
         fs::rename(&self.path, backup_name(&self.path, now, rotation.localtime))?;
         self.file = append(&self.path)?;
         self.bytes = 0;
-        self.forget_old(now, rotation)
-    }
-
-    fn forget_old(&self, now: SystemTime, rotation: Rotation) -> io::Result<()> {
-        let mut backups = backups(&self.path)?;
-        // Their names sort as their times do; the newest first.
-        backups.sort_unstable_by(|a, b| b.cmp(a));
-        let kept = match rotation.max_backups {
-            0 => backups.len(),
-            some => some.min(backups.len()),
-        };
-        for path in &backups[kept..] {
-            fs::remove_file(path)?;
-        }
-        if rotation.max_days > 0 {
-            let age_max = Duration::from_secs(rotation.max_days * 24 * 3600);
-            for path in &backups[..kept] {
-                let modified = fs::metadata(path)?.modified()?;
-                if now.duration_since(modified).is_ok_and(|age| age > age_max) {
-                    fs::remove_file(path)?;
-                }
-            }
+        if let Some(housekeeper) = &self.housekeeper {
+            // A full channel means that a round is due anyway.
+            let _ = housekeeper.try_send(());
         }
         Ok(())
     }
+}
+
+/// Starts the thread that tidies the files set aside, now and after each message, so that no line waits for it.
+fn start_housekeeper(path: PathBuf, rotation: Rotation) -> io::Result<SyncSender<()>> {
+    let (sender, rotations) = sync_channel(1);
+    let thread = std::thread::Builder::new().name("log-rotation".to_owned());
+    thread.spawn(move || {
+        for () in std::iter::once(()).chain(rotations) {
+            if let Err(error) = tidy(&path, rotation) {
+                tracing::warn!(path = %path.display(), %error, "failed to remove or compress rotated logs");
+            }
+        }
+    })?;
+    Ok(sender)
+}
+
+/// Removes the files set aside that are too many or too old, and compresses the others.
+fn tidy(log: &Path, rotation: Rotation) -> io::Result<()> {
+    let is_compressed = |path: &Path| {
+        path.extension() != log.extension() && path.extension() == Some(GZIP.as_ref())
+    };
+    let now = Clock::default().wall();
+    let age_max = Duration::from_secs(rotation.max_days.saturating_mul(24 * 3600));
+    let mut backups = backups(log)?;
+    // Their names sort as their times do; the newest first.
+    backups.sort_unstable_by(|a, b| b.cmp(a));
+    let mut kept = Vec::new();
+    for path in backups {
+        let age = now.duration_since(fs::metadata(&path)?.modified()?);
+        let is_old = rotation.max_days > 0 && age.is_ok_and(|age| age > age_max);
+        let is_surplus = rotation.max_backups > 0 && kept.len() >= rotation.max_backups;
+        let is_unfinished = is_compressed(&path) && path.with_extension("").exists();
+        if is_old || is_surplus || is_unfinished {
+            fs::remove_file(path)?;
+        } else {
+            kept.push(path);
+        }
+    }
+    kept.retain(|path| rotation.compress && !is_compressed(path));
+    kept.iter().try_for_each(|path| compress(path))
+}
+
+/// Replaces the file by `NAME.gz`, of the same age and permissions.
+fn compress(path: &Path) -> io::Result<()> {
+    let mut plain = File::open(path)?;
+    let metadata = plain.metadata()?;
+    let packed = File::create(path.with_added_extension(GZIP))?;
+    packed.set_permissions(metadata.permissions())?;
+    let mut encoder = GzEncoder::new(packed, Compression::default());
+    io::copy(&mut plain, &mut encoder)?;
+    let packed = encoder.finish()?;
+    packed.set_modified(metadata.modified()?)?;
+    packed.sync_all()?;
+    fs::remove_file(path)
 }
 
 fn append(path: &Path) -> io::Result<File> {
@@ -254,7 +317,10 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_one = name
             .strip_prefix(&format!("{stem}-"))
-            .and_then(|rest| rest.strip_suffix(&extension))
+            .and_then(|rest| {
+                rest.strip_suffix(&format!("{extension}.{GZIP}"))
+                    .or(rest.strip_suffix(&extension))
+            })
             .is_some_and(is_backup_time);
         if is_one {
             found.push(entry.path());
@@ -277,6 +343,43 @@ fn is_backup_time(text: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn wait_until(is_done: impl Fn() -> bool) {
+        for _ in 0..6000 {
+            if is_done() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        panic!("the files set aside were not tidied");
+    }
+
+    #[test]
+    fn files_set_aside_are_compressed_also_after_an_interruption() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("server.log");
+        for (name, content) in [
+            ("server-2020-01-01T00-00-00.000.log.gz", "one too many"),
+            ("server-2020-01-02T00-00-00.000.log", "earlier"),
+            ("server-2020-01-02T00-00-00.000.log.gz", "half"),
+            ("server.log", "later"),
+        ] {
+            fs::write(dir.path().join(name), content).unwrap();
+        }
+        let rotation = Rotation::parse(r#"{"maxSize": 1, "MaxBackups": 2, "compress": true}"#);
+        let outputs = Outputs::open(&[Target::File(path.clone())], rotation.ok()).unwrap();
+        outputs
+            .make_writer()
+            .write_all(&vec![b'x'; 1 << 20])
+            .unwrap();
+        let unpack = |path| io::read_to_string(flate2::read::GzDecoder::new(File::open(path)?));
+        wait_until(|| {
+            let mut files = backups(&path).unwrap();
+            files.sort();
+            let texts: io::Result<Vec<_>> = files.into_iter().map(unpack).collect();
+            texts.is_ok_and(|texts| texts == ["earlier", "later"])
+        });
+    }
+
     #[test]
     fn every_output_gets_every_line() {
         let dir = tempfile::tempdir().unwrap();
@@ -284,7 +387,7 @@ mod tests {
         fs::write(&a, "before\n").unwrap();
         let targets = [Target::File(a.clone()), Target::File(b.clone())];
         let outputs = Outputs::open(&targets, None).unwrap();
-        (&outputs).write_all(b"line\n").unwrap();
+        outputs.make_writer().write_all(b"line\n").unwrap();
         assert_eq!(fs::read_to_string(a).unwrap(), "before\nline\n");
         assert_eq!(fs::read_to_string(b).unwrap(), "line\n");
     }
@@ -304,11 +407,11 @@ mod tests {
         fs::write(&other, "mine").unwrap();
         let line = vec![b'x'; 300 * 1024];
         for _ in 0..13 {
-            (&outputs).write_all(&line).unwrap();
+            outputs.make_writer().write_all(&line).unwrap();
             // Names have milliseconds: two in one would be one file.
             std::thread::sleep(Duration::from_millis(2));
         }
-        assert_eq!(backups(&path).unwrap().len(), 2);
+        wait_until(|| backups(&path).unwrap().len() == 2);
         assert_eq!(fs::metadata(&path).unwrap().len(), 300 * 1024);
         for backup in backups(&path).unwrap() {
             assert_eq!(fs::metadata(backup).unwrap().len(), 900 * 1024);
@@ -324,7 +427,6 @@ mod tests {
         for (json, why) in [
             ("{", "improperly formatted log rotation config: "),
             (r#"{"maxsize": "1"}"#, "invalid log rotation config: "),
-            (r#"{"compress": true}"#, "invalid log rotation config: "),
         ] {
             let error = Rotation::parse(json).unwrap_err();
             assert!(error.starts_with(why), "{json}: {error}");
