@@ -1,8 +1,11 @@
 //! P27: configuration, as public bug reports told of it: etcd-io/etcd#10747, #19704, #17443.
 
 use std::fs;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
-use std::process::Child;
+use std::process::Command;
+use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use hyper_util::rt::TokioIo;
@@ -10,17 +13,7 @@ use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{ballast, free_port, get, put, spawn_ready};
-
-/// Ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::harness::{Running, Server, ballast, free_port, get, put, spawn_ready};
 
 async fn over_unix(path: &Path) -> Channel {
     let path = path.to_owned();
@@ -245,5 +238,136 @@ fn p27_a_path_in_a_url_and_other_bad_values_end_with_two_and_are_named() {
         let (got, told) = ended(args, env, text);
         assert_eq!(got, Some(code), "{args:?} {env:?} {text}: {told}");
         assert!(told.contains(why), "{args:?} {env:?} {text}: {told}");
+    }
+}
+
+#[tokio::test]
+async fn a_member_with_data_starts_whatever_the_initial_cluster_says() {
+    let mut server = Server::start();
+    server.kv().await.put(put("k", "v")).await.unwrap();
+    for list in ["other=http://127.0.0.1:1", "one=http://127.0.0.1:1", "?"] {
+        server.restart_with(&["--initial-cluster", list]);
+        let read = server.kv().await.range(get("k")).await.unwrap();
+        assert_eq!(read.into_inner().count, 1, "{list}");
+    }
+}
+
+#[test]
+fn founders_that_share_a_url_are_refused_and_leave_no_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let output = member(dir.path(), &url)
+        .arg(format!("--initial-advertise-peer-urls={url}"))
+        .arg(format!("--initial-cluster=m={url},other={url}"))
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has duplicate url"));
+    assert!(!dir.path().join("data").exists());
+}
+
+/// A member called `m`, with its client URL given twice.
+fn member(dir: &Path, peer_url: &str) -> Command {
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let mut command = ballast();
+    command
+        .args(["--name=m", "--listen-peer-urls", peer_url, "--data-dir"])
+        .arg(dir.join("data"))
+        .arg(format!("--listen-client-urls={url},{url}"))
+        .arg(format!("--advertise-client-urls={url},{url}"));
+    command
+}
+
+#[tokio::test]
+async fn a_member_joins_by_its_entry_in_the_list_and_tells_each_url_once() {
+    let first = Server::start_with(&["--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}"]);
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let mut cluster = first.cluster().await;
+    let add = pb::MemberAddRequest {
+        peer_ur_ls: vec![url.clone()],
+        is_learner: true,
+    };
+    cluster.member_add(add).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = member(dir.path(), &url);
+    let list = format!("m={url},one=http://127.0.0.1:{}", first.peer_port);
+    command.args([
+        "--initial-cluster-state=existing",
+        "--initial-cluster",
+        &list,
+    ]);
+    let _running = Running(spawn_ready(command).0);
+    let listed = cluster.member_list(pb::MemberListRequest { linearizable: true });
+    let members = listed.await.unwrap().into_inner().members;
+    let joined = members.iter().find(|member| member.name == "m").unwrap();
+    assert_eq!(joined.peer_ur_ls, [url]);
+    assert_eq!(joined.client_ur_ls.len(), 1);
+}
+
+#[test]
+fn systemd_is_notified_on_a_socket_file_or_an_abstract_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notify").display().to_string();
+    for (name, address) in [
+        (path.clone(), SocketAddr::from_pathname(&path)),
+        (format!("@{path}"), SocketAddr::from_abstract_name(&path)),
+    ] {
+        let systemd = UnixDatagram::bind_addr(&address.unwrap()).unwrap();
+        systemd
+            .set_read_timeout(Some(Duration::from_mins(1)))
+            .unwrap();
+        let mut command = member(dir.path(), &format!("http://127.0.0.1:{}", free_port()));
+        command.env("NOTIFY_SOCKET", name);
+        let _running = Running(spawn_ready(command).0);
+        let mut state = [0; 64];
+        let length = systemd.recv(&mut state).unwrap();
+        assert_eq!(&state[..length], b"READY=1");
+    }
+}
+
+#[tokio::test]
+#[expect(clippy::print_stderr, reason = "says why the test is skipped")]
+async fn a_member_on_all_addresses_advertises_that_of_the_default_route() {
+    let in_own_network = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--map-root-user",
+            "--net",
+            "sh",
+            "-ec",
+            &format!("ip link set lo up; {script}"),
+        ]);
+        command
+    };
+    if !in_own_network("true")
+        .status()
+        .is_ok_and(|status| status.success())
+    {
+        eprintln!("skipped: cannot make a network namespace with unshare and ip");
+        return;
+    }
+    for (route, list, expected) in [
+        ("default dev v0", "", "http://10.9.0.1:2380"),
+        ("default dev v0 src 10.9.0.2", "", "http://10.9.0.2:2380"),
+        ("10.8.0.0/24 dev v0", "", "http://localhost:2380"),
+        (
+            "default dev v0",
+            "--name=m --initial-cluster=m=http://localhost:2380",
+            "http://localhost:2380",
+        ),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = in_own_network(&format!(
+            "ip link add v0 type veth peer name v1; ip link set v0 up; ip link set v1 up
+             ip address add 10.9.0.1/24 dev v0; ip address add 10.9.0.2/24 dev v0; ip route add {route}
+             exec \"$0\" --listen-peer-urls=http://0.0.0.0:2380 {list} \
+             --listen-client-urls=unix://clients --advertise-client-urls=unix://clients"
+        ));
+        command.arg(ballast().get_program()).current_dir(&dir);
+        let _running = Running(spawn_ready(command).0);
+        let mut cluster = ClusterClient::new(over_unix(&dir.path().join("clients")).await);
+        let listed = cluster.member_list(pb::MemberListRequest::default()).await;
+        let members = listed.unwrap().into_inner().members;
+        assert_eq!(members[0].peer_ur_ls, [expected], "{route} {list}");
     }
 }
