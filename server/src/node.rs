@@ -750,7 +750,8 @@ impl Parts {
             cluster_id: self.cluster.cluster_id,
             member_id: self.cluster.member_id,
         };
-        let dial = Dial::new(Some(Arc::clone(tls)), config.election);
+        let dial =
+            Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
         let peers = Arc::new(Peers::new(whose, dial, Clock::default()));
         for member in identity.known.iter().chain(&self.cluster.members()) {
             peers.set(member.id, &member.peer_ur_ls);
