@@ -1,47 +1,91 @@
-//! Kubernetes quantities as bytes, and bytes as something people read.
+//! Kubernetes quantities and Go durations as numbers, and bytes as something people read.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-/// A quantity that is not a whole number of bytes an int64 can hold.
+/// Text that is not a quantity, or a negative one.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{0:?} is not a size")]
 pub struct QuantityError(pub String);
 
-/// The bytes a quantity such as `1.5Gi` means, rounded up as Kubernetes does.
+/// The bytes a quantity such as `1.5Gi` or `1e9` means, rounded up and capped as Kubernetes does.
 pub fn bytes(quantity: &Quantity) -> Result<i64, QuantityError> {
-    let text = quantity.0.trim();
-    let fail = || QuantityError(text.to_owned());
-    let split = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, suffix) = text.split_at(split);
-    let unit: i128 = match suffix {
-        "" => 1,
-        "k" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "T" => 1_000_000_000_000,
-        "P" => 1_000_000_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        "Pi" => 1 << 50,
-        _ => return Err(fail()),
+    scaled(&quantity.0, 0).ok_or_else(|| QuantityError(quantity.0.clone()))
+}
+
+/// A quantity in thousandths, the unit in which both CPU and memory can be compared.
+pub fn millis(quantity: &Quantity) -> Option<i64> {
+    scaled(&quantity.0, 3)
+}
+
+/// The quantity times ten to the power of `shift`.
+fn scaled(text: &str, shift: i32) -> Option<i64> {
+    let text = text.trim();
+    let (number, suffix) = split_number(text.strip_prefix('+').unwrap_or(text));
+    let (twos, tens): (u32, i32) = match suffix {
+        "n" => (0, -9),
+        "u" => (0, -6),
+        "m" => (0, -3),
+        "" => (0, 0),
+        "k" => (0, 3),
+        "M" => (0, 6),
+        "G" => (0, 9),
+        "T" => (0, 12),
+        "P" => (0, 15),
+        "E" => (0, 18),
+        "Ki" => (10, 0),
+        "Mi" => (20, 0),
+        "Gi" => (30, 0),
+        "Ti" => (40, 0),
+        "Pi" => (50, 0),
+        "Ei" => (60, 0),
+        exponent => (0, exponent.strip_prefix(['e', 'E'])?.parse().ok()?),
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() || whole.len() > 18 || fraction.len() > 9 {
-        return Err(fail());
-    }
-    let whole: i128 = whole.parse().map_err(|_| fail())?;
-    let scale = 10_i128.pow(u32::try_from(fraction.len()).unwrap_or(0));
-    let part: i128 = if fraction.is_empty() {
-        0
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let value = digits.checked_mul(1 << twos)?;
+    let tens = tens.saturating_add(shift - i32::try_from(fraction.len()).ok()?);
+    let power = 10_u128.saturating_pow(tens.unsigned_abs());
+    let total = if tens < 0 {
+        value.div_ceil(power)
     } else {
-        fraction.parse().map_err(|_| fail())?
+        value.saturating_mul(power)
     };
-    let total = whole * unit + (part * unit + scale - 1) / scale;
-    i64::try_from(total).map_err(|_| fail())
+    Some(i64::try_from(total).unwrap_or(i64::MAX))
+}
+
+/// The whole seconds of a duration as Go writes it: `90s`, `1h30m`, `1.5h`.
+///
+/// kube's parser of the same format panics on `1h-5m` and on numbers that overflow.
+pub fn seconds(text: &str) -> Option<i64> {
+    let mut nanos = 0_i64;
+    let mut rest = text;
+    loop {
+        let (number, tail) = split_number(rest);
+        let (unit, tail) = tail.split_at(tail.find(is_of_number).unwrap_or(tail.len()));
+        let (shift, factor) = match unit {
+            "ns" => (0, 1),
+            "us" => (3, 1),
+            "ms" => (6, 1),
+            "s" => (9, 1),
+            "m" => (9, 60),
+            "h" => (9, 3600),
+            _ => return None,
+        };
+        let part = scaled(number, shift).filter(|part| *part < i64::MAX)?;
+        nanos = nanos.checked_add(part.checked_mul(factor)?)?;
+        if tail.is_empty() {
+            return Some(nanos / 1_000_000_000);
+        }
+        rest = tail;
+    }
+}
+
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c| !is_of_number(c)).unwrap_or(text.len()))
+}
+
+fn is_of_number(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
 }
 
 /// Bytes with a binary unit and one decimal: `41.3 MiB`.
@@ -72,13 +116,36 @@ mod tests {
             ("1.5Gi", Some(3 << 29)),
             ("100M", Some(100_000_000)),
             ("0.3", Some(1)),
-            ("9000Pi", None),
-            ("1m", None),
+            ("9000Pi", Some(i64::MAX)),
+            ("1500m", Some(2)),
+            (".5Gi", Some(1 << 29)),
+            ("+1.Gi", Some(1 << 30)),
+            ("1e9", Some(1_000_000_000)),
+            ("1.5E3", Some(1500)),
+            ("1E", Some(1_000_000_000_000_000_000)),
             ("-1", None),
-            (".5Gi", None),
+            ("8GB", None),
+            ("8 Gi", None),
+            ("1.2.3", None),
             ("", None),
         ] {
             assert_eq!(bytes(&Quantity(text.into())).ok(), want, "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_are_read_as_go_reads_them() {
+        for (text, want) in [
+            ("1h30m", Some(5400)),
+            ("1.5h", Some(5400)),
+            ("90500ms", Some(90)),
+            ("10", None),
+            ("1d", None),
+            ("1h-5m", None),
+            ("99999999999999s", None),
+            ("", None),
+        ] {
+            assert_eq!(seconds(text), want, "{text}");
         }
     }
 
