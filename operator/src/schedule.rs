@@ -3,11 +3,13 @@
 //! Kubernetes' CronJob is what people know, so its rules hold: Sunday is 0 and 7, names are allowed,
 //! and when day of month and day of week are both restricted either may match. A schedule is read in
 //! a time zone: a local time that a change of clocks skips runs at the moment the clocks jump to, and
-//! one that occurs twice runs once.
+//! one that occurs twice runs once, unless the hour field has a `*`: then the repeated hour counts.
 
 use jiff::civil::{Date, DateTime, Time, Weekday};
-use jiff::tz::TimeZone;
+use jiff::tz::{Disambiguation, TimeZone};
 use jiff::{SignedDuration, Timestamp};
+
+use crate::quantity;
 
 /// Longest look ahead: 29 February of a weekday recurs within it.
 const YEARS_AHEAD_MAX: i16 = 40;
@@ -28,7 +30,7 @@ pub enum ScheduleError {
     Name(String),
     #[error("interval {0:?} must be a duration of at least 10s, such as 90s, 30m or 6h")]
     Interval(String),
-    #[error("time zone {0:?} is not known")]
+    #[error("time zone {0:?} is not known: use an IANA name such as {similar}", similar = similar_zones(.0))]
     TimeZone(String),
     #[error("schedule {0:?} never comes")]
     Never(String),
@@ -53,6 +55,8 @@ pub struct Cron {
     weekdays: u64,
     /// Both day fields are restricted, so that either may match.
     either_day: bool,
+    /// The schedule is a rhythm, not a time of day, so it goes on in an hour that occurs twice.
+    in_repeated_hour: bool,
     zone: TimeZone,
 }
 
@@ -98,7 +102,12 @@ impl Schedule {
             }
             Self::Cron(cron) => {
                 let after = Timestamp::from_second(after).ok()?;
-                cron.next_after(after).map(Timestamp::as_second)
+                let first = cron.next_after(after, Disambiguation::Compatible)?;
+                let repeated = cron
+                    .in_repeated_hour
+                    .then(|| cron.next_after(after, Disambiguation::Later))
+                    .flatten();
+                Some(repeated.map_or(first, |at| at.min(first)).as_second())
             }
         }
     }
@@ -142,12 +151,14 @@ impl Cron {
             days: parse_field(days, 1, 31, &[], 0)?,
             months: parse_field(months, 1, 12, &MONTHS, 1)?,
             weekdays: weekday_bits,
-            either_day: !days.starts_with('*') && !weekdays.starts_with('*'),
+            either_day: is_restricted(days) && is_restricted(weekdays),
+            in_repeated_hour: hours.contains(['*', '?']) || hours == "0-23",
             zone,
         })
     }
 
-    fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
+    /// `reading` chooses between the two moments of a local time that occurs twice.
+    fn next_after(&self, after: Timestamp, reading: Disambiguation) -> Option<Timestamp> {
         let local = self.zone.to_datetime(after);
         let start_year = local.year();
         let mut date = local.date();
@@ -166,7 +177,10 @@ impl Cron {
                     let time = Time::new(hour as i8, minute as i8, 0, 0).ok()?;
                     let candidate = DateTime::from_parts(date, time);
                     if candidate >= floor
-                        && let Some(at) = self.instant(candidate)
+                        && let Ok(at) = self
+                            .zone
+                            .to_ambiguous_timestamp(candidate)
+                            .disambiguate(reading)
                         && at > after
                     {
                         return Some(at);
@@ -202,11 +216,66 @@ impl Cron {
                 day && weekday
             }
     }
+}
 
-    fn instant(&self, local: DateTime) -> Option<Timestamp> {
-        // Jiff's "compatible" reading: a skipped time moves forward, a repeated one is the first.
-        self.zone.to_ambiguous_timestamp(local).compatible().ok()
+/// As for a CronJob, `*/2` restricts a day field; `*`, `?` and `*/1` do not.
+fn is_restricted(field: &str) -> bool {
+    !field
+        .split(',')
+        .any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"))
+}
+
+/// Zones that may be meant by a city (`Berlin`) or an abbreviation (`CEST`).
+fn similar_zones(typed: &str) -> String {
+    /// Mid-January and mid-July of 2026.
+    const SEASONS: [i64; 2] = [1_768_435_200, 1_784_073_600];
+    /// Suggested for an abbreviation, which dozens of zones share.
+    const WELL_KNOWN: [&str; 11] = [
+        "Europe/Berlin",
+        "Europe/London",
+        "Europe/Athens",
+        "America/New_York",
+        "America/Chicago",
+        "America/Denver",
+        "America/Los_Angeles",
+        "Asia/Kolkata",
+        "Asia/Shanghai",
+        "Asia/Tokyo",
+        "Australia/Sydney",
+    ];
+    let city = |name: &str| {
+        name.rsplit('/')
+            .next()
+            .unwrap_or(name)
+            .trim()
+            .replace(' ', "_")
+            .to_lowercase()
+    };
+    let abbreviated = |name: &&str| {
+        TimeZone::get(name).is_ok_and(|zone| {
+            let mut seasons = SEASONS.into_iter().flat_map(Timestamp::from_second);
+            seasons.any(|at| {
+                zone.to_offset_info(at)
+                    .abbreviation()
+                    .eq_ignore_ascii_case(typed)
+            })
+        })
+    };
+    let all = jiff::tz::db().available().map(|name| name.to_string());
+    let similar: Vec<String> = all
+        .filter(|name| city(name) == city(typed))
+        .chain(
+            WELL_KNOWN
+                .into_iter()
+                .filter(abbreviated)
+                .map(str::to_owned),
+        )
+        .take(3)
+        .collect();
+    if similar.is_empty() {
+        return "Europe/Berlin or UTC".to_owned();
     }
+    similar.join(" or ")
 }
 
 fn weekday_number(day: Weekday) -> i8 {
@@ -218,7 +287,7 @@ const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 
-/// One field: a list of `*`, `a`, `a-b`, each with an optional `/step`.
+/// One field: a list of `*`, `?`, `a`, `a-b`, each with an optional `/step`.
 fn parse_field(
     field: &str,
     min: u8,
@@ -242,55 +311,37 @@ fn parse_field(
             .ok_or_else(fail)
     };
     let mut bits = 0_u64;
-    for part in field.split(',') {
+    // An open range of weekdays ends on Saturday: 7 is only a second name for Sunday.
+    let end = if names == WEEKDAYS { 6 } else { max };
+    for part in field.split(',').filter(|part| !part.is_empty()) {
         let (range, step) = match part.split_once('/') {
             Some((range, step)) => (
                 range,
                 step.parse().ok().filter(|s| *s > 0).ok_or_else(fail)?,
             ),
-            None => (part, 1_u8),
+            None => (part, 1_usize),
         };
         let (low, high) = match range.split_once('-') {
-            _ if range == "*" => (min, max),
+            _ if range == "*" || range == "?" => (min, end),
             Some((low, high)) => (value(low)?, value(high)?),
-            None if part.contains('/') => (value(range)?, max),
+            None if part.contains('/') => (value(range)?, end.max(value(range)?)),
             None => (value(range)?, value(range)?),
         };
         if low > high {
             return Err(fail());
         }
-        for n in (low..=high).step_by(usize::from(step)) {
+        for n in (low..=high).step_by(step) {
             bits |= 1 << n;
         }
     }
-    Ok(bits)
+    if bits == 0 { Err(fail()) } else { Ok(bits) }
 }
 
-/// `90s`, `30m`, `6h`, or several of them in a row.
 fn parse_interval(text: &str) -> Result<i64, ScheduleError> {
-    let fail = || ScheduleError::Interval(text.to_owned());
-    let mut seconds = 0_i64;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(fail)?;
-        let number: i64 = rest[..digits].parse().map_err(|_| fail())?;
-        let unit = match rest[digits..].chars().next() {
-            Some('s') => 1,
-            Some('m') => 60,
-            Some('h') => 3600,
-            _ => return Err(fail()),
-        };
-        seconds = number
-            .checked_mul(unit)
-            .and_then(|n| n.checked_add(seconds))
-            .ok_or_else(fail)?;
-        rest = &rest[digits + 1..];
-    }
     // Below ten seconds a backup would begin before the one before it could end.
-    if !(10..=31_536_000).contains(&seconds) {
-        return Err(fail());
-    }
-    Ok(seconds)
+    quantity::seconds(text)
+        .filter(|seconds| *seconds >= 10)
+        .ok_or_else(|| ScheduleError::Interval(text.to_owned()))
 }
 
 #[cfg(test)]
@@ -370,6 +421,53 @@ mod tests {
             next("30 2 * * *", zone, "2026-10-25T00:30:00Z"),
             "2026-10-26T01:30:00Z"
         );
+    }
+
+    #[test]
+    fn a_rhythm_goes_on_through_the_hour_that_occurs_twice() {
+        for (schedule, after, want) in [
+            ("*/15 * * * *", "00:30", "00:45"),
+            ("*/15 * * * *", "00:45", "01:00"),
+            ("*/15 * * * *", "01:00", "01:15"),
+            ("@hourly", "00:00", "01:00"),
+            ("@hourly", "01:00", "02:00"),
+        ] {
+            let got = next(
+                schedule,
+                Some("Europe/Berlin"),
+                &format!("2026-10-25T{after}:00Z"),
+            );
+            assert_eq!(got, format!("2026-10-25T{want}:00Z"), "{schedule}");
+        }
+    }
+
+    #[test]
+    fn steps_and_question_marks_in_day_fields_mean_what_a_cronjob_means() {
+        // The 2nd of March 2026 is a Monday.
+        for (schedule, after, want) in [
+            ("0 3 */2 * 1", 1, 2),
+            ("0 3 */2 * 1", 2, 3),
+            ("0 3 */1 * 1", 2, 9),
+            ("0 3 ? * 1", 2, 9),
+            ("0 3 * * 1/2", 6, 9),
+        ] {
+            let got = next(schedule, None, &format!("2026-03-0{after}T12:00:00Z"));
+            assert_eq!(got, format!("2026-03-0{want}T03:00:00Z"), "{schedule}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_zone_is_answered_with_the_one_that_may_be_meant() {
+        for (typed, meant) in [
+            ("Vienna", "Europe/Vienna"),
+            ("new york", "America/New_York"),
+            ("PDT", "America/Los_Angeles"),
+        ] {
+            let said = Schedule::parse("@daily", Some(typed))
+                .unwrap_err()
+                .to_string();
+            assert!(said.contains(meant), "{said}");
+        }
     }
 
     #[test]
