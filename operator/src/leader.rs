@@ -54,10 +54,11 @@ impl Candidate {
     /// Returns when this candidate leads.
     pub async fn acquire(&mut self) {
         loop {
-            match self.try_once().await {
-                Ok(true) => return,
-                Ok(false) => tracing::debug!(lease = %self.name, "another operator leads"),
-                Err(error) => tracing::warn!(%error, "cannot take the lease"),
+            match tokio::time::timeout(RENEW_DEADLINE, self.try_once()).await {
+                Ok(Ok(true)) => return,
+                Ok(Ok(false)) => tracing::debug!(lease = %self.name, "another operator leads"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot take the lease"),
+                Err(_) => tracing::warn!(lease = %self.name, "request for the lease timed out"),
             }
             tokio::time::sleep(RETRY_PERIOD).await;
         }
@@ -65,19 +66,20 @@ impl Candidate {
 
     /// Renews for as long as that works; returns when leading is over.
     pub async fn keep(&mut self) {
-        let mut renewed = clock::monotonic();
+        // One deadline for all tries: a request that hangs must not outlast the lease.
+        while tokio::time::timeout(RENEW_DEADLINE, self.renew()).await == Ok(true) {}
+    }
+
+    /// Tries until the lease is renewed, or another holds it.
+    async fn renew(&mut self) -> bool {
         loop {
             tokio::time::sleep(RETRY_PERIOD).await;
-            match tokio::time::timeout(RENEW_DEADLINE, self.try_once()).await {
-                Ok(Ok(true)) => renewed = clock::monotonic(),
-                // A renewal that timed out here may have arrived: then the record moved, by us.
-                Ok(Ok(false)) if self.holds().await => {}
-                Ok(Ok(false)) => return,
-                Ok(Err(error)) => tracing::warn!(%error, "cannot renew the lease"),
-                Err(_) => tracing::warn!(lease = %self.name, "renewal timed out"),
-            }
-            if renewed.elapsed() >= RENEW_DEADLINE {
-                return;
+            match self.try_once().await {
+                Ok(true) => return true,
+                // A renewal whose answer was lost may have arrived: then the record moved, by us.
+                Ok(false) if self.holds().await => {}
+                Ok(false) => return false,
+                Err(error) => tracing::warn!(%error, "cannot renew the lease"),
             }
         }
     }

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::support::fake_kube::FakeKube;
 
 const LEASES: &str = "apis/coordination.k8s.io/v1/namespaces/default/leases";
-/// Long enough for two tries, short enough for a test.
+/// Long enough for two tries. The clock is tokio's paused one, so a busy machine changes nothing.
 const A_WHILE: Duration = Duration::from_secs(4);
 
 fn candidate(kube: &FakeKube, identity: &str) -> Candidate {
@@ -20,7 +20,7 @@ fn holder(kube: &FakeKube) -> serde_json::Value {
     kube.get(LEASES, "lease").unwrap()["spec"]["holderIdentity"].clone()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_is_given_up_is_taken_at_once_and_not_before() {
     let kube = FakeKube::default();
     let (mut first, mut second) = (candidate(&kube, "a"), candidate(&kube, "b"));
@@ -40,7 +40,7 @@ async fn a_lease_that_is_given_up_is_taken_at_once_and_not_before() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_lease_another_holds_stops_and_does_not_release_it() {
     let kube = FakeKube::default();
     let mut leader = candidate(&kube, "a");
@@ -54,7 +54,7 @@ async fn a_leader_whose_lease_another_holds_stops_and_does_not_release_it() {
     assert_eq!(holder(&kube), "b");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_renews() {
     let kube = FakeKube::default();
     let mut leader = candidate(&kube, "a");
@@ -63,4 +63,15 @@ async fn a_leader_renews() {
     let kept = tokio::time::timeout(A_WHILE, leader.keep()).await;
     assert!(kept.is_err(), "it stopped leading");
     assert!(kube.writes().iter().any(|w| w.starts_with("PUT")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_cannot_renew_stops_before_its_lease_ends() {
+    let kube = FakeKube::default();
+    let mut leader = candidate(&kube, "a");
+    leader.acquire().await;
+    kube.refuse("/lease", 500);
+    tokio::time::timeout(Duration::from_secs(11), leader.keep())
+        .await
+        .expect("it goes on leading");
 }
