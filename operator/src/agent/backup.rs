@@ -19,13 +19,14 @@ struct SnapshotStatus {
 
 /// Fetches, verifies, renames; or verifies what an earlier run left.
 pub(super) fn run(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, AgentError> {
-    if !file.exists() {
-        fetch(ballast, endpoint, file)?;
+    if file.exists() {
+        describe(ballast, file)
+    } else {
+        fetch(ballast, endpoint, file)
     }
-    describe(ballast, file)
 }
 
-fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<(), AgentError> {
+fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, AgentError> {
     let folder = file.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(folder).map_err(io_error("create", folder))?;
     let part = part_of(file);
@@ -35,12 +36,13 @@ fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<(), AgentError> 
     let target = part.display().to_string();
     let endpoints = format!("--endpoints={endpoint}");
     call(ballast, &["snapshot", "save", &target, &endpoints])?;
-    describe(ballast, &part)?;
+    let report = describe(ballast, &part)?;
     File::open(&part)
         .and_then(|f| f.sync_all())
         .map_err(io_error("sync", &part))?;
     fs::rename(&part, file).map_err(io_error("rename to", file))?;
-    sync_dir(folder)
+    sync_dir(folder)?;
+    Ok(report)
 }
 
 fn describe(ballast: &Path, file: &Path) -> Result<BackupReport, AgentError> {
