@@ -21,9 +21,9 @@ spec:
     - jsonPath: .status.message
       name: Status
       type: string
-    - jsonPath: .status.readyReplicas
+    - jsonPath: .status.columns.members
       name: Members
-      type: integer
+      type: string
     - jsonPath: .spec.replicas
       name: Desired
       priority: 1
@@ -32,7 +32,7 @@ spec:
       name: Leader
       priority: 1
       type: string
-    - jsonPath: .status.version
+    - jsonPath: .status.columns.release
       name: Version
       type: string
     - jsonPath: .status.lastBackup.time
@@ -42,11 +42,11 @@ spec:
       name: Next-Backup
       priority: 1
       type: string
-    - jsonPath: .status.sizes.dbSize
+    - jsonPath: .status.columns.dbSize
       name: DB-Size
       priority: 1
       type: string
-    - jsonPath: .spec.quota
+    - jsonPath: .status.columns.quota
       name: Quota
       priority: 1
       type: string
@@ -65,6 +65,393 @@ spec:
           spec:
             description: What a StoreCluster should be.
             properties:
+              affinity:
+                description: Affinity of members, as in a pod's spec. Pods of backups follow its node affinity only.
+                properties:
+                  nodeAffinity:
+                    properties:
+                      preferredDuringSchedulingIgnoredDuringExecution:
+                        items:
+                          properties:
+                            preference:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchFields:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                              type: object
+                            weight:
+                              format: int32
+                              type: integer
+                          required:
+                          - preference
+                          - weight
+                          type: object
+                        type: array
+                      requiredDuringSchedulingIgnoredDuringExecution:
+                        properties:
+                          nodeSelectorTerms:
+                            items:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchFields:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                              type: object
+                            type: array
+                        required:
+                        - nodeSelectorTerms
+                        type: object
+                    type: object
+                  podAffinity:
+                    properties:
+                      preferredDuringSchedulingIgnoredDuringExecution:
+                        items:
+                          properties:
+                            podAffinityTerm:
+                              properties:
+                                labelSelector:
+                                  properties:
+                                    matchExpressions:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          operator:
+                                            type: string
+                                          values:
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                  type: object
+                                matchLabelKeys:
+                                  items:
+                                    type: string
+                                  type: array
+                                mismatchLabelKeys:
+                                  items:
+                                    type: string
+                                  type: array
+                                namespaceSelector:
+                                  properties:
+                                    matchExpressions:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          operator:
+                                            type: string
+                                          values:
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                  type: object
+                                namespaces:
+                                  items:
+                                    type: string
+                                  type: array
+                                topologyKey:
+                                  type: string
+                              required:
+                              - topologyKey
+                              type: object
+                            weight:
+                              format: int32
+                              type: integer
+                          required:
+                          - podAffinityTerm
+                          - weight
+                          type: object
+                        type: array
+                      requiredDuringSchedulingIgnoredDuringExecution:
+                        items:
+                          properties:
+                            labelSelector:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  type: object
+                              type: object
+                            matchLabelKeys:
+                              items:
+                                type: string
+                              type: array
+                            mismatchLabelKeys:
+                              items:
+                                type: string
+                              type: array
+                            namespaceSelector:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  type: object
+                              type: object
+                            namespaces:
+                              items:
+                                type: string
+                              type: array
+                            topologyKey:
+                              type: string
+                          required:
+                          - topologyKey
+                          type: object
+                        type: array
+                    type: object
+                  podAntiAffinity:
+                    properties:
+                      preferredDuringSchedulingIgnoredDuringExecution:
+                        items:
+                          properties:
+                            podAffinityTerm:
+                              properties:
+                                labelSelector:
+                                  properties:
+                                    matchExpressions:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          operator:
+                                            type: string
+                                          values:
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                  type: object
+                                matchLabelKeys:
+                                  items:
+                                    type: string
+                                  type: array
+                                mismatchLabelKeys:
+                                  items:
+                                    type: string
+                                  type: array
+                                namespaceSelector:
+                                  properties:
+                                    matchExpressions:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          operator:
+                                            type: string
+                                          values:
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                  type: object
+                                namespaces:
+                                  items:
+                                    type: string
+                                  type: array
+                                topologyKey:
+                                  type: string
+                              required:
+                              - topologyKey
+                              type: object
+                            weight:
+                              format: int32
+                              type: integer
+                          required:
+                          - podAffinityTerm
+                          - weight
+                          type: object
+                        type: array
+                      requiredDuringSchedulingIgnoredDuringExecution:
+                        items:
+                          properties:
+                            labelSelector:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  type: object
+                              type: object
+                            matchLabelKeys:
+                              items:
+                                type: string
+                              type: array
+                            mismatchLabelKeys:
+                              items:
+                                type: string
+                              type: array
+                            namespaceSelector:
+                              properties:
+                                matchExpressions:
+                                  items:
+                                    properties:
+                                      key:
+                                        type: string
+                                      operator:
+                                        type: string
+                                      values:
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  type: object
+                              type: object
+                            namespaces:
+                              items:
+                                type: string
+                              type: array
+                            topologyKey:
+                              type: string
+                          required:
+                          - topologyKey
+                          type: object
+                        type: array
+                    type: object
+                type: object
               backup:
                 description: 'Backups: where to, how often, how many are kept.'
                 properties:
@@ -75,6 +462,26 @@ spec:
                     maximum: 86400
                     minimum: 10
                     type: integer
+                  resources:
+                    description: |-
+                      CPU and memory of the pods that write and remove backups. If left out: the store's limits,
+                      and its requests up to 100m and 128Mi.
+                    properties:
+                      limits:
+                        additionalProperties:
+                          pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
+                          x-kubernetes-int-or-string: true
+                        description: What the container may not exceed.
+                        maxProperties: 8
+                        type: object
+                      requests:
+                        additionalProperties:
+                          pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
+                          x-kubernetes-int-or-string: true
+                        description: What the scheduler sets aside.
+                        maxProperties: 8
+                        type: object
+                    type: object
                   retention:
                     default:
                       count: 7
@@ -98,8 +505,8 @@ spec:
                     minLength: 1
                     type: string
                     x-kubernetes-validations:
-                    - message: must have five cron fields or begin with @
-                      rule: self.startsWith('@') || self.split(' ').filter(f, f != '').size() == 5
+                    - message: must have five cron fields or begin with @; a time zone belongs in timeZone
+                      rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
                   storage:
                     description: Where backups are kept.
                     properties:
@@ -112,9 +519,12 @@ spec:
                             minLength: 1
                             type: string
                           size:
-                            description: Size of the claim the operator makes. It outlives the StoreCluster.
-                            pattern: ^[1-9][0-9]{0,15}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                            description: Size of the claim the operator makes. The claim grows with it, never shrinks, and outlives the StoreCluster.
+                            maxLength: 32
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                              rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
                           storageClassName:
                             description: StorageClass of the claim the operator makes.
                             maxLength: 253
@@ -186,10 +596,11 @@ spec:
                     - Revision
                     type: string
                   retention:
-                    description: 'How much history stays: a duration such as `1h`, or a number of revisions.'
+                    description: |-
+                      How much history stays: a number of revisions, or in mode Periodic a duration such as
+                      `1h30m`, where a number below 1000 without a unit means hours.
                     maxLength: 16
                     minLength: 1
-                    pattern: ^[0-9]+(s|m|h)?$
                     type: string
                 required:
                 - mode
@@ -220,8 +631,11 @@ spec:
                   minSize:
                     default: 100Mi
                     description: Size of the database below which it is left alone.
-                    pattern: ^[1-9][0-9]{0,15}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    maxLength: 32
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                      rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) >= 0
                   mode:
                     default: Automatic
                     description: Automatic follows the rule; Disabled leaves it to a person.
@@ -243,20 +657,44 @@ spec:
                 - IfNotPresent
                 - Never
                 type: string
+              imagePullSecrets:
+                description: Secrets for pulling the images of all pods of this store, in place of the operator's default.
+                items:
+                  properties:
+                    name:
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+              nodeSelector:
+                additionalProperties:
+                  type: string
+                description: Labels a node must have to run any pod of this store.
+                type: object
               paused:
                 default: false
                 description: While true the operator observes and reports but changes nothing.
                 type: boolean
+              priorityClassName:
+                description: PriorityClass of all pods of this store.
+                maxLength: 253
+                type: string
               quota:
                 default: 2Gi
-                description: Size of the database from which on the store refuses writes (NOSPACE).
-                pattern: ^[1-9][0-9]{0,15}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                description: |-
+                  Size of the database from which on the store refuses writes (NOSPACE). It must be smaller
+                  than the volume; on a volume too small for the default, 60% of the volume is in force.
+                maxLength: 32
                 x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                  rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
               replicas:
                 default: 1
                 description: |-
                   Number of voting members. Only 1 is served for now; more is answered with the condition
-                  Ready=False, reason ReplicasNotSupported.
+                  Degraded, reason ReplicasNotSupported, and a store that runs keeps its one member.
                 format: int32
                 maximum: 7
                 minimum: 1
@@ -269,14 +707,14 @@ spec:
                 properties:
                   limits:
                     additionalProperties:
-                      pattern: ^([0-9]+|[0-9]*\.[0-9]+)(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                      pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                       x-kubernetes-int-or-string: true
                     description: What the container may not exceed.
                     maxProperties: 8
                     type: object
                   requests:
                     additionalProperties:
-                      pattern: ^([0-9]+|[0-9]*\.[0-9]+)(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                      pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                       x-kubernetes-int-or-string: true
                     description: What the scheduler sets aside.
                     maxProperties: 8
@@ -297,22 +735,32 @@ spec:
                     type: integer
                   runAsUser:
                     default: 65532
-                    description: User the processes run as.
+                    description: User the processes run as. It cannot change while the store is ready.
                     format: int64
                     maximum: 2147483647
                     minimum: 1
                     type: integer
+                  user:
+                    description: |-
+                      Fixed, if left out: `runAsUser` and `fsGroup` hold. Platform: pods name no user or group,
+                      for platforms that assign them, such as OpenShift.
+                    enum:
+                    - Fixed
+                    - Platform
+                    type: string
                 type: object
               storage:
                 description: The volume of each member.
                 properties:
                   size:
                     description: Size of the volume. May grow when the StorageClass can expand volumes; may not shrink.
-                    pattern: ^[1-9][0-9]{0,15}(\.[0-9]{1,3})?(k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
+                    - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                      rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
                     - message: must not shrink
-                      rule: quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0
+                      rule: '!isQuantity(string(self)) || quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0'
                   storageClassName:
                     description: StorageClass of the volume; the cluster's default when left out. Immutable.
                     maxLength: 253
@@ -334,11 +782,81 @@ spec:
                 x-kubernetes-validations:
                 - message: storageClassName must not be added or removed after creation
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName)
+              tolerations:
+                description: Taints that all pods of this store tolerate, as in a pod's spec.
+                items:
+                  properties:
+                    effect:
+                      type: string
+                    key:
+                      type: string
+                    operator:
+                      type: string
+                    tolerationSeconds:
+                      format: int64
+                      type: integer
+                    value:
+                      type: string
+                  type: object
+                type: array
+              topologySpreadConstraints:
+                description: How members are spread, as in a pod's spec.
+                items:
+                  properties:
+                    labelSelector:
+                      properties:
+                        matchExpressions:
+                          items:
+                            properties:
+                              key:
+                                type: string
+                              operator:
+                                type: string
+                              values:
+                                items:
+                                  type: string
+                                type: array
+                            required:
+                            - key
+                            - operator
+                            type: object
+                          type: array
+                        matchLabels:
+                          additionalProperties:
+                            type: string
+                          type: object
+                      type: object
+                    matchLabelKeys:
+                      items:
+                        type: string
+                      type: array
+                    maxSkew:
+                      format: int32
+                      type: integer
+                    minDomains:
+                      format: int32
+                      type: integer
+                    nodeAffinityPolicy:
+                      type: string
+                    nodeTaintsPolicy:
+                      type: string
+                    topologyKey:
+                      type: string
+                    whenUnsatisfiable:
+                      type: string
+                  required:
+                  - maxSkew
+                  - topologyKey
+                  - whenUnsatisfiable
+                  type: object
+                type: array
               version:
-                description: Version of the store to run. Names the image's tag unless `image` is set.
+                description: Version of the store to run. Without a leading `v` it is the image's tag, unless `image` is set.
                 maxLength: 64
-                pattern: ^[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$
                 type: string
+                x-kubernetes-validations:
+                - message: must be a version such as 0.1.0; for any other tag set image
+                  rule: self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')
             required:
             - storage
             type: object
@@ -361,6 +879,22 @@ spec:
               clusterID:
                 description: The store's cluster ID, hexadecimal. Once set, the operator never lets a blank volume start.
                 type: string
+              columns:
+                description: What `kubectl get` prints; programs read the other fields.
+                properties:
+                  dbSize:
+                    description: Size of the database.
+                    type: string
+                  members:
+                    description: 'Ready members of wanted ones: `1/1`.'
+                    type: string
+                  quota:
+                    description: The quota in force.
+                    type: string
+                  release:
+                    description: Tag of the image that runs.
+                    type: string
+                type: object
               conditions:
                 default: []
                 description: Ready, Progressing, BackupReady, NoSpace, Degraded.
@@ -438,6 +972,10 @@ spec:
                     description: Size of the database before.
                     format: int64
                     type: integer
+                  inUseBytes:
+                    description: Live data at that time. The rest of `afterBytes` is what no defragmentation returns.
+                    format: int64
+                    type: integer
                   time:
                     description: When it ended.
                     format: date-time
@@ -477,6 +1015,10 @@ spec:
                 description: Voting members that answer.
                 format: int32
                 type: integer
+              replicas:
+                description: Members that have a pod.
+                format: int32
+                type: integer
               restore:
                 description: What the store was restored from.
                 properties:
@@ -496,6 +1038,9 @@ spec:
                 - backupRevision
                 - time
                 type: object
+              selector:
+                description: Label selector of the members' pods.
+                type: string
               sizes:
                 description: Sizes of the database, refreshed when they change noticeably; the metrics are exact.
                 properties:
@@ -529,7 +1074,17 @@ spec:
           rule: self.metadata.name.size() <= 40
         - message: metadata.name must be a DNS label that begins with a letter, since Services are named after it
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
+        - message: spec.security.runAsUser and spec.security.user must not change, since the store's files belong to that user
+          rule: (has(oldSelf.status) && oldSelf.status.readyReplicas == 0) || (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && (has(self.spec.security.user) && self.spec.security.user == 'Platform') == (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))
+        - message: spec.compaction.retention must be a number in mode Revision, and a duration such as 30m or 1h30m in mode Periodic
+          rule: '!has(self.spec.compaction) || has(self.status) || (self.spec.compaction.mode == ''Revision'' ? self.spec.compaction.retention.matches(''^[0-9]+$'') : self.spec.compaction.retention.matches(''^([0-9]{1,3}|([0-9]+([.][0-9]+)?[smh])+)$''))'
+        - message: spec.compaction.retention must be a number in mode Revision, and a duration such as 30m or 1h30m in mode Periodic
+          rule: '!has(self.spec.compaction) || (has(oldSelf.spec.compaction) && oldSelf.spec.compaction == self.spec.compaction) || (self.spec.compaction.mode == ''Revision'' ? self.spec.compaction.retention.matches(''^[0-9]+$'') : self.spec.compaction.retention.matches(''^([0-9]{1,3}|([0-9]+([.][0-9]+)?[smh])+)$''))'
     served: true
     storage: true
     subresources:
+      scale:
+        labelSelectorPath: .status.selector
+        specReplicasPath: .spec.replicas
+        statusReplicasPath: .status.replicas
       status: {}

@@ -14,6 +14,15 @@ use crate::crd::{StoreBackup, StoreCluster};
 /// Where the CRDs lie on paper, below the root of the repository.
 pub const FOLDERS: [&str; 2] = ["crds", "charts/ballast-operator/crds"];
 
+/// Fields of a StoreCluster whose types are those of a pod. `kubectl explain pod.spec` describes
+/// their parts; repeating that would make the CRD four times as large.
+pub const POD_FIELDS: [&str; 4] = [
+    "affinity",
+    "imagePullSecrets",
+    "tolerations",
+    "topologySpreadConstraints",
+];
+
 /// Writes every CRD to its places.
 pub fn write(root: &Path) -> io::Result<()> {
     for folder in FOLDERS {
@@ -35,25 +44,33 @@ pub fn all() -> Vec<(String, String)> {
 
 fn print(crd: &CustomResourceDefinition) -> String {
     let mut value = serde_json::to_value(crd).expect("a CRD is plain data");
-    tidy(&mut value);
+    tidy(&mut value, false);
     serde_yaml_ng::to_string(&value).expect("a CRD is plain data")
 }
 
 /// An absent field is absent, not null; bounds of integers are integers.
-fn tidy(value: &mut Value) {
+fn tidy(value: &mut Value, in_pod_field: bool) {
     match value {
         Value::Object(map) => {
             map.remove("nullable");
+            if in_pod_field {
+                map.remove("description");
+            }
             for (key, child) in map {
                 match child.as_f64() {
                     Some(bound) if key == "minimum" || key == "maximum" => {
                         *child = Value::from(bound as i64);
                     }
-                    _ => tidy(child),
+                    _ if POD_FIELDS.contains(&key.as_str()) => {
+                        let own = child["description"].take();
+                        tidy(child, true);
+                        child["description"] = own;
+                    }
+                    _ => tidy(child, in_pod_field),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(tidy),
+        Value::Array(items) => items.iter_mut().for_each(|item| tidy(item, in_pod_field)),
         _ => {}
     }
 }

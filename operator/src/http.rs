@@ -1,24 +1,65 @@
-//! /metrics, /healthz and /readyz. Ready means: the process runs and can reach its API server, as
-//! leader or in waiting.
+//! /metrics, /healthz and /readyz.
+//!
+//! Ready: the API server answers, for a leader and for a candidate alike. Healthy: passes over
+//! stores still begin. A watch that hangs is renewed by kube, and a lost Lease ends the process.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
 use axum::routing::get;
+use tokio::net::TcpListener;
 
-use crate::metrics::Metrics;
+use crate::clock;
+use crate::context::Context;
 
-/// Serves until the process ends.
-pub async fn serve(address: SocketAddr, metrics: Arc<Metrics>) -> std::io::Result<()> {
-    let render = move || {
-        let metrics = metrics.clone();
-        async move { metrics.render() }
+/// Shorter than the timeout of the chart's probe.
+const API_TIMEOUT: Duration = Duration::from_secs(4);
+
+type Answer = Result<&'static str, (StatusCode, String)>;
+
+/// Serves until the process ends. `0.0.0.0` means IPv6 too, where the machine has it.
+pub async fn serve(address: SocketAddr, ctx: Arc<Context>) -> std::io::Result<()> {
+    let listener = if address.ip().is_unspecified() {
+        let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
+        TcpListener::bind([both, address].as_slice()).await?
+    } else {
+        TcpListener::bind(address).await?
     };
-    let app = Router::new()
-        .route("/metrics", get(render))
-        .route("/healthz", get(|| async { "ok" }))
-        .route("/readyz", get(|| async { "ok" }));
-    let listener = tokio::net::TcpListener::bind(address).await?;
-    axum::serve(listener, app).await
+    axum::serve(listener, routes(ctx)).await
+}
+
+/// The three paths.
+pub fn routes(ctx: Arc<Context>) -> Router {
+    Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get(healthy))
+        .route("/readyz", get(ready))
+        .with_state(ctx)
+}
+
+async fn metrics(State(ctx): State<Arc<Context>>) -> String {
+    ctx.metrics.render()
+}
+
+async fn healthy(State(ctx): State<Arc<Context>>) -> Answer {
+    if ctx.memory.is_stalled(clock::now().0.as_second()) {
+        return unavailable("the controller has stopped looking at its stores".to_owned());
+    }
+    Ok("ok")
+}
+
+async fn ready(State(ctx): State<Arc<Context>>) -> Answer {
+    match tokio::time::timeout(API_TIMEOUT, ctx.client.apiserver_version()).await {
+        Ok(Ok(_)) => Ok("ok"),
+        Ok(Err(error)) => unavailable(format!("cannot reach the API server: {error}")),
+        Err(_) => unavailable("the API server does not answer".to_owned()),
+    }
+}
+
+fn unavailable(why: String) -> Answer {
+    Err((StatusCode::SERVICE_UNAVAILABLE, why))
 }

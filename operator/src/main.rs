@@ -4,10 +4,11 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use ballast_operator::agent::{self, AgentCommand};
-use ballast_operator::crdgen;
-use ballast_operator::run::{self, RunArgs};
+use ballast_operator::agent::{self, AgentCommand, AgentError};
+use ballast_operator::run::{self, Namespaces, RunArgs};
+use ballast_operator::{crdgen, release};
 use clap::{Parser, Subcommand};
+use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
 #[derive(Parser)]
@@ -21,6 +22,8 @@ struct Cli {
 enum Command {
     /// Run the operator.
     Run(RunArgs),
+    /// Take the operator's finalizers off all objects, once it is uninstalled.
+    Release(Namespaces),
     /// Print the CRDs, or write one file per kind.
     Crds {
         /// Write to `crds/` and the chart's copy below the current folder.
@@ -46,17 +49,21 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(error = format!("{error:#}"), "failed");
-            ExitCode::FAILURE
+            match error.downcast_ref() {
+                Some(AgentError::NotEmpty(_)) => agent::EXIT_NOT_EMPTY.into(),
+                _ => ExitCode::FAILURE,
+            }
         }
     }
 }
 
 fn dispatch(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Run(args) => tokio::runtime::Builder::new_multi_thread()
-            .enable_all()
-            .build()?
-            .block_on(run::run(args)),
+        Command::Run(args) => Runtime::new()?.block_on(run::run(args)),
+        Command::Release(namespaces) => Runtime::new()?.block_on(async {
+            let client = kube::Client::try_default().await?;
+            release::release(&client, &namespaces.scopes()).await
+        }),
         Command::Crds { write: false } => Ok(std::io::stdout()
             .lock()
             .write_all(crdgen::stream().as_bytes())?),

@@ -119,7 +119,7 @@ impl Metrics {
             self.quota.with_label_values(&labels).set(report.quota);
             self.no_space
                 .with_label_values(&labels)
-                .set(i64::from(report.no_space));
+                .set(i64::from(report.no_space()));
         }
         if let Some(time) = last_backup {
             self.last_backup.with_label_values(&labels).set(time);

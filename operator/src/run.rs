@@ -1,6 +1,8 @@
 //! The operator's process: flags, the two controllers, leader election, the end.
 
+use std::collections::BTreeSet;
 use std::future::Future;
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +11,22 @@ use clap::Args;
 use futures::{StreamExt, future};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use kube::core::DeserializeGuard;
-use kube::runtime::controller::{Config as ControllerConfig, Controller};
+use kube::runtime::controller::{self, Action, Config as ControllerConfig, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::validate::Settings;
 use crate::context::Context;
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::events::Events;
 use crate::leader::Candidate;
+use crate::memory::Memory;
 use crate::metrics::Metrics;
+use crate::objects::Kind;
 use crate::store_client::GrpcStoreClient;
 use crate::{backup, cluster, http};
 
@@ -30,9 +35,9 @@ const CONCURRENCY: u16 = 16;
 /// Gathers the bursts of events that one change causes.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Flags of the operator.
+/// Where the operator works.
 #[derive(Args, Clone, Debug)]
-pub struct RunArgs {
+pub struct Namespaces {
     /// Namespaces to look after, comma separated; all when empty.
     #[arg(
         long,
@@ -41,9 +46,35 @@ pub struct RunArgs {
         default_value = ""
     )]
     pub watch_namespaces: Vec<String>,
+}
+
+impl Namespaces {
+    /// Each namespace once, or a single None for all.
+    pub fn scopes(&self) -> Vec<Option<&str>> {
+        let named = names(&self.watch_namespaces);
+        if named.is_empty() {
+            return vec![None];
+        }
+        named.into_iter().map(Some).collect()
+    }
+}
+
+/// The names of a list as people type it: `a, b,a,`.
+fn names(typed: &[String]) -> BTreeSet<&str> {
+    typed.iter().flat_map(|n| n.split_whitespace()).collect()
+}
+
+/// Flags of the operator.
+#[derive(Args, Clone, Debug)]
+pub struct RunArgs {
+    #[command(flatten)]
+    pub namespaces: Namespaces,
     /// Repository of the store's image; a StoreCluster's version is the tag.
     #[arg(long, env = "STORE_REPOSITORY", default_value = "ballast")]
     pub store_repository: String,
+    /// Pull secrets for the pods of stores that name none, comma separated.
+    #[arg(long, env = "STORE_PULL_SECRETS", value_delimiter = ',')]
+    pub store_pull_secrets: Vec<String>,
     /// The operator's own image, from which pods of backups take the agent.
     #[arg(
         long,
@@ -63,8 +94,8 @@ pub struct RunArgs {
     /// Name of the Lease.
     #[arg(long, env = "LEASE_NAME", default_value = "ballast-operator")]
     pub lease_name: String,
-    /// Name of this instance in the Lease and in events.
-    #[arg(long, env = "POD_NAME", default_value = "ballast-operator")]
+    /// Name of this instance in the Lease and in events; a random one if left out.
+    #[arg(long, env = "POD_NAME", default_value_t = random_identity(), hide_default_value = true)]
     pub identity: String,
     /// Address of /metrics, /healthz and /readyz.
     #[arg(long, env = "LISTEN_ADDRESS", default_value = "0.0.0.0:8080")]
@@ -74,20 +105,26 @@ pub struct RunArgs {
     pub resync_seconds: u64,
 }
 
+/// Two processes with one identity would both believe that they hold the Lease.
+fn random_identity() -> String {
+    let random = RandomState::new().hash_one(std::process::id());
+    format!("ballast-operator-{random:016x}")
+}
+
 /// Runs until a signal, or until leadership is lost.
 pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let client = Client::try_default().await?;
     let version = client.apiserver_version().await?;
     tracing::info!(kubernetes = %version.git_version, identity = %args.identity, "operator starts");
-    let metrics = Arc::new(Metrics::new());
-    let server = tokio::spawn(http::serve(args.listen_address, metrics.clone()));
+    let ctx = Arc::new(context(client, &args));
+    let server = tokio::spawn(http::serve(args.listen_address, ctx.clone()));
     let stop = CancellationToken::new();
     tokio::spawn(stop_on_signal(stop.clone())?);
     let work = async {
         if args.leader_election {
-            lead(&client, &args, &metrics, &stop).await
+            lead(&ctx, &args, &stop).await
         } else {
-            control(&client, &args, &metrics, &stop).await;
+            control(&ctx, &args, &stop).await;
             Ok(())
         }
     };
@@ -97,14 +134,9 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn lead(
-    client: &Client,
-    args: &RunArgs,
-    metrics: &Arc<Metrics>,
-    stop: &CancellationToken,
-) -> anyhow::Result<()> {
+async fn lead(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) -> anyhow::Result<()> {
     let mut candidate = Candidate::new(
-        client.clone(),
+        ctx.client.clone(),
         &args.lease_namespace,
         &args.lease_name,
         &args.identity,
@@ -115,46 +147,37 @@ async fn lead(
     }
     tracing::info!(lease = %args.lease_name, "leading");
     tokio::select! {
-        () = control(client, args, metrics, stop) => {}
+        () = control(ctx, args, stop) => {}
         () = candidate.keep() => anyhow::bail!("leadership was lost"),
     }
     candidate.release().await?;
     Ok(())
 }
 
-/// Runs the controllers of every namespace until `stop`.
-async fn control(
-    client: &Client,
-    args: &RunArgs,
-    metrics: &Arc<Metrics>,
-    stop: &CancellationToken,
-) {
-    let ctx = Arc::new(Context {
-        client: client.clone(),
+fn context(client: Client, args: &RunArgs) -> Context {
+    let pull_secrets = names(&args.store_pull_secrets);
+    Context {
         store: Arc::new(GrpcStoreClient),
         settings: Settings {
             store_repository: args.store_repository.clone(),
+            pull_secrets: pull_secrets.into_iter().map(str::to_owned).collect(),
             agent_image: args.operator_image.clone(),
             agent_pull_policy: args.operator_pull_policy.clone(),
         },
         events: Events::new(client.clone(), Some(args.identity.clone())),
-        metrics: metrics.clone(),
+        metrics: Arc::new(Metrics::new()),
         resync: Duration::from_secs(args.resync_seconds.max(1)),
-        retry_after: Duration::from_secs(5),
-    });
-    let named: Vec<_> = args
-        .watch_namespaces
-        .iter()
-        .filter(|n| !n.is_empty())
-        .collect();
-    let scopes: Vec<Option<&str>> = if named.is_empty() {
-        vec![None]
-    } else {
-        named.into_iter().map(|n| Some(n.as_str())).collect()
-    };
-    let all = scopes.into_iter().map(|namespace| {
+        memory: Memory::default(),
+        client,
+    }
+}
+
+/// Runs the controllers of every namespace until `stop`.
+async fn control(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) {
+    let client = &ctx.client;
+    let all = args.namespaces.scopes().into_iter().map(|namespace| {
         let scope = Scope { client, namespace };
-        future::join(clusters(&scope, &ctx, stop), backups(&scope, &ctx, stop))
+        future::join(clusters(&scope, ctx, stop), backups(&scope, ctx, stop))
     });
     future::join_all(all).await;
     tracing::info!("controllers stopped");
@@ -166,10 +189,20 @@ struct Scope<'a> {
 }
 
 impl Scope<'_> {
-    fn api<K>(&self) -> Api<K>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
-    {
+    fn controller<K: Kind + Send + Sync + 'static>(
+        &self,
+        stop: &CancellationToken,
+    ) -> Controller<DeserializeGuard<K>> {
+        let config = ControllerConfig::default()
+            .debounce(DEBOUNCE)
+            .concurrency(CONCURRENCY);
+        Controller::new(self.api(), watcher::Config::default())
+            .with_config(config)
+            .owns(self.api::<Pod>(), labelled())
+            .graceful_shutdown_on(stop.clone().cancelled_owned())
+    }
+
+    fn api<K: Kind>(&self) -> Api<K> {
         match self.namespace {
             Some(namespace) => Api::namespaced(self.client.clone(), namespace),
             None => Api::all(self.client.clone()),
@@ -177,41 +210,46 @@ impl Scope<'_> {
     }
 }
 
+fn labelled() -> watcher::Config {
+    watcher::Config::default().labels(CLUSTER_LABEL)
+}
+
 fn clusters(
     scope: &Scope<'_>,
     ctx: &Arc<Context>,
     stop: &CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let own = watcher::Config::default().labels(crate::cluster::build::CLUSTER_LABEL);
-    Controller::new(
-        scope.api::<DeserializeGuard<StoreCluster>>(),
-        watcher::Config::default(),
-    )
-    .with_config(
-        ControllerConfig::default()
-            .debounce(DEBOUNCE)
-            .concurrency(CONCURRENCY),
-    )
-    .owns(scope.api::<Pod>(), own.clone())
-    .owns(scope.api::<Service>(), own.clone())
-    .owns(scope.api::<PersistentVolumeClaim>(), own)
-    .watches(
-        scope.api::<DeserializeGuard<StoreBackup>>(),
-        watcher::Config::default(),
-        |guard| {
-            // A finished backup concerns its cluster, and clusters that wait to restore it.
-            let backup = guard.0.ok()?;
-            let namespace = backup.namespace()?;
-            Some(ObjectRef::new(&backup.spec.cluster_ref.name).within(&namespace))
-        },
-    )
-    .graceful_shutdown_on(stop.clone().cancelled_owned())
-    .run(cluster::reconcile, cluster::error_policy, ctx.clone())
-    .for_each(|result| async move {
-        if let Err(error) = result {
-            tracing::debug!(%error, "StoreCluster pass");
-        }
-    })
+    let controller = scope.controller::<StoreCluster>(stop);
+    let (known, ctx) = (controller.store(), ctx.clone());
+    // By label, not by owner: retained volumes and those for backups have none.
+    let of_volume = |claim: PersistentVolumeClaim| {
+        Some(ObjectRef::new(claim.labels().get(CLUSTER_LABEL)?).within(&claim.namespace()?))
+    };
+    let of_backup = move |backup: DeserializeGuard<StoreBackup>| {
+        let mut stores = known.state();
+        stores.retain(|store| matches!((&backup.0, &store.0), (Ok(b), Ok(s)) if concerns(b, s)));
+        stores.into_iter().map(|store| ObjectRef::from_obj(&*store))
+    };
+    controller
+        .owns(scope.api::<Service>(), labelled())
+        .watches(scope.api(), labelled(), of_volume)
+        .watches(scope.api(), watcher::Config::default(), of_backup)
+        .run(cluster::reconcile, cluster::error_policy, ctx.clone())
+        .for_each(move |result| {
+            // Every pass asks for another, so a store that vanished is noticed here.
+            if let Err(controller::Error::ObjectNotFound(gone)) = &result {
+                ctx.forget_store(gone.namespace.as_deref().unwrap_or_default(), &gone.name);
+            }
+            note_result(&ctx, result);
+            future::ready(())
+        })
+}
+
+/// A backup concerns the store it is taken of, and stores that wait to be restored from it.
+fn concerns(backup: &StoreBackup, store: &StoreCluster) -> bool {
+    backup.metadata.namespace == store.metadata.namespace
+        && (backup.spec.cluster_ref.name == store.name_any()
+            || cluster::observe::awaited_backup(store) == backup.metadata.name.as_deref())
 }
 
 fn backups(
@@ -219,24 +257,27 @@ fn backups(
     ctx: &Arc<Context>,
     stop: &CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let own = watcher::Config::default().labels(crate::cluster::build::CLUSTER_LABEL);
-    Controller::new(
-        scope.api::<DeserializeGuard<StoreBackup>>(),
-        watcher::Config::default(),
-    )
-    .with_config(
-        ControllerConfig::default()
-            .debounce(DEBOUNCE)
-            .concurrency(CONCURRENCY),
-    )
-    .owns(scope.api::<Pod>(), own)
-    .graceful_shutdown_on(stop.clone().cancelled_owned())
-    .run(backup::reconcile, backup::error_policy, ctx.clone())
-    .for_each(|result| async move {
-        if let Err(error) = result {
-            tracing::debug!(%error, "StoreBackup pass");
-        }
-    })
+    let ctx = ctx.clone();
+    scope
+        .controller::<StoreBackup>(stop)
+        .run(backup::reconcile, backup::error_policy, ctx.clone())
+        .for_each(move |result| {
+            note_result(&ctx, result);
+            future::ready(())
+        })
+}
+
+fn note_result<K: Kind, E: std::error::Error>(
+    ctx: &Context,
+    result: Result<(ObjectRef<K>, Action), controller::Error<E, watcher::Error>>,
+) {
+    match result {
+        Ok((object, _)) => ctx.memory.forget_failures(&object.erase()),
+        Err(controller::Error::ObjectNotFound(gone)) => ctx.memory.forget_failures(&gone),
+        // The error policy has logged it.
+        Err(controller::Error::ReconcilerFailed(..)) => {}
+        Err(error) => tracing::warn!(kind = %K::kind(&()), %error, "cannot watch"),
+    }
 }
 
 fn stop_on_signal(stop: CancellationToken) -> std::io::Result<impl Future<Output = ()>> {
@@ -250,4 +291,18 @@ fn stop_on_signal(stop: CancellationToken) -> std::io::Result<impl Future<Output
         tracing::info!("stopping");
         stop.cancel();
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespaces_are_trimmed_and_watched_once() {
+        let typed = |text: &str| Namespaces {
+            watch_namespaces: text.split(',').map(str::to_owned).collect(),
+        };
+        assert_eq!(typed("a, b,a,").scopes(), [Some("a"), Some("b")]);
+        assert_eq!(typed("").scopes(), [None]);
+    }
 }

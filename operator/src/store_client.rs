@@ -18,7 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A defragmentation that takes longer is answered as failed, and looked at again by Status.
-const DEFRAGMENT_TIMEOUT: Duration = Duration::from_mins(10);
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_hours(1);
+/// Ends a long call whose pod has vanished.
+const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A store that did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +51,8 @@ pub struct StoreReport {
     pub db_size_in_use: i64,
     pub quota: i64,
     pub members: Vec<MemberReport>,
-    pub no_space: bool,
+    /// The IDs under which NOSPACE is raised. After a restore they may be of former members.
+    pub no_space_members: Vec<u64>,
     pub corrupt: bool,
 }
 
@@ -62,13 +65,9 @@ pub struct MemberReport {
 }
 
 impl StoreReport {
-    /// Share of the database that holds nothing, in percent.
-    pub fn free_percent(&self) -> i64 {
-        if self.db_size <= 0 {
-            return 0;
-        }
-        let free = (self.db_size - self.db_size_in_use).max(0);
-        i64::try_from(i128::from(free) * 100 / i128::from(self.db_size)).unwrap_or(0)
+    /// Whether the store refuses writes for want of space.
+    pub fn no_space(&self) -> bool {
+        !self.no_space_members.is_empty()
     }
 
     /// Name of the leader, if there is one.
@@ -125,7 +124,7 @@ impl StoreClient for GrpcStoreClient {
             .into_inner()
             .alarms;
         let header = status.header.unwrap_or_default();
-        let raised = |kind: AlarmType| alarms.iter().any(|a| a.alarm() == kind);
+        let raised = |kind: AlarmType| alarms.iter().filter(move |a| a.alarm() == kind);
         Ok(StoreReport {
             cluster_id: header.cluster_id,
             member_id: header.member_id,
@@ -144,8 +143,8 @@ impl StoreClient for GrpcStoreClient {
                     learner: m.is_learner,
                 })
                 .collect(),
-            no_space: raised(AlarmType::Nospace),
-            corrupt: raised(AlarmType::Corrupt),
+            no_space_members: raised(AlarmType::Nospace).map(|a| a.member_id).collect(),
+            corrupt: raised(AlarmType::Corrupt).next().is_some(),
         })
     }
 
@@ -175,6 +174,7 @@ async fn connect(endpoint: &str) -> Result<Channel, StoreError> {
     Endpoint::from_shared(endpoint.to_owned())
         .map_err(|_| StoreError::Address(endpoint.to_owned()))?
         .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_keepalive(Some(KEEPALIVE))
         .connect()
         .await
         .map_err(|error| StoreError::Connect {

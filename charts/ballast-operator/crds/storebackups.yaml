@@ -27,9 +27,9 @@ spec:
     - jsonPath: .status.revision
       name: Revision
       type: integer
-    - jsonPath: .status.sizeBytes
+    - jsonPath: .status.size
       name: Size
-      type: integer
+      type: string
     - jsonPath: .status.completionTime
       name: Completed
       type: date
@@ -137,12 +137,21 @@ spec:
                 description: Generation of the spec this status speaks of.
                 format: int64
                 type: integer
+              podSettings:
+                description: |-
+                  User, placement and resources of the pod that wrote the file, kept for the pod that removes
+                  it when the StoreCluster is gone.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               revision:
                 description: Revision the backup holds, read from the file itself.
                 format: int64
                 type: integer
               sha256:
                 description: SHA-256 of the whole file, hexadecimal.
+                type: string
+              size:
+                description: Size of the file as people read it.
                 type: string
               sizeBytes:
                 description: Size of the file.

@@ -19,6 +19,8 @@ use sha2::{Digest, Sha256};
 
 use crate::cluster::build::hex;
 
+/// Exit status of a restore that found other data on the volume.
+pub const EXIT_NOT_EMPTY: u8 = 3;
 /// Where Kubernetes reads what a container has to say when it ends.
 const TERMINATION_LOG: &str = "/dev/termination-log";
 /// How much of what a program said goes into an error.
@@ -57,6 +59,10 @@ pub enum AgentCommand {
         sha256: String,
         #[arg(long)]
         data_dir: PathBuf,
+        /// Names this restore: a directory without this mark is refused. If left out, as by pods
+        /// that run the restore at each of their starts, any directory counts as restored.
+        #[arg(long)]
+        mark: Option<String>,
         /// Flags of `snapshot restore`.
         #[arg(last = true)]
         flags: Vec<String>,
@@ -97,6 +103,8 @@ pub enum AgentError {
         found: String,
         wanted: String,
     },
+    #[error("{0} already holds data that this restore did not write")]
+    NotEmpty(PathBuf),
     #[error("the status of {path} cannot be read: {source}")]
     Status {
         path: PathBuf,
@@ -138,8 +146,16 @@ fn act(command: AgentCommand) -> Result<(), AgentError> {
             snapshot,
             sha256,
             data_dir,
+            mark,
             flags,
-        } => restore::run(&ballast, &snapshot, &sha256, &data_dir, &flags),
+        } => restore::run(
+            &ballast,
+            &snapshot,
+            &sha256,
+            &data_dir,
+            mark.as_deref(),
+            &flags,
+        ),
         AgentCommand::Remove { file } => remove(&file),
     }
 }

@@ -1,22 +1,32 @@
 //! Fills the data directory of a new store from a snapshot, once.
 //!
 //! The directory's own name appears only when it is whole: a run that was interrupted leaves
-//! `<dir>.part`, which the next one throws away.
+//! `<dir>.part`, which the next one throws away. A mark in the directory tells the result of this
+//! restore from data that was on the volume before.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
 
 use super::{AgentError, call, io_error, part_of, sync_dir, verified_hash};
 
-/// Restores, unless the directory is there.
+/// The file in the data directory that holds the mark.
+const MARK_FILE: &str = "restored-from";
+
+/// Restores, unless an earlier run did. Other data is an error, and is not touched.
 pub(super) fn run(
     ballast: &Path,
     snapshot: &Path,
     sha256: &str,
     data_dir: &Path,
+    mark: Option<&str>,
     flags: &[String],
 ) -> Result<(), AgentError> {
-    if data_dir.exists() {
+    let empty = fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_none());
+    if data_dir.exists() && !empty {
+        let found = fs::read_to_string(data_dir.join(MARK_FILE)).ok();
+        if mark.is_some() && mark != found.as_deref() {
+            return Err(AgentError::NotEmpty(data_dir.to_owned()));
+        }
         tracing::info!(dir = %data_dir.display(), "already restored");
         return Ok(());
     }
@@ -36,6 +46,13 @@ pub(super) fn run(
     let mut args = vec!["snapshot", "restore", &from, "--data-dir", &to];
     args.extend(flags.iter().map(String::as_str));
     call(ballast, &args)?;
+    if let Some(mark) = mark {
+        let path = part.join(MARK_FILE);
+        fs::write(&path, mark)
+            .and_then(|()| File::open(&path)?.sync_all())
+            .map_err(io_error("write", &path))?;
+        sync_dir(&part)?;
+    }
     fs::rename(&part, data_dir).map_err(io_error("rename to", data_dir))?;
     sync_dir(data_dir.parent().unwrap_or(Path::new("/")))
 }

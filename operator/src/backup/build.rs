@@ -6,41 +6,47 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
 
-use super::plan::View;
-use crate::cluster::build::pod::{
-    AGENT_BINARY, BACKUP_MOUNT, OPERATOR_BINARY, STORE_BINARY, agent_container, agent_volume,
-    claim_volume, container_security, mount, pod_security,
+use crate::cluster::build::helper::{
+    AGENT_BINARY, BACKUP_MOUNT, GRACE_SECS, agent_container, agent_volume, in_operator_image,
+    in_store_image,
 };
-use crate::cluster::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGER};
-use crate::cluster::validate::{Settings, validate};
-use crate::crd::{BackupLocation, PodSecurity, StoreBackup};
+use crate::cluster::build::pod::{STORE_BINARY, claim_volume, mount};
+use crate::cluster::build::settings::PodSettings;
+use crate::cluster::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL};
+use crate::cluster::validate::{Desired, Settings};
+use crate::crd::{BackupLocation, StoreBackup};
+use crate::objects::{MANAGER, has_label};
+use crate::pod_state;
+
+/// The container that writes the file.
+pub const BACKUP_CONTAINER: &str = "backup";
+/// The container that removes it, and the agent's command.
+pub const REMOVE_CONTAINER: &str = "remove";
 
 /// The pod that writes the file.
 pub fn run_pod_name(backup: &str) -> String {
     format!("{backup}-run")
 }
 
-/// The pod that removes it.
-pub fn remove_pod_name(backup: &str) -> String {
-    format!("{backup}-remove")
+/// The pod that removes it; the second name is used if another pod has the first.
+pub fn remove_pod_names(backup: &StoreBackup) -> [String; 2] {
+    [backup.name_any(), backup.uid().unwrap_or_default()].map(|stem| format!("{stem}-remove"))
+}
+
+/// Whether a pod is the one that removes this file. It has no owner, but the path holds the UID.
+pub fn removes(pod: &Pod, location: &BackupLocation) -> bool {
+    let file = format!("{BACKUP_MOUNT}/{}", location.path);
+    has_label(pod, MANAGED_BY_LABEL, MANAGER)
+        && pod_state::argument(pod, REMOVE_CONTAINER, "--file") == Some(&file)
 }
 
 /// Writes one backup: the agent runs the store's own `snapshot save` and checks what came.
-pub fn build_backup_pod(view: &View, settings: &Settings) -> Option<Pod> {
-    let desired = validate(view.cluster.as_ref()?, settings).ok()?;
-    let status = view.backup.status.as_ref()?;
-    let location = status.location.as_ref()?;
-    let name = view.backup.name_any();
-    let mut metadata = metadata(
-        &view.backup,
-        run_pod_name(&name),
-        status.cluster_uid.clone(),
-    );
-    metadata.owner_references = Some(vec![view.backup.controller_owner_ref(&())?]);
+pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired: &Desired) -> Pod {
+    let pod = desired.backup_pod();
+    let name = run_pod_name(&backup.name_any());
+    let mut metadata = metadata(backup, name, Some(desired.uid.clone()));
+    metadata.owner_references = backup.controller_owner_ref(&()).map(|owner| vec![owner]);
     let backup = Container {
-        name: "backup".to_owned(),
-        image: Some(desired.image.clone()),
-        image_pull_policy: Some(desired.pull_policy.to_owned()),
         command: Some(vec![AGENT_BINARY.to_owned()]),
         args: Some(vec![
             "agent".to_owned(),
@@ -49,29 +55,27 @@ pub fn build_backup_pod(view: &View, settings: &Settings) -> Option<Pod> {
             format!("--endpoint={}", desired.endpoint()),
             format!("--file={BACKUP_MOUNT}/{}", location.path),
         ]),
-        security_context: Some(container_security()),
-        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         volume_mounts: Some(vec![
             mount("backup", BACKUP_MOUNT, false),
             mount("agent", "/agent", true),
         ]),
-        ..Container::default()
+        ..in_store_image(BACKUP_CONTAINER, desired, &pod)
     };
     let volumes = vec![
         claim_volume("backup", &location.claim_name, false),
         agent_volume(),
     ];
-    Some(Pod {
+    Pod {
         metadata,
         spec: Some(PodSpec {
-            init_containers: Some(vec![agent_container(settings)]),
+            init_containers: Some(vec![agent_container(&desired.settings, &pod)]),
             containers: vec![backup],
             volumes: Some(volumes),
             active_deadline_seconds: desired.backup.as_ref().map(|b| b.deadline_secs),
-            ..one_shot(&desired.security)
+            ..pod.spec("Never", GRACE_SECS)
         }),
         status: None,
-    })
+    }
 }
 
 /// Removes one file.
@@ -80,53 +84,33 @@ pub fn build_backup_pod(view: &View, settings: &Settings) -> Option<Pod> {
 /// pod away before it did its work.
 pub fn build_remove_pod(
     backup: &StoreBackup,
+    name: String,
     location: &BackupLocation,
-    security: &PodSecurity,
+    pod: &PodSettings,
     settings: &Settings,
 ) -> Pod {
+    let file = format!("--file={BACKUP_MOUNT}/{}", location.path);
     let container = Container {
-        name: "remove".to_owned(),
-        image: Some(settings.agent_image.clone()),
-        image_pull_policy: Some(settings.agent_pull_policy.clone()),
-        command: Some(vec![OPERATOR_BINARY.to_owned()]),
-        args: Some(vec![
-            "agent".to_owned(),
-            "remove".to_owned(),
-            format!("--file={BACKUP_MOUNT}/{}", location.path),
-        ]),
-        security_context: Some(container_security()),
-        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         volume_mounts: Some(vec![mount("backup", BACKUP_MOUNT, false)]),
-        ..Container::default()
+        ..in_operator_image(REMOVE_CONTAINER, file, settings, pod)
     };
     Pod {
         // Not the cluster's UID: removal goes on when the StoreCluster is deleted.
-        metadata: metadata(backup, remove_pod_name(&backup.name_any()), None),
+        metadata: metadata(backup, name, None),
         spec: Some(PodSpec {
             containers: vec![container],
             volumes: Some(vec![claim_volume("backup", &location.claim_name, false)]),
             active_deadline_seconds: Some(120),
-            ..one_shot(security)
+            ..pod.spec("OnFailure", GRACE_SECS)
         }),
         status: None,
-    }
-}
-
-fn one_shot(security: &PodSecurity) -> PodSpec {
-    PodSpec {
-        restart_policy: Some("Never".to_owned()),
-        security_context: Some(pod_security(security)),
-        automount_service_account_token: Some(false),
-        enable_service_links: Some(false),
-        termination_grace_period_seconds: Some(5),
-        ..PodSpec::default()
     }
 }
 
 fn metadata(backup: &StoreBackup, name: String, cluster_uid: Option<String>) -> ObjectMeta {
     let mut labels: BTreeMap<String, String> = [
         ("app.kubernetes.io/name", "ballast"),
-        ("app.kubernetes.io/managed-by", MANAGER),
+        (MANAGED_BY_LABEL, MANAGER),
         (COMPONENT_LABEL, "backup"),
         (CLUSTER_LABEL, &backup.spec.cluster_ref.name),
     ]

@@ -1,119 +1,128 @@
-//! Removes the file of a StoreBackup that is being deleted, within reason: a volume or a namespace
-//! that is gone took the file along, and a lost volume must not hold the object for ever.
+//! Removes the file of a StoreBackup that is being deleted, within reason: a lost volume or node
+//! must not hold the object for ever. A file that stays is named in the event `FileRemains`.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::runtime::controller::Action;
-use kube::{Api, Resource, ResourceExt};
+use kube::ResourceExt;
 
-use super::ReconcileError;
-use super::build::{build_remove_pod, remove_pod_name, run_pod_name};
-use crate::clock;
-use crate::cluster::apply::Writer;
-use crate::cluster::observe::is_going;
+use super::build::{REMOVE_CONTAINER, build_remove_pod, remove_pod_names, removes, run_pod_name};
+use super::read_cluster;
+use crate::cluster::build::settings::PodSettings;
 use crate::context::Context;
-use crate::crd::{BackupLocation, PodSecurity, StoreBackup, StoreCluster};
+use crate::crd::{BackupLocation, StoreBackup};
+use crate::objects::{Objects, RequestError, is_going, is_owned_by};
+use crate::{clock, pod_state};
 
 /// Time after which the removal of a file is given up.
 const REMOVAL_SECS_MAX: i64 = 300;
 
-/// One pass towards the file's end; Ok lets the object go.
-pub(super) async fn cleanup(backup: &StoreBackup, ctx: &Context) -> Result<Action, ReconcileError> {
-    let namespace = backup.namespace().unwrap_or_default();
-    let writer = Writer {
-        client: &ctx.client,
-        namespace: &namespace,
-    };
-    // The writer first: it would put the file back.
-    if let Some(pod) = get::<Pod>(ctx, &namespace, &run_pod_name(&backup.name_any())).await? {
-        if !is_going(&pod) {
-            writer.delete::<Pod>(&pod, "StoreBackup deleted").await?;
-        }
-        return Err(ReconcileError::FileRemains);
-    }
-    let Some(location) = backup.status.as_ref().and_then(|s| s.location.as_ref()) else {
-        return Ok(Action::await_change());
-    };
-    let remover = get::<Pod>(ctx, &namespace, &remove_pod_name(&backup.name_any())).await?;
-    let claim = get::<PersistentVolumeClaim>(ctx, &namespace, &location.claim_name).await?;
-    let phase = remover
-        .as_ref()
-        .and_then(|p| p.status.as_ref()?.phase.clone());
-    let removed = phase.as_deref() == Some("Succeeded");
-    if removed || overdue(backup) || claim.is_none_or(|c| is_going(&c)) {
-        if let Some(pod) = &remover {
-            writer.delete::<Pod>(pod, "file removal ended").await?;
-        }
-        if !removed {
-            let note = format!(
-                "{} on {} was not removed",
-                location.path, location.claim_name
-            );
-            let about = backup.object_ref(&());
-            ctx.events
-                .warning(&about, "Remove", "FileRemains", &note)
-                .await;
-        }
-        return Ok(Action::await_change());
-    }
-    match (remover, phase.as_deref()) {
-        (Some(pod), Some("Failed")) if !is_going(&pod) => {
-            writer.delete::<Pod>(&pod, "file removal failed").await?;
-        }
-        (Some(_), _) => {}
-        (None, _) => {
-            if !start(backup, location, &writer, ctx).await? {
-                return Ok(Action::await_change());
-            }
-        }
-    }
-    Err(ReconcileError::FileRemains)
+/// How far the removal is.
+pub(super) enum Removal {
+    UnderWay,
+    Done,
+    /// The sentence says which file stays, and why.
+    GivenUp(String),
 }
 
-/// Starts the pod that removes the file. False: a namespace that is ending takes no new pods, and
-/// takes the claim with it.
-async fn start(
+/// One pass towards the file's end.
+pub(super) async fn cleanup(
+    objects: &Objects<'_>,
     backup: &StoreBackup,
-    location: &BackupLocation,
-    writer: &Writer<'_>,
     ctx: &Context,
-) -> Result<bool, ReconcileError> {
-    let security = security_of(backup, writer.namespace, ctx).await;
-    let pod = build_remove_pod(backup, location, &security, &ctx.settings);
-    match writer.create::<Pod>(&pod).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.is_refusal() => Ok(false),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn overdue(backup: &StoreBackup) -> bool {
+) -> Result<Removal, RequestError> {
+    // The location is recorded before any pod is made.
+    let Some(location) = backup.status.as_ref().and_then(|s| s.location.as_ref()) else {
+        return Ok(Removal::Done);
+    };
+    let give_up = |why: &str| {
+        let BackupLocation { claim_name, path } = location;
+        Removal::GivenUp(format!("{path} on {claim_name} was not removed: {why}"))
+    };
     let since = backup
-        .meta()
+        .metadata
         .deletion_timestamp
         .as_ref()
         .map_or(0, |t| t.0.as_second());
-    clock::now().0.as_second() > since + REMOVAL_SECS_MAX
+    let overdue = clock::now().0.as_second() > since + REMOVAL_SECS_MAX;
+
+    // The writer first: it would put the file back.
+    let writer = objects
+        .get::<Pod>(&run_pod_name(&backup.name_any()))
+        .await?;
+    if let Some(pod) = writer.filter(|pod| is_owned_by(pod, &backup.uid().unwrap_or_default())) {
+        objects.delete(&pod).await?;
+        return Ok(if overdue {
+            give_up("the pod that writes it does not end")
+        } else {
+            Removal::UnderWay
+        });
+    }
+    let claim = objects
+        .get::<PersistentVolumeClaim>(&location.claim_name)
+        .await?;
+    let claim_gone = claim.is_none_or(|claim| is_going(&claim));
+    let (name, remover) = find_remover(objects, backup, location).await?;
+    let removal = match &remover {
+        Some(pod) if pod_state::has_succeeded(pod, REMOVE_CONTAINER) => Removal::Done,
+        _ if claim_gone => give_up("the claim was deleted"),
+        Some(pod) if overdue => {
+            give_up(&pod_state::trouble(pod).unwrap_or("the pod did not end in time".to_owned()))
+        }
+        Some(pod) if pod_state::has_ended(pod) => Removal::UnderWay,
+        Some(_) => return Ok(Removal::UnderWay),
+        None if overdue => give_up("no pod could be started in time"),
+        None => {
+            let settings = pod_settings(objects, backup, ctx).await?;
+            let pod = build_remove_pod(backup, name, location, &settings, &ctx.settings);
+            match objects.create(&pod).await {
+                // The namespace takes the claim along.
+                Err(error) if error.is_namespace_terminating() => Removal::Done,
+                created => created.map(|()| Removal::UnderWay)?,
+            }
+        }
+    };
+    if let Some(pod) = &remover {
+        objects.delete(pod).await?;
+    }
+    Ok(removal)
 }
 
-/// The user that wrote the file, as far as it is still known.
-async fn security_of(backup: &StoreBackup, namespace: &str, ctx: &Context) -> PodSecurity {
-    let name = &backup.spec.cluster_ref.name;
-    let cluster = get::<StoreCluster>(ctx, namespace, name)
-        .await
-        .ok()
-        .flatten();
-    cluster.map(|c| c.spec.security).unwrap_or_default()
+/// The name for the pod that removes the file, and that pod if it is there.
+async fn find_remover(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+    location: &BackupLocation,
+) -> Result<(String, Option<Pod>), RequestError> {
+    let [usual, spare] = remove_pod_names(backup);
+    let (first, second) = (
+        objects.get::<Pod>(&usual).await?,
+        objects.get::<Pod>(&spare).await?,
+    );
+    let name = if first.is_none() { usual } else { spare };
+    Ok((
+        name,
+        first
+            .into_iter()
+            .chain(second)
+            .find(|pod| removes(pod, location)),
+    ))
 }
 
-async fn get<K>(ctx: &Context, namespace: &str, name: &str) -> Result<Option<K>, ReconcileError>
-where
-    K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + std::fmt::Debug
-        + serde::de::DeserializeOwned,
-{
-    Api::<K>::namespaced(ctx.client.clone(), namespace)
-        .get_opt(name)
-        .await
-        .map_err(|error| ReconcileError::Read(format!("{} {name}", K::kind(&())), Box::new(error)))
+/// As the store's backups run today, or else as this one ran: only that user may remove the file.
+async fn pod_settings(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+    ctx: &Context,
+) -> Result<PodSettings, RequestError> {
+    let status = backup.status.clone().unwrap_or_default();
+    let recorded = status
+        .pod_settings
+        .and_then(|value| serde_json::from_value(value).ok());
+    Ok(match read_cluster(objects, backup, ctx).await? {
+        Ok((cluster, _))
+            if recorded.is_none() || status.cluster_uid.as_ref() == Some(&cluster.uid) =>
+        {
+            cluster.backup_pod()
+        }
+        _ => recorded.unwrap_or_default(),
+    })
 }

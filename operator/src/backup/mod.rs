@@ -14,188 +14,230 @@ pub mod plan;
 pub mod status;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{ApiResource, DynamicObject, ListParams, Patch, PatchParams};
+use kube::api::{ApiResource, DynamicObject};
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
-use kube::runtime::finalizer::{self, Event};
-use kube::{Api, Resource, ResourceExt};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Resource, ResourceExt};
 use serde_json::json;
 
-use self::build::{build_backup_pod, run_pod_name};
+use self::build::run_pod_name;
+use self::cleanup::Removal;
 use self::plan::{BackupStep, View};
 use crate::clock;
-use crate::cluster::apply::{ApplyError, Writer};
-use crate::cluster::build::MANAGER;
+use crate::cluster::build::CLUSTER_LABEL;
+use crate::cluster::validate::{Desired, validate};
 use crate::context::Context;
-use crate::crd::{StoreBackup, StoreBackupStatus, StoreCluster};
+use crate::crd::conditions::{self, READY};
+use crate::crd::{StoreBackup, StoreCluster};
+use crate::objects::{Objects, RequestError, has_label, is_going};
 
 /// Keeps a StoreBackup until its file is gone.
 pub const FINALIZER: &str = "ballast.dev/backup";
 const KIND: &str = "StoreBackup";
 
-/// A pass that failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ReconcileError {
-    #[error("cannot read {0}: {1}")]
-    Read(String, Box<kube::Error>),
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    #[error("cannot write the status: {0}")]
-    Status(Box<kube::Error>),
-    #[error("waiting until the file is removed")]
-    FileRemains,
-    #[error(transparent)]
-    Finalizer(Box<finalizer::Error<ReconcileError>>),
-}
-
 /// One pass over one StoreBackup.
 pub async fn reconcile(
-    guard: Arc<DeserializeGuard<StoreBackup>>,
+    seen: Arc<DeserializeGuard<StoreBackup>>,
     ctx: Arc<Context>,
-) -> Result<Action, ReconcileError> {
+) -> Result<Action, RequestError> {
     let started = clock::monotonic();
-    let result = match &guard.0 {
-        Ok(backup) => guarded(backup, &ctx).await,
-        Err(invalid) => {
-            let name = invalid.metadata.name.as_deref();
-            tracing::warn!(name, error = %invalid.error, "StoreBackup cannot be read");
-            Ok(Action::await_change())
-        }
+    let objects = Objects {
+        client: &ctx.client,
+        namespace: &seen.namespace().unwrap_or_default(),
     };
+    let result = Box::pin(dispatch(&objects, &seen.name_any(), &ctx)).await;
     ctx.metrics
         .reconciled(KIND, started.elapsed().as_secs_f64());
     result
 }
 
-/// What follows a failed pass.
+/// What follows a failed pass: a pause that grows, then another.
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
 pub fn error_policy(
-    guard: Arc<DeserializeGuard<StoreBackup>>,
-    error: &ReconcileError,
+    seen: Arc<DeserializeGuard<StoreBackup>>,
+    error: &RequestError,
     ctx: Arc<Context>,
 ) -> Action {
-    if let ReconcileError::Finalizer(inner) = error
-        && let finalizer::Error::CleanupFailed(ReconcileError::FileRemains) = &**inner
-    {
-        return Action::requeue(Duration::from_secs(1));
+    if !error.is_overtaken() {
+        ctx.metrics.failed(KIND, "pass");
+        tracing::warn!(backup = %seen.name_any(), %error, "pass failed");
     }
-    ctx.metrics.failed(KIND, "pass");
-    tracing::warn!(backup = %guard.name_any(), %error, "pass failed");
-    Action::requeue(ctx.retry_after)
+    Action::requeue(ctx.memory.pass_failed(ObjectRef::from_obj(&*seen).erase()))
 }
 
 /// Works on the live object: the controller's copy may be older than the status written last.
-async fn guarded(seen: &StoreBackup, ctx: &Context) -> Result<Action, ReconcileError> {
-    let namespace = seen.namespace().unwrap_or_default();
-    let name = seen.name_any();
-    let api: Api<StoreBackup> = Api::namespaced(ctx.client.clone(), &namespace);
-    let live = api.get_opt(&name).await;
-    let live = live.map_err(|e| ReconcileError::Read(format!("{KIND} {name}"), Box::new(e)))?;
-    let Some(backup) = live.map(Arc::new) else {
+async fn dispatch(
+    objects: &Objects<'_>,
+    name: &str,
+    ctx: &Context,
+) -> Result<Action, RequestError> {
+    let Some(live) = objects.get_untyped::<StoreBackup>(name).await? else {
         return Ok(Action::await_change());
     };
-    finalizer::finalizer(&api, FINALIZER, backup, |event| async {
-        match event {
-            Event::Apply(backup) => pass(&backup, ctx).await,
-            Event::Cleanup(backup) => cleanup::cleanup(&backup, ctx).await,
+    let parsed = serde_json::from_value::<StoreBackup>(json!(live))
+        .map_err(|error| format!("this release of the operator cannot read the object: {error}"));
+    if is_going(&live) {
+        return Box::pin(remove(objects, &live, parsed, ctx)).await;
+    }
+    match parsed {
+        Ok(backup) if adopt(objects, &backup).await? => Ok(ctx.again(1)),
+        Ok(backup) => Box::pin(pass(objects, &backup, ctx)).await,
+        Err(message) => {
+            let old = json!({ "message": live.data["status"]["message"] });
+            objects
+                .write_status::<StoreBackup>(&live.metadata, old, json!({ "message": message }))
+                .await?;
+            Ok(Action::await_change())
         }
-    })
-    .await
-    .map_err(|error| ReconcileError::Finalizer(Box::new(error)))
+    }
 }
 
-async fn pass(backup: &StoreBackup, ctx: &Context) -> Result<Action, ReconcileError> {
-    let view = read(backup, ctx).await?;
-    let step = plan::plan(&view);
-    let writer = Writer {
-        client: &ctx.client,
-        namespace: &view.namespace,
-    };
-    match &step {
-        BackupStep::DeletePod | BackupStep::Retry { .. } => {
-            if let Some(pod) = &view.pod {
-                writer.delete::<Pod>(pod, "the backup pod ended").await?;
-            }
-        }
-        BackupStep::CreatePod => {
-            if let Some(pod) = build_backup_pod(&view, &ctx.settings) {
-                writer.create::<Pod>(&pod).await?;
-            }
-        }
-        BackupStep::Done
-        | BackupStep::Wait { .. }
-        | BackupStep::Begin { .. }
-        | BackupStep::Complete(_)
-        | BackupStep::Fail { .. } => {}
+/// Sets the finalizer, and the label by which the backups of a store are listed. True if that took
+/// a write.
+async fn adopt(objects: &Objects<'_>, backup: &StoreBackup) -> Result<bool, RequestError> {
+    let cluster = &backup.spec.cluster_ref.name;
+    if is_store_name(cluster) && !has_label(backup, CLUSTER_LABEL, cluster) {
+        let change = json!({ "metadata": { "labels": { CLUSTER_LABEL: cluster } } });
+        objects
+            .patch::<StoreBackup>(&backup.metadata, change)
+            .await?;
+        return Ok(true);
     }
-    write_status(backup, &status::compute(&view, &step), ctx).await?;
+    objects
+        .set_finalizer::<StoreBackup>(&backup.metadata, FINALIZER, true)
+        .await
+}
+
+/// `clusterRef.name` is free text; only a DNS label can name a store, or be a label's value.
+fn is_store_name(name: &str) -> bool {
+    name.len() <= 63
+        && name.trim_matches('-') == name
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+async fn remove(
+    objects: &Objects<'_>,
+    live: &DynamicObject,
+    parsed: Result<StoreBackup, String>,
+    ctx: &Context,
+) -> Result<Action, RequestError> {
+    if !live.finalizers().iter().any(|name| name == FINALIZER) {
+        return Ok(Action::await_change());
+    }
+    let about = live.object_ref(&ApiResource::erase::<StoreBackup>(&()));
+    let removal = match parsed {
+        Ok(backup) => Box::pin(cleanup::cleanup(objects, &backup, ctx)).await,
+        Err(why) => Ok(Removal::GivenUp(format!("its file was not removed: {why}"))),
+    };
+    match removal {
+        Ok(Removal::UnderWay) => return Ok(ctx.again(2)),
+        Ok(Removal::Done) => {}
+        Ok(Removal::GivenUp(note)) => {
+            tracing::warn!(backup = %live.name_any(), note, "file remains");
+            ctx.events
+                .warning(&about, "Remove", "FileRemains", &note)
+                .await;
+        }
+        Err(error) => {
+            ctx.events
+                .warning(&about, "Remove", "RemoveFailed", &error.to_string())
+                .await;
+            return Err(error);
+        }
+    }
+    objects
+        .set_finalizer::<StoreBackup>(&live.metadata, FINALIZER, false)
+        .await?;
+    Ok(Action::await_change())
+}
+
+async fn pass(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+    ctx: &Context,
+) -> Result<Action, RequestError> {
+    let view = Box::pin(read(objects, backup, ctx)).await?;
+    let mut step = plan::plan(&view);
+    let applied = match (&step, &view.pod) {
+        (BackupStep::DeletePod | BackupStep::Retry { .. }, Some(pod)) => {
+            objects.delete(pod).await?;
+            Ok(())
+        }
+        (BackupStep::CreatePod(pod), _) => objects.create(pod.as_ref()).await,
+        _ => Ok(()),
+    };
+    if let Err(error) = &applied {
+        step = BackupStep::Wait {
+            message: error.to_string(),
+        };
+    }
+    let new = status::compute(&view, &step);
+    objects
+        .write_status::<StoreBackup>(&backup.metadata, json!(backup.status), json!(new))
+        .await?;
     tell(backup, &step, ctx).await;
+    applied?;
     Ok(match step {
         BackupStep::Done => Action::await_change(),
-        BackupStep::Wait { .. } => Action::requeue(Duration::from_secs(5).min(ctx.resync)),
-        _ => Action::requeue(Duration::from_secs(1)),
+        BackupStep::Wait { .. } => ctx.again(5),
+        _ => ctx.again(1),
     })
 }
 
-async fn read(backup: &StoreBackup, ctx: &Context) -> Result<View, ReconcileError> {
-    let namespace = backup.namespace().unwrap_or_default();
-    let failed = |what: String| move |e: kube::Error| ReconcileError::Read(what, Box::new(e));
-    let clusters: Api<StoreCluster> = Api::namespaced(ctx.client.clone(), &namespace);
-    let cluster_name = &backup.spec.cluster_ref.name;
-    let cluster = clusters
-        .get_opt(cluster_name)
-        .await
-        .map_err(failed(format!("StoreCluster {cluster_name}")))?;
-    let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), &namespace);
-    let pod_name = run_pod_name(&backup.name_any());
-    let pod = pods
-        .get_opt(&pod_name)
-        .await
-        .map_err(failed(format!("Pod {pod_name}")))?;
-    let all: Api<DeserializeGuard<StoreBackup>> = Api::namespaced(ctx.client.clone(), &namespace);
-    let listed = all.list(&ListParams::default()).await;
-    let others = listed
-        .map_err(failed("StoreBackups".to_owned()))?
-        .items
-        .into_iter()
-        .filter_map(|guard| guard.0.ok())
-        .filter(|other| other.spec.cluster_ref.name == *cluster_name && other.uid() != backup.uid())
-        .collect();
-    let now = clock::now().0.as_second();
+async fn read(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+    ctx: &Context,
+) -> Result<View, RequestError> {
+    let cluster = read_cluster(objects, backup, ctx).await?;
+    let begun = backup
+        .status
+        .as_ref()
+        .is_some_and(|s| s.start_time.is_some());
+    let mut others: Vec<StoreBackup> = Vec::new();
+    if cluster.is_ok() && !begun && !plan::is_over(backup) {
+        let selector = format!("{CLUSTER_LABEL}={}", backup.spec.cluster_ref.name);
+        others = objects.list(&selector).await?;
+        others.retain(|other| other.spec == backup.spec && other.uid() != backup.uid());
+    }
     Ok(View {
-        now,
-        namespace,
+        now: clock::now().0.as_second(),
         backup: backup.clone(),
-        cluster,
-        pod,
+        cluster_ready: matches!(cluster, Ok((_, true))),
+        cluster: cluster.map(|(desired, _)| desired),
+        pod: objects.get(&run_pod_name(&backup.name_any())).await?,
         others,
     })
 }
 
-async fn write_status(
+/// The backup's StoreCluster and whether it is ready, or the sentence that says why there is none.
+async fn read_cluster(
+    objects: &Objects<'_>,
     backup: &StoreBackup,
-    new: &StoreBackupStatus,
     ctx: &Context,
-) -> Result<(), ReconcileError> {
-    if backup.status.as_ref() == Some(new) {
-        return Ok(());
+) -> Result<Result<(Desired, bool), String>, RequestError> {
+    let name = &backup.spec.cluster_ref.name;
+    if !is_store_name(name) {
+        return Ok(Err(format!("{name:?} is not the name of a StoreCluster")));
     }
-    let resource = ApiResource::erase::<StoreBackup>(&());
-    let namespace = backup.namespace().unwrap_or_default();
-    let api: Api<DynamicObject> = Api::namespaced_with(ctx.client.clone(), &namespace, &resource);
-    let body = json!({
-        "apiVersion": resource.api_version,
-        "kind": resource.kind,
-        "status": new,
-    });
-    let params = PatchParams::apply(MANAGER).force();
-    api.patch_status(&backup.name_any(), &params, &Patch::Apply(body))
-        .await
-        .map(|_| ())
-        .map_err(|source| ReconcileError::Status(Box::new(source)))
+    let live = objects.get::<DeserializeGuard<StoreCluster>>(name).await?;
+    Ok(match live.filter(|live| !is_going(live)) {
+        None => Err(format!("StoreCluster {name} does not exist")),
+        Some(DeserializeGuard(Err(error))) => {
+            Err(format!("StoreCluster {name} cannot be read: {error}"))
+        }
+        Some(DeserializeGuard(Ok(cluster))) => {
+            let ready = cluster
+                .status
+                .as_ref()
+                .is_some_and(|s| conditions::is_true(&s.conditions, READY));
+            validate(&cluster, &ctx.settings)
+                .map(|desired| (desired, ready))
+                .map_err(|error| error.to_string())
+        }
+    })
 }
 
 async fn tell(backup: &StoreBackup, step: &BackupStep, ctx: &Context) {

@@ -8,10 +8,12 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::observe::is_going;
-use crate::cluster::validate::backup_claim;
-use crate::crd::conditions::{self, READY, SUCCEEDED, backup_reason};
-use crate::crd::{BackupLocation, StoreBackup, StoreCluster};
+use super::build::{BACKUP_CONTAINER, build_backup_pod};
+use crate::cluster::validate::Desired;
+use crate::crd::conditions::{self, SUCCEEDED, backup_reason};
+use crate::crd::{BackupLocation, StoreBackup, StoreBackupStatus};
+use crate::objects::{is_going, is_owned_by};
+use crate::pod_state;
 
 /// How long a StoreBackup waits for a StoreCluster that does not exist.
 const CLUSTER_WAIT_SECS: i64 = 600;
@@ -35,16 +37,18 @@ pub struct BackupReport {
 pub struct View {
     /// Seconds since the epoch.
     pub now: i64,
-    pub namespace: String,
     pub backup: StoreBackup,
-    pub cluster: Option<StoreCluster>,
+    /// The StoreCluster, or the sentence that says why there is none to back up.
+    pub cluster: Result<Desired, String>,
+    pub cluster_ready: bool,
+    /// The pod with the name of this backup's pod. It may belong to another owner.
     pub pod: Option<Pod>,
     /// The other StoreBackups of that StoreCluster.
     pub others: Vec<StoreBackup>,
 }
 
 /// The next thing to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum BackupStep {
     /// It ended, and nothing is left to tidy.
     Done,
@@ -56,7 +60,7 @@ pub enum BackupStep {
         cluster_uid: String,
         location: BackupLocation,
     },
-    CreatePod,
+    CreatePod(Box<Pod>),
     DeletePod,
     Retry {
         message: String,
@@ -70,26 +74,32 @@ pub enum BackupStep {
 
 /// The one next step.
 pub fn plan(view: &View) -> BackupStep {
+    let uid = view.backup.uid().unwrap_or_default();
+    let pod = view.pod.as_ref().filter(|pod| !is_going(*pod));
     if is_over(&view.backup) {
-        let pod = view.pod.as_ref().filter(|pod| !is_going(*pod));
-        return if pod.is_some() {
-            BackupStep::DeletePod
-        } else {
-            BackupStep::Done
+        return match pod {
+            Some(pod) if is_owned_by(pod, &uid) => BackupStep::DeletePod,
+            _ => BackupStep::Done,
         };
     }
-    let started = view
-        .backup
-        .status
-        .as_ref()
-        .and_then(|s| s.start_time.as_ref());
-    match started {
+    if let Some(pod) = pod.filter(|pod| !is_owned_by(*pod, &uid)) {
+        let name = pod.name_any();
+        let message = format!("NameTaken: Pod {name} belongs to another owner; rename the backup");
+        return fail(backup_reason::REJECTED, message);
+    }
+    let status = view.backup.status.clone().unwrap_or_default();
+    match status.start_time.as_ref().zip(status.location.as_ref()) {
         None => begin(view),
-        Some(time) => run(view, time.0.as_second()),
+        Some((started, location)) => run(view, &status, started.0.as_second(), location),
     }
 }
 
-fn is_over(backup: &StoreBackup) -> bool {
+fn fail(reason: &'static str, message: String) -> BackupStep {
+    BackupStep::Fail { reason, message }
+}
+
+/// Whether the backup has its verdict.
+pub(super) fn is_over(backup: &StoreBackup) -> bool {
     let conditions = backup
         .status
         .as_ref()
@@ -105,59 +115,45 @@ fn begin(view: &View) -> BackupStep {
         .map_or(view.now, |t| t.0.as_second());
     let waited = view.now - created;
     let name = &view.backup.spec.cluster_ref.name;
-    let Some(cluster) = view.cluster.as_ref().filter(|c| !is_going(*c)) else {
-        let message = format!("StoreCluster {name} does not exist");
-        return if waited > CLUSTER_WAIT_SECS {
-            BackupStep::Fail {
-                reason: backup_reason::REJECTED,
-                message,
-            }
-        } else {
-            BackupStep::Wait { message }
-        };
+    let cluster = match &view.cluster {
+        Ok(cluster) => cluster,
+        Err(why) if waited > CLUSTER_WAIT_SECS => {
+            return fail(backup_reason::REJECTED, why.clone());
+        }
+        Err(why) => {
+            return BackupStep::Wait {
+                message: why.clone(),
+            };
+        }
     };
-    let Some(spec) = &cluster.spec.backup else {
+    let Some(spec) = &cluster.backup else {
         let message = format!("StoreCluster {name} has no spec.backup to say where backups go");
-        return BackupStep::Fail {
-            reason: backup_reason::REJECTED,
-            message,
-        };
+        return fail(backup_reason::REJECTED, message);
     };
-    if waited > i64::from(spec.deadline_seconds) {
-        let message = format!("StoreCluster {name} was not ready within {waited}s");
-        return BackupStep::Fail {
-            reason: backup_reason::DEADLINE_EXCEEDED,
-            message,
-        };
-    }
-    if let Some(other) = view
+    let ahead = view
         .others
         .iter()
-        .find(|other| goes_before(other, &view.backup))
-    {
-        let message = format!("waiting for backup {} to end", other.name_any());
+        .find(|other| goes_before(other, &view.backup));
+    let obstacle = ahead
+        .map(|other| format!("waiting for backup {} to end", other.name_any()))
+        .or_else(|| (!view.cluster_ready).then(|| format!("StoreCluster {name} is not ready")));
+    if waited > spec.deadline_secs {
+        let why = obstacle.map(|why| format!(": {why}")).unwrap_or_default();
+        let message = format!("did not begin within {}s{why}", spec.deadline_secs);
+        return fail(backup_reason::DEADLINE_EXCEEDED, message);
+    }
+    if let Some(message) = obstacle {
         return BackupStep::Wait { message };
     }
-    let status = cluster.status.as_ref();
-    if !status.is_some_and(|s| conditions::is_true(&s.conditions, READY)) {
-        return BackupStep::Wait {
-            message: format!("StoreCluster {name} is not ready"),
-        };
-    }
-    let cluster_uid = cluster.uid().unwrap_or_default();
     // The object's own UID in the name: an older file of the same name is never taken for this one.
-    let own: String = view
-        .backup
-        .uid()
-        .unwrap_or_default()
-        .chars()
-        .take(8)
-        .collect();
-    let path = format!("{cluster_uid}/{}-{own}.db", view.backup.name_any());
-    let claim_name = backup_claim(name, &spec.storage.pvc);
+    let own = view.backup.uid().unwrap_or_default();
+    let path = format!("{}/{}-{own:.8}.db", cluster.uid, view.backup.name_any());
     BackupStep::Begin {
-        cluster_uid,
-        location: BackupLocation { claim_name, path },
+        cluster_uid: cluster.uid.clone(),
+        location: BackupLocation {
+            claim_name: spec.claim.clone(),
+            path,
+        },
     }
 }
 
@@ -174,78 +170,69 @@ fn goes_before(other: &StoreBackup, this: &StoreBackup) -> bool {
     begun || key(other) < key(this)
 }
 
-fn run(view: &View, started: i64) -> BackupStep {
-    let Some(cluster) = view.cluster.as_ref().filter(|c| !is_going(*c)) else {
-        let message = "the StoreCluster was deleted while the backup ran".to_owned();
-        return BackupStep::Fail {
-            reason: backup_reason::FAILED,
-            message,
-        };
+fn run(
+    view: &View,
+    status: &StoreBackupStatus,
+    started: i64,
+    location: &BackupLocation,
+) -> BackupStep {
+    // A file that was written counts, however late the operator looks.
+    let problem = match view
+        .pod
+        .as_ref()
+        .filter(|pod| !is_going(*pod))
+        .and_then(result)
+    {
+        Some(Ok(report)) => return BackupStep::Complete(report),
+        Some(Err(problem)) => Some(problem),
+        None => None,
+    };
+    let cluster = match &view.cluster {
+        Ok(cluster) if status.cluster_uid.as_ref() == Some(&cluster.uid) => cluster,
+        Ok(_) => {
+            let message = "the StoreCluster was deleted while the backup ran";
+            return fail(backup_reason::FAILED, message.to_owned());
+        }
+        Err(why) => return fail(backup_reason::FAILED, why.clone()),
     };
     let deadline = cluster
-        .spec
         .backup
         .as_ref()
-        .map_or(ORPHAN_SECS_MAX, |b| i64::from(b.deadline_seconds));
+        .map_or(ORPHAN_SECS_MAX, |b| b.deadline_secs);
     if view.now > started + deadline {
-        let message = format!("did not end within {deadline}s");
-        return BackupStep::Fail {
-            reason: backup_reason::DEADLINE_EXCEEDED,
-            message,
-        };
+        let last = status.message.as_deref().unwrap_or_default();
+        return fail(
+            backup_reason::DEADLINE_EXCEEDED,
+            format!("did not end within {deadline}s: {last}"),
+        );
     }
     let Some(pod) = &view.pod else {
-        return BackupStep::CreatePod;
+        return BackupStep::CreatePod(Box::new(build_backup_pod(&view.backup, location, cluster)));
     };
-    if is_going(pod) {
-        return BackupStep::Wait {
+    match problem {
+        Some(message) if status.failed_attempts + 1 < ATTEMPTS_MAX => BackupStep::Retry { message },
+        Some(message) => fail(backup_reason::FAILED, message),
+        None if is_going(pod) => BackupStep::Wait {
             message: "waiting for the last attempt's pod to go".to_owned(),
-        };
-    }
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|s| s.phase.as_deref())
-        .unwrap_or("Pending");
-    let said = last_words(pod);
-    let problem = match phase {
-        "Succeeded" => match serde_json::from_str::<BackupReport>(&said) {
-            Ok(report) => return BackupStep::Complete(report),
-            Err(error) => format!("the pod's report cannot be read: {error}"),
         },
-        "Failed" if said.is_empty() => "the pod failed and said nothing".to_owned(),
-        "Failed" => said,
-        other => {
-            return BackupStep::Wait {
-                message: format!("the backup pod is {other}"),
-            };
-        }
-    };
-    let attempts = view.backup.status.as_ref().map_or(0, |s| s.failed_attempts);
-    if attempts + 1 >= ATTEMPTS_MAX {
-        return BackupStep::Fail {
-            reason: backup_reason::FAILED,
-            message: problem,
-        };
+        None => BackupStep::Wait {
+            message: pod_state::trouble(pod)
+                .unwrap_or_else(|| format!("the backup pod is {}", pod_state::phase(pod))),
+        },
     }
-    BackupStep::Retry { message: problem }
 }
 
-/// The termination message of the container that failed, or of the last one.
-fn last_words(pod: &Pod) -> String {
-    let Some(status) = &pod.status else {
-        return String::new();
+/// What came of a pod, once its own container has ended or can no longer start.
+fn result(pod: &Pod) -> Option<Result<BackupReport, String>> {
+    let Some(exit) = pod_state::exit(pod, BACKUP_CONTAINER) else {
+        let why = pod_state::failure(pod).unwrap_or("the pod failed and said nothing".to_owned());
+        return pod_state::has_ended(pod).then_some(Err(why));
     };
-    let ended: Vec<_> = status
-        .init_container_statuses
-        .iter()
-        .chain(&status.container_statuses)
-        .flatten()
-        .filter_map(|c| c.state.as_ref()?.terminated.as_ref())
-        .collect();
-    let culprit = ended.iter().find(|t| t.exit_code != 0).or(ended.last());
-    let said = culprit
-        .and_then(|t| t.message.clone())
-        .or_else(|| status.message.clone());
-    said.unwrap_or_default().trim().to_owned()
+    let said = pod_state::last_words(exit);
+    Some(if exit.exit_code == 0 {
+        serde_json::from_str(&said)
+            .map_err(|error| format!("the pod's report cannot be read: {error}"))
+    } else {
+        Err(said)
+    })
 }

@@ -13,6 +13,7 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
     let now = clock::at(view.now);
     let generation = view.backup.meta().generation;
     let mut status = view.backup.status.clone().unwrap_or_default();
+    status.size = status.size_bytes.map(human);
     let verdict = match step {
         BackupStep::Done | BackupStep::DeletePod => return status,
         BackupStep::Wait { message } => {
@@ -31,13 +32,18 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             status.start_time = Some(now.clone());
             status.cluster_uid = Some(cluster_uid.clone());
             status.location = Some(location.clone());
+            status.pod_settings = view
+                .cluster
+                .as_ref()
+                .ok()
+                .map(|c| serde_json::json!(c.backup_pod()));
             Verdict::new(
                 Status::Unknown,
                 backup_reason::RUNNING,
                 "the backup has begun",
             )
         }
-        BackupStep::CreatePod => Verdict::new(
+        BackupStep::CreatePod(_) => Verdict::new(
             Status::Unknown,
             backup_reason::RUNNING,
             "the backup pod was started",
@@ -55,6 +61,7 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             status.sha256 = Some(report.sha256.clone());
             let size = human(report.size_bytes);
             let message = format!("revision {} in {size}, hash verified", report.revision);
+            status.size = Some(size);
             Verdict::new(Status::True, backup_reason::COMPLETED, message)
         }
         BackupStep::Fail { reason, message } => {

@@ -1,281 +1,227 @@
 //! Carries out one step, through Kubernetes or through the store.
 //!
-//! Objects are written by server-side apply with a fixed field manager, so that fields others own
-//! stay theirs. Pods and StoreBackups are created, never patched: they are replaced, not changed.
-//! Every deletion names the UID that was observed, so that an object that came in its place lives.
+//! No step waits for long work: a defragmentation is started here, and a later pass reads its
+//! result. A claim's size and its owner are patched apart, so that a refusal of the one cannot hold
+//! up the other.
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::{Api, Client, Resource, ResourceExt};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
-use super::build::pod::build_pod;
+use super::build::backup::{build_backup, build_scheduled_backup};
+use super::build::helper::{
+    RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION, build_check_pod, build_restore_pod,
+};
+use super::build::pod::{Start, build_pod};
 use super::build::service::{build_client_service, build_peer_service};
+use super::build::store_labels;
 use super::build::volume::{build_backup_volume, build_data_volume};
-use super::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, MANAGER};
 use super::observe::{Observed, pod_endpoint};
-use super::plan::{SCHEDULED_AT_ANNOTATION, SCHEDULED_LABEL, ServiceKind, Step};
+use super::plan::{ServiceKind, Step};
 use super::validate::Desired;
 use crate::clock;
-use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
-use crate::store_client::{StoreClient, StoreError};
+use crate::crd::{LastDefragmentation, WhenDeleted};
+use crate::memory::{DefragmentationResult, StoreMemory};
+use crate::objects::{Kind, Objects, RequestError};
+use crate::quantity::human;
+use crate::store_client::{StoreClient, StoreError, StoreReport};
 
 /// A step that was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    #[error("{what}: {source}")]
-    Kube {
-        what: String,
-        source: Box<kube::Error>,
-    },
-    #[error("defragmentation: {0}")]
-    Defragment(StoreError),
+    #[error(transparent)]
+    Request(#[from] RequestError),
     #[error("disarming NOSPACE: {0}")]
     Disarm(StoreError),
-    #[error("{0} was gone before the step began")]
-    Vanished(&'static str),
+    #[error("the step was planned for something that was not observed")]
+    NotObserved,
 }
 
-impl ApplyError {
-    /// Whether Kubernetes refused the request itself, so that asking again will not help.
-    pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Kube { source, .. }
-            if matches!(&**source, kube::Error::Api(status)
-                if matches!(status.code, 400 | 403 | 405 | 422)))
+/// What was done, as the note of an event.
+type Done = Result<String, ApplyError>;
+
+/// What a step is carried out with.
+pub struct Applier<'a> {
+    pub objects: &'a Objects<'a>,
+    pub store: &'a Arc<dyn StoreClient>,
+    pub desired: &'a Desired,
+    pub observed: &'a Observed,
+}
+
+impl Applier<'_> {
+    /// Carries out the step, and says what was done.
+    pub async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Done {
+        let (desired, observed) = (self.desired, self.observed);
+        let backup_volume = || {
+            seen(
+                desired
+                    .backup
+                    .as_ref()
+                    .and_then(|b| build_backup_volume(desired, b)),
+            )
+        };
+        match step {
+            Step::Idle | Step::Wait(_) => Ok("nothing".to_owned()),
+            Step::ApplyService(kind) => {
+                let service = match kind {
+                    ServiceKind::Client => build_client_service(desired),
+                    ServiceKind::Peer => build_peer_service(desired),
+                };
+                self.objects.apply(&service).await?;
+                Ok(format!("applied Service {}", service.name_any()))
+            }
+            Step::CreateVolume => self.create(&build_data_volume(desired)).await,
+            Step::CreateBackupVolume => self.create(&backup_volume()?).await,
+            Step::UpdateVolume => {
+                self.grow(observed.volume.as_ref(), build_data_volume(desired))
+                    .await
+            }
+            Step::UpdateBackupVolume => {
+                self.grow(observed.backup_volume.as_ref(), backup_volume()?)
+                    .await
+            }
+            Step::SetVolumeOwner => self.set_volume_owner().await,
+            Step::RestorePod(source) => self.create(&build_restore_pod(desired, source)).await,
+            Step::RecordRestore => self.record_restore().await,
+            Step::CheckUpdate => {
+                self.objects
+                    .admit(&build_pod(desired, &Start::Existing))
+                    .await?;
+                self.create(&build_check_pod(desired, seen(observed.pod.as_ref())?))
+                    .await
+            }
+            Step::DeleteHelper(helper) => self.delete(observed.helper(*helper), "not needed").await,
+            Step::CreatePod(start) => self.create(&build_pod(desired, start)).await,
+            Step::LabelPod => {
+                let change = json!({ "metadata": { "labels": store_labels(desired) } });
+                self.patch::<Pod>(observed.pod.as_ref(), change, "put back the labels of")
+                    .await
+            }
+            Step::DeletePod(fault) => {
+                self.delete(observed.pod.as_ref(), &format!("{fault:?}"))
+                    .await
+            }
+            Step::Defragment(_) => self.start_defragmentation(memory),
+            Step::DisarmNoSpace => self.disarm().await,
+            Step::CreateBackup { name, due } => {
+                self.create(&build_scheduled_backup(desired, name, *due))
+                    .await
+            }
+            Step::CreateLastBackup { name } => self.create(&build_backup(desired, name)).await,
+            Step::DeleteBackup { name } => {
+                let backup = observed.backups.iter().find(|b| b.name_any() == *name);
+                self.delete(backup, "beyond retention").await
+            }
+        }
     }
-}
 
-/// What a step did.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    Nothing,
-    /// Something was changed; the sentence is the event's note.
-    Changed(String),
-    Defragmented {
-        before: i64,
-        after: i64,
-    },
-    BackupCreated {
-        name: String,
-        due: i64,
-    },
-}
+    async fn grow(
+        &self,
+        live: Option<&PersistentVolumeClaim>,
+        built: PersistentVolumeClaim,
+    ) -> Done {
+        let change = json!({ "spec": { "resources": seen(built.spec)?.resources } });
+        self.patch(live, change, "asked for a larger").await
+    }
 
-/// Carries out the step.
-pub async fn apply(
-    client: &Client,
-    store: &dyn StoreClient,
-    desired: &Desired,
-    observed: &Observed,
-    step: &Step,
-) -> Result<Outcome, ApplyError> {
-    let writer = Writer {
-        client,
-        namespace: &desired.namespace,
-    };
-    match step {
-        Step::Idle | Step::Wait(_) => Ok(Outcome::Nothing),
-        Step::ApplyService(kind) => {
-            let service = match kind {
-                ServiceKind::Client => build_client_service(desired),
-                ServiceKind::Peer => build_peer_service(desired),
-            };
-            writer.server_side_apply::<Service>(&service).await
-        }
-        Step::CreateVolume | Step::UpdateVolume => {
-            writer
-                .server_side_apply::<PersistentVolumeClaim>(&build_data_volume(desired))
-                .await
-        }
-        Step::CreateBackupVolume => {
-            let built = desired
-                .backup
-                .as_ref()
-                .and_then(|b| build_backup_volume(desired, b));
-            let volume = built.ok_or(ApplyError::Vanished("the backup volume's spec"))?;
-            writer
-                .server_side_apply::<PersistentVolumeClaim>(&volume)
-                .await
-        }
-        Step::CreatePod(start) => writer.create::<Pod>(&build_pod(desired, start)).await,
-        Step::DeletePod(fault) => {
-            let pod = observed
-                .pod
-                .as_ref()
-                .ok_or(ApplyError::Vanished("the pod"))?;
-            writer.delete::<Pod>(pod, &format!("{fault:?}")).await
-        }
-        Step::Defragment(_) => defragment(store, observed).await,
-        Step::DisarmNoSpace => {
-            let (endpoint, report) = answering(observed)?;
-            store
-                .disarm_no_space(&endpoint, report.member_id)
+    async fn set_volume_owner(&self) -> Done {
+        let claim = self.observed.volume.as_ref();
+        let policy = self.desired.storage.when_deleted;
+        let mut owners = seen(claim)?.owner_references().to_vec();
+        owners.retain(|owner| owner.uid != self.desired.uid);
+        owners.extend((policy == WhenDeleted::Delete).then(|| self.desired.owner.clone()));
+        let labels = store_labels(self.desired);
+        let change = json!({ "metadata": { "labels": labels, "ownerReferences": owners } });
+        self.patch(claim, change, &format!("whenDeleted {policy:?} holds for"))
+            .await
+    }
+
+    async fn record_restore(&self) -> Done {
+        let pod = seen(self.observed.restore_pod.as_ref())?;
+        let change = json!({ "metadata": { "annotations": {
+            RESTORED_FOR_ANNOTATION: self.desired.uid,
+            REVISION_ANNOTATION: pod.annotations().get(REVISION_ANNOTATION),
+        } } });
+        self.patch(
+            self.observed.volume.as_ref(),
+            change,
+            "restored the backup to",
+        )
+        .await
+    }
+
+    fn start_defragmentation(&self, memory: &mut StoreMemory) -> Done {
+        let (endpoint, report) = self.answering()?;
+        let (store, before) = (self.store.clone(), report.clone());
+        let result = DefragmentationResult::default();
+        memory.defragmentation = Some(result.clone());
+        tokio::spawn(async move {
+            let ended = defragment(store.as_ref(), &endpoint, &before).await;
+            result.get_or_init(|| ended.map_err(|error| error.to_string()));
+        });
+        Ok(format!(
+            "defragmenting a database of {}",
+            human(report.db_size)
+        ))
+    }
+
+    async fn disarm(&self) -> Done {
+        let (endpoint, report) = self.answering()?;
+        for member in &report.no_space_members {
+            self.store
+                .disarm_no_space(&endpoint, *member)
                 .await
                 .map_err(ApplyError::Disarm)?;
-            Ok(Outcome::Changed(
-                "NOSPACE lifted: the database is below 90% of its quota".into(),
-            ))
         }
-        Step::CreateBackup { name, due } => {
-            let backup = build_scheduled_backup(desired, name, *due);
-            writer.create::<StoreBackup>(&backup).await?;
-            Ok(Outcome::BackupCreated {
-                name: name.clone(),
-                due: *due,
-            })
-        }
-        Step::DeleteBackup { name } => {
-            let backup = observed.backups.iter().find(|b| b.name_any() == *name);
-            let backup = backup.ok_or(ApplyError::Vanished("the StoreBackup"))?;
-            writer
-                .delete::<StoreBackup>(backup, "beyond retention")
-                .await
-        }
+        Ok("NOSPACE lifted: the database is below 90% of its quota".to_owned())
+    }
+
+    fn answering(&self) -> Result<(String, &StoreReport), ApplyError> {
+        let endpoint = self.observed.pod.as_ref().and_then(pod_endpoint);
+        seen(endpoint.zip(self.observed.store.report()))
+    }
+
+    async fn create<K: Kind + Serialize>(&self, object: &K) -> Done {
+        self.objects.create(object).await?;
+        Ok(note("created", object))
+    }
+
+    async fn patch<K: Kind>(&self, live: Option<&K>, change: Value, what: &str) -> Done {
+        let live = seen(live)?;
+        self.objects.patch::<K>(live.meta(), change).await?;
+        Ok(note(what, live))
+    }
+
+    async fn delete<K: Kind>(&self, live: Option<&K>, why: &str) -> Done {
+        let live = seen(live)?;
+        self.objects.delete(live).await?;
+        Ok(note(&format!("deleted ({why})"), live))
     }
 }
 
-async fn defragment(store: &dyn StoreClient, observed: &Observed) -> Result<Outcome, ApplyError> {
-    let (endpoint, report) = answering(observed)?;
-    store
-        .defragment(&endpoint)
-        .await
-        .map_err(ApplyError::Defragment)?;
-    let after = store
-        .report(&endpoint)
-        .await
-        .map_err(ApplyError::Defragment)?;
-    Ok(Outcome::Defragmented {
-        before: report.db_size,
-        after: after.db_size,
+async fn defragment(
+    store: &dyn StoreClient,
+    endpoint: &str,
+    before: &StoreReport,
+) -> Result<LastDefragmentation, StoreError> {
+    store.defragment(endpoint).await?;
+    let after = store.report(endpoint).await?;
+    Ok(LastDefragmentation {
+        time: clock::now(),
+        before_bytes: before.db_size,
+        after_bytes: after.db_size,
+        // What was compacted during the run may have been copied already.
+        in_use_bytes: Some(before.db_size_in_use.max(after.db_size_in_use)),
     })
 }
 
-fn answering(
-    observed: &Observed,
-) -> Result<(String, &crate::store_client::StoreReport), ApplyError> {
-    let endpoint = observed.pod.as_ref().and_then(pod_endpoint);
-    endpoint
-        .zip(observed.store.report())
-        .ok_or(ApplyError::Vanished("the store"))
+fn seen<T>(value: Option<T>) -> Result<T, ApplyError> {
+    value.ok_or(ApplyError::NotObserved)
 }
 
-/// The StoreBackup of one moment of the schedule. Not owned by the StoreCluster: backups are what is
-/// left when it is gone.
-pub fn build_scheduled_backup(desired: &Desired, name: &str, due: i64) -> StoreBackup {
-    let spec = StoreBackupSpec {
-        cluster_ref: ClusterRef {
-            name: desired.name.clone(),
-        },
-    };
-    let mut backup = StoreBackup::new(name, spec);
-    backup.metadata.namespace = Some(desired.namespace.clone());
-    backup.metadata.labels = Some(
-        [
-            (CLUSTER_LABEL.to_owned(), desired.name.clone()),
-            (CLUSTER_UID_LABEL.to_owned(), desired.uid.clone()),
-            (SCHEDULED_LABEL.to_owned(), "true".to_owned()),
-        ]
-        .into(),
-    );
-    let moment = clock::at(due).0.to_string();
-    backup.metadata.annotations = Some([(SCHEDULED_AT_ANNOTATION.to_owned(), moment)].into());
-    backup
-}
-
-/// Writes to one namespace. Shared with the pipeline of StoreBackups.
-pub struct Writer<'a> {
-    pub client: &'a Client,
-    pub namespace: &'a str,
-}
-
-impl Writer<'_> {
-    fn api<K>(&self) -> Api<K>
-    where
-        K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
-    {
-        Api::namespaced(self.client.clone(), self.namespace)
-    }
-
-    /// Writes our fields and leaves the others.
-    pub async fn server_side_apply<K>(&self, object: &K) -> Result<Outcome, ApplyError>
-    where
-        K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + std::fmt::Debug
-            + Serialize
-            + DeserializeOwned,
-    {
-        let name = object.name_any();
-        self.api::<K>()
-            .patch(
-                &name,
-                &PatchParams::apply(MANAGER).force(),
-                &Patch::Apply(object),
-            )
-            .await
-            .map_err(|source| failed::<K>("apply", &name, source))?;
-        Ok(changed::<K>("applied", &name))
-    }
-
-    /// Creates; one that is there already is what an earlier pass created.
-    pub async fn create<K>(&self, object: &K) -> Result<Outcome, ApplyError>
-    where
-        K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + std::fmt::Debug
-            + Serialize
-            + DeserializeOwned,
-    {
-        let name = object.name_any();
-        let params = PostParams {
-            field_manager: Some(MANAGER.to_owned()),
-            ..PostParams::default()
-        };
-        match self.api::<K>().create(&params, object).await {
-            Ok(_) => Ok(changed::<K>("created", &name)),
-            Err(kube::Error::Api(status)) if status.code == 409 => Ok(Outcome::Nothing),
-            Err(source) => Err(failed::<K>("create", &name, source)),
-        }
-    }
-
-    /// Deletes that very object; one that is gone already is fine.
-    pub async fn delete<K>(&self, object: &K, why: &str) -> Result<Outcome, ApplyError>
-    where
-        K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + std::fmt::Debug
-            + DeserializeOwned,
-    {
-        let name = object.name_any();
-        let params = DeleteParams {
-            preconditions: Some(Preconditions {
-                uid: object.uid(),
-                resource_version: None,
-            }),
-            ..DeleteParams::default()
-        };
-        match self.api::<K>().delete(&name, &params).await {
-            Ok(_) => Ok(changed::<K>(&format!("deleted ({why})"), &name)),
-            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {
-                Ok(Outcome::Nothing)
-            }
-            Err(source) => Err(failed::<K>("delete", &name, source)),
-        }
-    }
-}
-
-fn changed<K: Resource<DynamicType = ()>>(what: &str, name: &str) -> Outcome {
-    Outcome::Changed(format!("{what} {} {name}", K::kind(&())))
-}
-
-fn failed<K: Resource<DynamicType = ()>>(
-    what: &str,
-    name: &str,
-    source: kube::Error,
-) -> ApplyError {
-    ApplyError::Kube {
-        what: format!("cannot {what} {} {name}", K::kind(&())),
-        source: Box::new(source),
-    }
+fn note<K: Kind>(what: &str, object: &K) -> String {
+    format!("{what} {} {}", K::kind(&()), object.name_any())
 }

@@ -1,305 +1,246 @@
 //! The pipeline of a StoreCluster, on one screen.
 //!
 //! ```text
-//! validate -> observe -> plan -> build + apply -> status
+//! validate -> observe -> in force -> plan -> build + apply -> status
 //! ```
 //!
-//! One pass does one step. Everything a pass knows it has just read; the status is the only thing
-//! that outlives it. A pass over a store that needs nothing writes nothing.
+//! One pass does one step. Everything a pass knows it has just read; only the status and the pauses
+//! in `memory.rs` outlive it. A pass over a store that needs nothing writes nothing.
 
 pub mod apply;
 pub mod build;
+pub mod cleanup;
+pub mod in_force;
 pub mod observe;
 pub mod plan;
 pub mod status;
 pub mod validate;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod};
-use kube::api::{ApiResource, DynamicObject, ListParams, Patch, PatchParams};
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::ResourceExt;
+use kube::api::DynamicObject;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
-use kube::runtime::finalizer::{self, Event};
-use kube::{Api, Resource, ResourceExt};
+use kube::runtime::reflector::ObjectRef;
 use serde_json::json;
 
-use self::apply::{ApplyError, Outcome, Writer};
-use self::build::volume::build_data_volume;
-use self::build::{CLUSTER_UID_LABEL, MANAGER};
-use self::observe::{ObserveError, is_going};
-use self::plan::{Decision, Step};
+use self::apply::{Applier, ApplyError};
+use self::observe::Defragmentation;
+use self::plan::{IDLE_SECS, Step};
 use self::validate::Desired;
 use crate::clock;
 use crate::context::Context;
 use crate::crd::conditions::{self, DEGRADED, NO_SPACE, READY};
-use crate::crd::{StoreCluster, StoreClusterStatus, WhenDeleted};
+use crate::crd::{StoreCluster, StoreClusterStatus};
+use crate::memory::StoreMemory;
+use crate::objects::{Objects, RequestError, is_going};
 use crate::quantity::human;
 
-/// Keeps a StoreCluster until its pods are gone.
+/// Keeps a StoreCluster until its pods are gone and a volume that is to stay has no owner.
 pub const FINALIZER: &str = "ballast.dev/cluster";
 const KIND: &str = "StoreCluster";
 
-/// A pass that failed, by stage.
+/// A pass that failed, and at which stage.
 #[derive(Debug, thiserror::Error)]
-pub enum ReconcileError {
-    #[error(transparent)]
-    Observe(#[from] ObserveError),
-    #[error(transparent)]
-    Apply(#[from] ApplyError),
-    #[error("cannot write the status: {0}")]
-    Status(Box<kube::Error>),
-    #[error("waiting until {0} pods are gone")]
-    PodsRemain(usize),
-    #[error(transparent)]
-    Finalizer(Box<finalizer::Error<ReconcileError>>),
+#[error("{source}")]
+pub struct ReconcileError {
+    stage: &'static str,
+    source: RequestError,
 }
 
-impl ReconcileError {
-    fn stage(&self) -> &'static str {
-        match self {
-            Self::Observe(_) => "observe",
-            Self::Apply(_) => "apply",
-            Self::Status(_) => "status",
-            Self::PodsRemain(_) => "cleanup",
-            Self::Finalizer(_) => "finalizer",
-        }
-    }
+fn at(stage: &'static str) -> impl Fn(RequestError) -> ReconcileError {
+    move |source| ReconcileError { stage, source }
 }
 
 /// One pass over one StoreCluster.
 pub async fn reconcile(
-    guard: Arc<DeserializeGuard<StoreCluster>>,
+    seen: Arc<DeserializeGuard<StoreCluster>>,
     ctx: Arc<Context>,
 ) -> Result<Action, ReconcileError> {
     let started = clock::monotonic();
-    let result = match &guard.0 {
-        Ok(cluster) => Box::pin(guarded(cluster, &ctx)).await,
-        Err(invalid) => {
-            let name = invalid.metadata.name.as_deref();
-            tracing::warn!(name, error = %invalid.error, "StoreCluster cannot be read");
-            Ok(Action::await_change())
-        }
+    let objects = Objects {
+        client: &ctx.client,
+        namespace: &seen.namespace().unwrap_or_default(),
     };
+    let result = Box::pin(dispatch(&objects, &seen.name_any(), &ctx)).await;
     ctx.metrics
         .reconciled(KIND, started.elapsed().as_secs_f64());
     result
 }
 
-/// What follows a failed pass: a little patience, then another.
+/// What follows a failed pass: a pause that grows, then another.
 #[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
 pub fn error_policy(
-    guard: Arc<DeserializeGuard<StoreCluster>>,
+    seen: Arc<DeserializeGuard<StoreCluster>>,
     error: &ReconcileError,
     ctx: Arc<Context>,
 ) -> Action {
-    if let ReconcileError::Finalizer(inner) = error
-        && let finalizer::Error::CleanupFailed(ReconcileError::PodsRemain(_)) = &**inner
-    {
-        return Action::requeue(Duration::from_secs(1));
+    if !error.source.is_overtaken() {
+        ctx.metrics.failed(KIND, error.stage);
+        tracing::warn!(cluster = %seen.name_any(), stage = error.stage, %error, "pass failed");
     }
-    let inner = match error {
-        ReconcileError::Finalizer(inner) => match &**inner {
-            finalizer::Error::ApplyFailed(inner) | finalizer::Error::CleanupFailed(inner) => inner,
-            _ => error,
-        },
-        _ => error,
-    };
-    ctx.metrics.failed(KIND, inner.stage());
-    tracing::warn!(cluster = %guard.name_any(), stage = inner.stage(), %error, "pass failed");
-    Action::requeue(ctx.retry_after)
+    Action::requeue(ctx.memory.pass_failed(ObjectRef::from_obj(&*seen).erase()))
 }
 
-/// The controller's copy may be older than the status the last pass wrote; a pass that believed it
-/// would write that status back, and forget what was done in between.
-async fn guarded(seen: &StoreCluster, ctx: &Context) -> Result<Action, ReconcileError> {
-    let namespace = seen.namespace().unwrap_or_default();
-    let name = seen.name_any();
-    let api: Api<StoreCluster> = Api::namespaced(ctx.client.clone(), &namespace);
-    let live = api
-        .get_opt(&name)
-        .await
-        .map_err(|source| ObserveError::Read {
-            kind: KIND.to_owned(),
-            name,
-            source: Box::new(source),
-        })?;
-    let Some(cluster) = live.map(Arc::new) else {
+/// Works on the live object: the controller's copy may be older than the status written last.
+async fn dispatch(
+    objects: &Objects<'_>,
+    name: &str,
+    ctx: &Context,
+) -> Result<Action, ReconcileError> {
+    let now = clock::now().0.as_second();
+    let live = objects.get_untyped::<StoreCluster>(name).await;
+    let Some(live) = live.map_err(at("observe"))? else {
+        ctx.forget_store(objects.namespace, name);
         return Ok(Action::await_change());
     };
-    finalizer::finalizer(&api, FINALIZER, cluster, |event| async {
-        match event {
-            Event::Apply(cluster) => Box::pin(pass(&cluster, ctx)).await,
-            Event::Cleanup(cluster) => cleanup(&cluster, ctx).await,
+    let hold = |wanted| objects.set_finalizer::<StoreCluster>(&live.metadata, FINALIZER, wanted);
+    if is_going(&live) {
+        ctx.forget_store(objects.namespace, name);
+        if !cleanup::cleanup(objects, &live, now)
+            .await
+            .map_err(at("cleanup"))?
+        {
+            return Ok(ctx.again(5));
         }
-    })
-    .await
-    .map_err(|error| ReconcileError::Finalizer(Box::new(error)))
+        if hold(false).await.map_err(at("finalizer"))? {
+            tracing::info!(
+                cluster = name,
+                namespace = objects.namespace,
+                "store removed"
+            );
+        }
+        return Ok(Action::await_change());
+    }
+    if hold(true).await.map_err(at("finalizer"))? {
+        return Ok(ctx.again(1));
+    }
+    let memory = ctx.memory.recall(&live, now);
+    match understand(&live, ctx) {
+        Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
+        Err(error) => {
+            ctx.metrics
+                .observed(objects.namespace, name, false, None, None);
+            let old = live.data["status"].clone();
+            let new = status::unreadable(&old, live.metadata.generation, &error.to_string(), now);
+            objects
+                .write_status::<StoreCluster>(&live.metadata, old, new)
+                .await
+                .map_err(at("status"))?;
+            Ok(ctx.again(IDLE_SECS))
+        }
+    }
 }
 
-async fn pass(cluster: &StoreCluster, ctx: &Context) -> Result<Action, ReconcileError> {
-    let old = cluster.status.clone().unwrap_or_default();
-    let desired = match validate::validate(cluster, &ctx.settings) {
-        Ok(desired) => desired,
-        Err(error) => {
-            let new = status::invalid(&old, cluster.meta().generation, &error);
-            write_status(cluster, &old, &new, ctx).await?;
-            return Ok(Action::await_change());
-        }
-    };
-    let store = ctx.store.as_ref();
-    let now = clock::now().0.as_second();
-    let observed = observe::observe(&ctx.client, store, cluster, &desired, now).await?;
-    let decision = plan::plan(&desired, &observed);
-    ctx.metrics.step(decision.step.name());
-    let result = apply::apply(&ctx.client, store, &desired, &observed, &decision.step).await;
-    announce(&desired, &decision, &result, ctx).await;
+fn understand(live: &DynamicObject, ctx: &Context) -> anyhow::Result<(StoreCluster, Desired)> {
+    let cluster = serde_json::from_value(json!(live))?;
+    let desired = validate::validate(&cluster, &ctx.settings)?;
+    Ok((cluster, desired))
+}
 
-    let new = status::compute(&desired, &observed, &decision, result.as_ref());
+async fn pass(
+    objects: &Objects<'_>,
+    cluster: &StoreCluster,
+    desired: Desired,
+    mut memory: StoreMemory,
+    ctx: &Context,
+) -> Result<Action, ReconcileError> {
+    let (store, now) = (&ctx.store, clock::now().0.as_second());
+    let observing = observe::observe(objects, store.as_ref(), cluster, &desired, &memory, now);
+    let observed = &Box::pin(observing).await.map_err(at("observe"))?;
+    let desired = &in_force::in_force(desired, observed);
+    let (namespace, name) = (&desired.namespace, &desired.name);
+
+    let decision = plan::plan(desired, observed);
+    ctx.metrics.step(decision.step.name());
+    memory.attempts.retain(|a| decision.open.contains(&a.step));
+    let applier = Applier {
+        objects,
+        store,
+        desired,
+        observed,
+    };
+    let done = decision.step.acts() && take(&applier, &decision.step, &mut memory, ctx).await;
+    ctx.memory.keep(namespace, name, memory.clone());
+
+    let new = status::compute(desired, observed, &decision, done, &memory.attempts);
     let ready = conditions::is_true(&new.conditions, READY);
     let last = new.last_backup.as_ref().map(|b| b.time.0.as_second());
-    let report = observed.store.report();
     ctx.metrics
-        .observed(&desired.namespace, &desired.name, ready, report, last);
-    write_status(cluster, &old, &new, ctx).await?;
-    result?;
-    Ok(Action::requeue(again(&decision, ctx)))
+        .observed(namespace, name, ready, observed.store.report(), last);
+    objects
+        .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
+        .await
+        .map_err(at("status"))?;
+    tell_changes(&desired.reference, &observed.history, &new, ctx).await;
+    // A result is kept until the status holds it.
+    if let Some(run) = observed
+        .defragmentation
+        .as_ref()
+        .filter(|run| **run != Defragmentation::Running)
+    {
+        tell_defragmentation(&desired.reference, run, ctx).await;
+        memory.defragmentation = None;
+        ctx.memory.keep(namespace, name, memory);
+    }
+    Ok(ctx.again(decision.again_secs))
 }
 
-fn again(decision: &Decision, ctx: &Context) -> Duration {
-    let wanted = Duration::from_secs(u64::try_from(decision.again_secs).unwrap_or(1));
-    wanted.min(ctx.resync)
-}
-
-/// Tells what was done, and logs it.
-async fn announce(
-    desired: &Desired,
-    decision: &Decision,
-    result: &Result<Outcome, ApplyError>,
-    ctx: &Context,
-) {
-    let step = decision.step.name();
-    let about = &desired.reference;
-    let note = match result {
-        Ok(Outcome::Nothing) => {
-            tracing::debug!(cluster = %desired.name, namespace = %desired.namespace, step, "pass");
-            return;
+/// Takes the step, tells of it, and notes the attempt. True if it was carried out.
+async fn take(applier: &Applier<'_>, step: &Step, memory: &mut StoreMemory, ctx: &Context) -> bool {
+    let Desired {
+        name: cluster,
+        namespace,
+        reference,
+        ..
+    } = applier.desired;
+    let result = Box::pin(applier.apply(step, memory)).await;
+    let refusal = match &result {
+        Err(ApplyError::Request(error)) if error.is_refusal() => Some(error.to_string()),
+        _ => None,
+    };
+    memory.tried(step, result.is_err(), refusal, applier.observed.now);
+    let step = step.name();
+    match &result {
+        Ok(note) => {
+            tracing::info!(cluster, namespace, step, note, "step");
+            ctx.events.result(reference, step, step, note).await;
         }
-        Ok(Outcome::Changed(what)) => what.clone(),
-        Ok(Outcome::Defragmented { before, after }) => {
-            format!(
-                "database shrank from {} to {}",
-                human(*before),
-                human(*after)
-            )
-        }
-        Ok(Outcome::BackupCreated { name, .. }) => format!("created StoreBackup {name}"),
         Err(error) => {
+            ctx.metrics.failed(KIND, "apply");
+            tracing::warn!(cluster, namespace, step, %error, "step failed");
             ctx.events
-                .warning(about, step, &format!("{step}Failed"), &error.to_string())
+                .warning(
+                    reference,
+                    step,
+                    &format!("{step}Failed"),
+                    &error.to_string(),
+                )
                 .await;
-            return;
         }
-    };
-    tracing::info!(cluster = %desired.name, namespace = %desired.namespace, step, note, "step");
-    let reason = if matches!(decision.step, Step::Defragment(_)) {
-        "Defragmented"
-    } else {
-        step
-    };
-    ctx.events.result(about, step, reason, &note).await;
+    }
+    result.is_ok()
 }
 
-/// Pods end before the StoreCluster does; what has no owner by policy stays.
-async fn cleanup(cluster: &StoreCluster, ctx: &Context) -> Result<Action, ReconcileError> {
-    let namespace = cluster.namespace().unwrap_or_default();
-    let uid = cluster.uid().unwrap_or_default();
-    let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), &namespace);
-    let selector = ListParams::default().labels(&format!("{CLUSTER_UID_LABEL}={uid}"));
-    let found = pods
-        .list(&selector)
-        .await
-        .map_err(|source| ObserveError::List {
-            kind: "Pod".to_owned(),
-            source: Box::new(source),
-        })?;
-    let writer = Writer {
-        client: &ctx.client,
-        namespace: &namespace,
-    };
-    for pod in found.items.iter().filter(|pod| !is_going(*pod)) {
-        writer.delete::<Pod>(pod, "StoreCluster deleted").await?;
+async fn tell_defragmentation(about: &ObjectReference, run: &Defragmentation, ctx: &Context) {
+    match run {
+        Defragmentation::Running => {}
+        Defragmentation::Ended(run) => {
+            let (before, after) = (human(run.before_bytes), human(run.after_bytes));
+            let note = format!("database shrank from {before} to {after}");
+            ctx.events
+                .result(about, "Defragment", "Defragmented", &note)
+                .await;
+        }
+        Defragmentation::Failed(error) => {
+            ctx.metrics.failed(KIND, "apply");
+            ctx.events
+                .warning(about, "Defragment", "DefragmentFailed", error)
+                .await;
+        }
     }
-    if !found.items.is_empty() {
-        return Err(ReconcileError::PodsRemain(found.items.len()));
-    }
-    keep_volume(cluster, &writer, ctx).await?;
-    ctx.metrics.forget(&namespace, &cluster.name_any());
-    tracing::info!(cluster = %cluster.name_any(), %namespace, "store removed");
-    Ok(Action::await_change())
-}
-
-/// A volume that is to stay must not have an owner when its owner goes. The planner sees to that, but
-/// a deletion may follow at once on the change of policy.
-async fn keep_volume(
-    cluster: &StoreCluster,
-    writer: &Writer<'_>,
-    ctx: &Context,
-) -> Result<(), ReconcileError> {
-    if cluster.spec.storage.when_deleted == WhenDeleted::Delete {
-        return Ok(());
-    }
-    let Ok(desired) = validate::validate(cluster, &ctx.settings) else {
-        return Ok(());
-    };
-    let volumes: Api<PersistentVolumeClaim> =
-        Api::namespaced(ctx.client.clone(), &desired.namespace);
-    let name = desired.volume_name();
-    let live = volumes
-        .get_opt(&name)
-        .await
-        .map_err(|source| ObserveError::Read {
-            kind: "PersistentVolumeClaim".to_owned(),
-            name,
-            source: Box::new(source),
-        })?;
-    let owned = live.is_some_and(|v| v.owner_references().iter().any(|o| o.uid == desired.uid));
-    if owned {
-        writer
-            .server_side_apply::<PersistentVolumeClaim>(&build_data_volume(&desired))
-            .await?;
-    }
-    Ok(())
-}
-
-/// Writes the status if it says something new, and tells of conditions that changed.
-async fn write_status(
-    cluster: &StoreCluster,
-    old: &StoreClusterStatus,
-    new: &StoreClusterStatus,
-    ctx: &Context,
-) -> Result<(), ReconcileError> {
-    if old == new && cluster.status.is_some() {
-        return Ok(());
-    }
-    let resource = ApiResource::erase::<StoreCluster>(&());
-    let namespace = cluster.namespace().unwrap_or_default();
-    let api: Api<DynamicObject> = Api::namespaced_with(ctx.client.clone(), &namespace, &resource);
-    let body = json!({
-        "apiVersion": resource.api_version,
-        "kind": resource.kind,
-        "status": new,
-    });
-    api.patch_status(
-        &cluster.name_any(),
-        &PatchParams::apply(MANAGER).force(),
-        &Patch::Apply(body),
-    )
-    .await
-    .map_err(|source| ReconcileError::Status(Box::new(source)))?;
-    tell_changes(&cluster.object_ref(&()), old, new, ctx).await;
-    Ok(())
 }
 
 async fn tell_changes(

@@ -2,37 +2,29 @@
 //!
 //! Reads go to the API server, not to a cache: a stale cache makes an operator create twice, and a
 //! store's pass needs a handful of reads. The store itself is asked through its pod's address, so
-//! that the answer is that member's and not whoever stands behind a Service.
+//! that the answer is that member's, whatever stands behind a Service.
 //! Nothing here decides anything.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
-use kube::api::ListParams;
 use kube::core::DeserializeGuard;
-use kube::{Api, Client, Resource, ResourceExt};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use kube::{Resource, ResourceExt};
 
-use super::build::HASH_ANNOTATION;
+use super::build::helper::Helper;
 use super::build::service::CLIENT_PORT;
+use super::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, MANAGED_BY_LABEL};
+use super::plan::{Attempt, expired_backups};
 use super::validate::Desired;
-use crate::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
+use crate::crd::{LastDefragmentation, StoreBackup, StoreCluster, StoreClusterStatus};
+use crate::memory::StoreMemory;
+use crate::objects::{MANAGER, Objects, RequestError, has_label, is_going, is_owned_by};
 use crate::store_client::{StoreClient, StoreReport};
 
-/// A read that failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ObserveError {
-    #[error("cannot read {kind} {name}: {source}")]
-    Read {
-        kind: String,
-        name: String,
-        source: Box<kube::Error>,
-    },
-    #[error("cannot list {kind}: {source}")]
-    List {
-        kind: String,
-        source: Box<kube::Error>,
-    },
+/// How far the defragmentation is that this process asked for.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Defragmentation {
+    Running,
+    Ended(LastDefragmentation),
+    Failed(String),
 }
 
 /// What the store answered.
@@ -65,53 +57,109 @@ pub struct Observed {
     pub volume: Option<PersistentVolumeClaim>,
     pub backup_volume: Option<PersistentVolumeClaim>,
     pub pod: Option<Pod>,
+    pub restore_pod: Option<Pod>,
+    pub check_pod: Option<Pod>,
     pub store: StoreView,
     /// Every StoreBackup of this StoreCluster, older ones of the same name left out.
     pub backups: Vec<StoreBackup>,
     /// The backup a new store is to be filled from.
     pub restore_backup: Option<StoreBackup>,
+    /// Backups that stores of the namespace are being filled from. Read only when one is to be pruned.
+    pub awaited_backups: Vec<String>,
     /// The status as it was written last.
     pub history: StoreClusterStatus,
+    pub attempts: Vec<Attempt>,
+    pub defragmentation: Option<Defragmentation>,
+}
+
+impl Observed {
+    /// Whether the store has ever answered.
+    pub fn has_lived(&self) -> bool {
+        self.history.cluster_id.is_some()
+    }
+
+    pub fn helper(&self, helper: Helper) -> Option<&Pod> {
+        match helper {
+            Helper::Restore => self.restore_pod.as_ref(),
+            Helper::Check => self.check_pod.as_ref(),
+        }
+    }
 }
 
 /// Reads everything about one StoreCluster.
 pub async fn observe(
-    client: &Client,
+    objects: &Objects<'_>,
     store: &dyn StoreClient,
     cluster: &StoreCluster,
     desired: &Desired,
+    memory: &StoreMemory,
     now: i64,
-) -> Result<Observed, ObserveError> {
-    let reader = Reader {
-        client,
-        namespace: &desired.namespace,
-    };
-    let pod: Option<Pod> = reader.get(&desired.member_name()).await?;
-    let backups = reader.backups().await?;
-    let history = cluster.status.clone().unwrap_or_default();
-    let restore_backup = match &desired.restore {
-        Some(restore) if history.restore.is_none() => backups
-            .iter()
-            .find(|b| b.name_any() == restore.backup_ref.name)
-            .cloned(),
-        _ => None,
-    };
-    let backup_volume = match &desired.backup {
-        Some(backup) => reader.get(&backup.claim).await?,
-        None => None,
-    };
-    Ok(Observed {
+) -> Result<Observed, RequestError> {
+    let pod: Option<Pod> = objects.get(&desired.member_name()).await?;
+    let mut observed = Observed {
         now,
-        client_service: reader.get(&desired.client_service()).await?,
-        peer_service: reader.get(&desired.peer_service()).await?,
-        volume: reader.get(&desired.volume_name()).await?,
-        backup_volume,
-        store: ask(store, pod.as_ref()).await,
+        client_service: objects.get(&desired.client_service()).await?,
+        peer_service: objects.get(&desired.peer_service()).await?,
+        volume: objects.get(&desired.volume_name()).await?,
+        check_pod: objects.get(&Helper::Check.pod_name(desired)).await?,
+        backups: objects
+            .list(&format!("{CLUSTER_LABEL}={}", desired.name))
+            .await?,
+        // Before the store is asked, so that its sizes are not older than a result.
+        defragmentation: memory.defragmentation.as_ref().map(|run| match run.get() {
+            None => Defragmentation::Running,
+            Some(Ok(figures)) => Defragmentation::Ended(figures.clone()),
+            Some(Err(error)) => Defragmentation::Failed(error.clone()),
+        }),
+        store: ask(store, pod.as_ref().filter(|pod| is_ours(desired, *pod))).await,
         pod,
-        backups: backups.into_iter().filter(|b| is_of(b, desired)).collect(),
-        restore_backup,
-        history,
-    })
+        history: cluster.status.clone().unwrap_or_default(),
+        attempts: memory.attempts.clone(),
+        ..Observed::default()
+    };
+    observed.backups.retain(|backup| is_of(backup, desired));
+    if let Some(backup) = desired.backup.as_ref().filter(|b| b.make.is_some()) {
+        observed.backup_volume = objects.get(&backup.claim).await?;
+    }
+    if let Some(name) = awaited_backup(cluster) {
+        let backup = objects.get::<DeserializeGuard<StoreBackup>>(name).await?;
+        observed.restore_backup = backup.and_then(|guard| guard.0.ok());
+        observed.restore_pod = objects.get(&Helper::Restore.pod_name(desired)).await?;
+    }
+    if !expired_backups(desired, &observed).is_empty() {
+        let stores = objects.list::<StoreCluster>("").await?;
+        observed.awaited_backups = stores
+            .iter()
+            .filter_map(awaited_backup)
+            .map(str::to_owned)
+            .collect();
+    }
+    Ok(observed)
+}
+
+/// The backup a store is to be filled from, until that store has answered.
+pub fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
+    let lived = cluster
+        .status
+        .as_ref()
+        .is_some_and(|s| s.cluster_id.is_some());
+    let restore = &cluster.spec.bootstrap.as_ref()?.restore;
+    (!lived).then_some(&restore.backup_ref.name)
+}
+
+/// Whether an object belongs to this store. Its owner decides. Without one, as for a retained
+/// volume or after a deletion with `--cascade=orphan`, the operator's labels do; for a claim, which
+/// a person may prepare, the store's name is enough.
+pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> bool {
+    let controlled = object
+        .owner_references()
+        .iter()
+        .any(|o| o.controller == Some(true));
+    let named = has_label(object, CLUSTER_LABEL, &desired.name)
+        && (has_label(object, MANAGED_BY_LABEL, MANAGER)
+            || K::kind(&()) == "PersistentVolumeClaim");
+    is_owned_by(object, &desired.uid)
+        || (!controlled && (named || has_label(object, CLUSTER_UID_LABEL, &desired.uid)))
 }
 
 /// Names come back, UIDs do not: a backup that ran knows whose it is, one that did not goes by name.
@@ -143,96 +191,4 @@ pub fn pod_endpoint(pod: &Pod) -> Option<String> {
     } else {
         format!("http://{ip}:{CLIENT_PORT}")
     })
-}
-
-/// Whether the kubelet calls the pod ready.
-pub fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_ref());
-    conditions
-        .into_iter()
-        .flatten()
-        .any(|c| c.type_ == "Ready" && c.status == "True")
-}
-
-/// Whether the object is being deleted: such an object is waited for, never acted on.
-pub fn is_going<K: Resource>(object: &K) -> bool {
-    object.meta().deletion_timestamp.is_some()
-}
-
-/// Whether a live object is what was built: the same hash, and nobody changed what we set since.
-pub fn is_up_to_date<K: Resource + Serialize>(built: &K, live: &K) -> bool {
-    let hash = |object: &K| object.annotations().get(HASH_ANNOTATION).cloned();
-    if hash(built) != hash(live) {
-        return false;
-    }
-    let (Ok(built), Ok(live)) = (serde_json::to_value(built), serde_json::to_value(live)) else {
-        return false;
-    };
-    contains(&live["metadata"]["labels"], &built["metadata"]["labels"])
-        && contains(
-            &live["metadata"]["ownerReferences"],
-            &built["metadata"]["ownerReferences"],
-        )
-        && contains(&live["spec"], &built["spec"])
-}
-
-/// Whether `live` says everything that `built` says. The API server adds defaults, and writes sizes
-/// its own way, so that numbers with units are left to the hash.
-fn contains(live: &Value, built: &Value) -> bool {
-    match (live, built) {
-        (_, Value::Null) => true,
-        (Value::Object(live), Value::Object(built)) => built
-            .iter()
-            .filter(|(key, _)| *key != "resources")
-            .all(|(key, value)| contains(live.get(key).unwrap_or(&Value::Null), value)),
-        (Value::Array(live), Value::Array(built)) => {
-            live.len() >= built.len()
-                && built
-                    .iter()
-                    .all(|item| live.iter().any(|l| contains(l, item)))
-        }
-        (live, built) => live == built,
-    }
-}
-
-struct Reader<'a> {
-    client: &'a Client,
-    namespace: &'a str,
-}
-
-impl Reader<'_> {
-    async fn get<K>(&self, name: &str) -> Result<Option<K>, ObserveError>
-    where
-        K: Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + std::fmt::Debug
-            + DeserializeOwned,
-    {
-        Api::<K>::namespaced(self.client.clone(), self.namespace)
-            .get_opt(name)
-            .await
-            .map_err(|source| ObserveError::Read {
-                kind: K::kind(&()).into_owned(),
-                name: name.to_owned(),
-                source: Box::new(source),
-            })
-    }
-
-    /// One object that cannot be read must not hide the others.
-    async fn backups(&self) -> Result<Vec<StoreBackup>, ObserveError> {
-        let api: Api<DeserializeGuard<StoreBackup>> =
-            Api::namespaced(self.client.clone(), self.namespace);
-        let list = api
-            .list(&ListParams::default())
-            .await
-            .map_err(|source| ObserveError::List {
-                kind: "StoreBackup".to_owned(),
-                source: Box::new(source),
-            })?;
-        Ok(list
-            .items
-            .into_iter()
-            .filter_map(|guard| guard.0.ok())
-            .collect())
-    }
 }

@@ -1,20 +1,27 @@
 //! What was seen and done, as a status: pure, so that the words are tested as words.
 //!
+//! Conditions follow from everything that is still open, not from the step of this pass, so that
+//! they do not change when an unrelated step comes in between.
+//!
 //! A status is rewritten only when it says something new. Sizes move all the time, so they are
 //! refreshed when they differ noticeably, or the status would be a write per pass.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use serde_json::{Value, json};
 
-use super::apply::{ApplyError, Outcome};
-use super::observe::{Observed, StoreView, is_ready};
-use super::plan::{Decision, Step, Wait, active_backup, next_backup};
-use super::validate::{Desired, ValidateError};
+use super::build::helper::REVISION_ANNOTATION;
+use super::build::pod::STORE_CONTAINER;
+use super::build::store_selector;
+use super::observe::{Defragmentation, Observed, StoreView, is_ours};
+use super::plan::{
+    Attempt, Decision, Step, Wait, active_backup, distrust, is_outdated, next_backup,
+};
+use super::validate::Desired;
 use crate::clock;
 use crate::crd::conditions::{self, Status, Verdict, reason};
-use crate::crd::{
-    LastBackup, LastDefragmentation, RestoreStatus, StoreBackup, StoreClusterStatus, StoreSizes,
-};
+use crate::crd::{Columns, LastBackup, RestoreStatus, StoreBackup, StoreClusterStatus, StoreSizes};
+use crate::pod_state::{self, is_ready};
 use crate::quantity::human;
 use crate::store_client::StoreReport;
 
@@ -23,44 +30,32 @@ const DEFRAGMENTATION_FAILURES_DEGRADED: i32 = 3;
 /// Sizes closer than this to the last ones are not worth a write.
 const SIZE_NOTICE_BYTES: i64 = 1 << 20;
 
-/// The status of a cluster whose spec cannot be followed.
-pub fn invalid(
-    old: &StoreClusterStatus,
-    generation: Option<i64>,
-    error: &ValidateError,
-) -> StoreClusterStatus {
-    let now = clock::now();
-    let mut status = old.clone();
-    let message = error.to_string();
-    let verdicts = [
+/// The status of an object that this release cannot parse. Its other fields stay as they are.
+pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -> Value {
+    let message = format!("this release of the operator cannot read the object: {error}");
+    let mut all = serde_json::from_value(old["conditions"].clone()).unwrap_or_default();
+    for (type_, value) in [
+        (conditions::READY, Status::Unknown),
         (conditions::PROGRESSING, Status::False),
         (conditions::DEGRADED, Status::True),
-    ];
-    for (type_, value) in verdicts {
+    ] {
         let verdict = Verdict::new(value, reason::INVALID_SPEC, &message);
-        conditions::set(&mut status.conditions, type_, verdict, generation, &now);
+        conditions::set(&mut all, type_, verdict, generation, &clock::at(now));
     }
-    if conditions::get(&status.conditions, conditions::READY).is_none() {
-        let verdict = Verdict::new(Status::False, reason::INVALID_SPEC, &message);
-        conditions::set(
-            &mut status.conditions,
-            conditions::READY,
-            verdict,
-            generation,
-            &now,
-        );
-    }
-    status.observed_generation = generation;
-    status.message = Some(message);
+    let mut status = old.clone();
+    status["conditions"] = json!(all);
+    status["observedGeneration"] = json!(generation);
+    status["message"] = json!(message);
     status
 }
 
-/// The status after a pass.
+/// The status after a pass. `done`: the decision's step was carried out.
 pub fn compute(
     desired: &Desired,
     observed: &Observed,
     decision: &Decision,
-    result: Result<&Outcome, &ApplyError>,
+    done: bool,
+    attempts: &[Attempt],
 ) -> StoreClusterStatus {
     let now = clock::at(observed.now);
     let mut status = observed.history.clone();
@@ -69,17 +64,45 @@ pub fn compute(
     if let StoreView::Up(report) = &observed.store {
         facts(&mut status, desired, observed, report, &now);
     }
-    history(&mut status, observed, decision, result, &now);
+    history(&mut status, observed, done.then_some(&decision.step), &now);
     status.next_backup_time = next_backup(desired, observed).map(clock::at);
 
-    let ready = ready(desired, observed, decision);
+    let pod = observed.pod.as_ref().filter(|pod| is_ours(desired, *pod));
+    let ready = ready(desired, observed, decision, done);
+    status.replicas = Some(i32::from(pod.is_some()));
     status.ready_replicas = i32::from(ready.status == Status::True);
-    let degraded = degraded(&status, decision, result);
+    status.selector =
+        Some(kube::core::Selector::from_iter(store_selector(&desired.name)).to_string());
+    status.columns = Some(columns(&status, desired));
+    let degraded = degraded(&status, decision, attempts);
+    let progressing = progressing(decision, attempts);
     let no_space = no_space(observed);
-    status.message = Some(message(&ready, &degraded, &no_space, decision, observed));
+    status.message = Some(message(
+        &ready,
+        &progressing,
+        &degraded,
+        &no_space,
+        observed,
+    ));
+
+    // A pod of an older spec is ready for that spec, and `kubectl wait` goes on waiting.
+    let generation = match conditions::get(&status.conditions, conditions::READY) {
+        Some(old)
+            if pod.is_some_and(|pod| is_outdated(desired, pod)) && ready.status == Status::True =>
+        {
+            old.observed_generation
+        }
+        _ => desired.generation,
+    };
+    conditions::set(
+        &mut status.conditions,
+        conditions::READY,
+        ready,
+        generation,
+        &now,
+    );
     let verdicts = [
-        (conditions::READY, ready),
-        (conditions::PROGRESSING, progressing(decision)),
+        (conditions::PROGRESSING, progressing),
         (conditions::BACKUP_READY, backup_ready(desired, observed)),
         (conditions::NO_SPACE, no_space),
         (conditions::DEGRADED, degraded),
@@ -94,6 +117,19 @@ pub fn compute(
         );
     }
     status
+}
+
+fn columns(status: &StoreClusterStatus, desired: &Desired) -> Columns {
+    let tag = |image: &str| {
+        let name = image.split('@').next()?.rsplit('/').next()?;
+        Some(name.split_once(':')?.1.to_owned())
+    };
+    Columns {
+        members: Some(format!("{}/{}", status.ready_replicas, desired.replicas)),
+        release: status.image.as_deref().and_then(tag),
+        db_size: status.sizes.as_ref().map(|sizes| human(sizes.db_size)),
+        quota: status.sizes.as_ref().map(|sizes| human(sizes.quota)),
+    }
 }
 
 fn facts(
@@ -113,8 +149,8 @@ fn facts(
     status.image = observed
         .pod
         .as_ref()
-        .and_then(|p| p.spec.as_ref()?.containers.first()?.image.clone());
-    let alarms = [(report.no_space, "NOSPACE"), (report.corrupt, "CORRUPT")];
+        .and_then(|p| pod_state::container(p, STORE_CONTAINER)?.image.clone());
+    let alarms = [(report.no_space(), "NOSPACE"), (report.corrupt, "CORRUPT")];
     status.alarms = alarms
         .into_iter()
         .filter(|(raised, _)| *raised)
@@ -132,7 +168,11 @@ fn facts(
         && let Some(restore) = &desired.restore
     {
         let backup = observed.restore_backup.as_ref();
-        let revision = backup.and_then(|b| b.status.as_ref()?.revision);
+        let revision = observed
+            .volume
+            .as_ref()
+            .and_then(|claim| claim.annotations().get(REVISION_ANNOTATION)?.parse().ok())
+            .or_else(|| backup?.status.as_ref()?.revision);
         status.restore = Some(RestoreStatus {
             backup_name: restore.backup_ref.name.clone(),
             backup_revision: revision.unwrap_or_default(),
@@ -148,36 +188,23 @@ fn differs(old: &StoreSizes, new: &StoreSizes) -> bool {
         || far(old.db_size_in_use, new.db_size_in_use)
 }
 
-fn history(
-    status: &mut StoreClusterStatus,
-    observed: &Observed,
-    decision: &Decision,
-    result: Result<&Outcome, &ApplyError>,
-    now: &Time,
-) {
-    if let Step::Defragment(_) = decision.step {
-        // The pass began before the call, which may have taken minutes.
-        let ended = clock::now().max(now.clone());
-        status.last_defragmentation_attempt_time = Some(ended.clone());
-        match result {
-            Ok(Outcome::Defragmented { before, after }) => {
-                status.defragmentation_failures = 0;
-                status.last_defragmentation = Some(LastDefragmentation {
-                    time: ended,
-                    before_bytes: *before,
-                    after_bytes: *after,
-                });
-                if let Some(sizes) = &mut status.sizes {
-                    sizes.db_size = *after;
-                }
-            }
-            _ => {
-                status.defragmentation_failures = status.defragmentation_failures.saturating_add(1);
-            }
-        }
+fn history(status: &mut StoreClusterStatus, observed: &Observed, done: Option<&Step>, now: &Time) {
+    match done {
+        Some(Step::Defragment(_)) => status.last_defragmentation_attempt_time = Some(now.clone()),
+        Some(Step::CreateBackup { due, .. }) => status.last_schedule_time = Some(clock::at(*due)),
+        _ => {}
     }
-    if let Ok(Outcome::BackupCreated { due, .. }) = result {
-        status.last_schedule_time = Some(clock::at(*due));
+    match &observed.defragmentation {
+        Some(Defragmentation::Ended(run)) => {
+            status.defragmentation_failures = 0;
+            status.last_defragmentation = Some(run.clone());
+        }
+        Some(Defragmentation::Failed(_)) => {
+            status.defragmentation_failures = status.defragmentation_failures.saturating_add(1);
+            // The pause counts from the failure.
+            status.last_defragmentation_attempt_time = Some(now.clone());
+        }
+        Some(Defragmentation::Running) | None => {}
     }
     if let Some(last) = newest_success(&observed.backups) {
         status.last_backup = Some(last);
@@ -202,55 +229,70 @@ fn newest_success(backups: &[StoreBackup]) -> Option<LastBackup> {
 }
 
 /// Whether clients are served: a linearizable answer of the right store, and a pod in the Service.
-fn ready(desired: &Desired, observed: &Observed, decision: &Decision) -> Verdict {
-    let serving = observed.pod.as_ref().is_some_and(is_ready);
-    match (&observed.store, &decision.step) {
-        (StoreView::Up(_), Step::Wait(wait @ (Wait::WrongCluster { .. } | Wait::Corrupt))) => {
-            Verdict::new(Status::False, wait.name(), wait.sentence())
-        }
-        (StoreView::Up(_), _) if serving => {
+fn ready(desired: &Desired, observed: &Observed, decision: &Decision, done: bool) -> Verdict {
+    if done && matches!(decision.step, Step::DeletePod(_)) {
+        return because(Status::False, &decision.step);
+    }
+    if let Some(wait) = distrust(observed) {
+        return because(Status::False, &Step::Wait(wait));
+    }
+    let serving = observed.pod.as_ref().is_some_and(is_ready)
+        && observed
+            .client_service
+            .as_ref()
+            .is_some_and(|service| is_ours(desired, service));
+    match &observed.store {
+        StoreView::Up(_) if serving => {
             let sentence = format!("{} answers linearizable reads", desired.member_name());
             Verdict::new(Status::True, reason::STORE_READY, sentence)
         }
-        (StoreView::Unreachable(detail), _) if serving => {
+        StoreView::Unreachable(detail) if serving => {
             let sentence = format!("the store does not answer: {detail}");
             Verdict::new(Status::Unknown, reason::STORE_UNREACHABLE, sentence)
         }
-        (_, Step::Wait(wait)) => Verdict::new(Status::False, wait.name(), wait.sentence()),
-        (_, step) => Verdict::new(
+        _ => because(
             Status::False,
-            step.name(),
-            "the store is being brought into shape",
+            decision.open.first().unwrap_or(&decision.step),
         ),
     }
 }
 
-fn progressing(decision: &Decision) -> Verdict {
-    match &decision.step {
-        Step::Wait(wait) if wait.needs_a_person() || *wait == Wait::Paused => {
-            Verdict::new(Status::False, wait.name(), wait.sentence())
-        }
-        Step::Wait(wait) => Verdict::new(Status::True, wait.name(), wait.sentence()),
-        Step::ApplyService(_)
-        | Step::CreateVolume
-        | Step::UpdateVolume
-        | Step::CreateBackupVolume
-        | Step::CreatePod(_)
-        | Step::DeletePod(_) => Verdict::new(
-            Status::True,
-            decision.step.name(),
-            "bringing objects into shape",
-        ),
-        Step::Idle
-        | Step::Defragment(_)
-        | Step::DisarmNoSpace
-        | Step::CreateBackup { .. }
-        | Step::DeleteBackup { .. } => Verdict::new(
+/// Tells of the first part of the spec that is not in force, and whether it is on its way.
+fn progressing(decision: &Decision, attempts: &[Attempt]) -> Verdict {
+    let Some(step) = decision.open.iter().find(|step| !step.is_upkeep()) else {
+        return Verdict::new(
             Status::False,
             reason::UP_TO_DATE,
             "every part of the spec is in force",
-        ),
+        );
+    };
+    match step {
+        Step::Wait(wait) if wait.needs_a_person() || *wait == Wait::Paused => {
+            because(Status::False, step)
+        }
+        _ => refused(Status::False, step, attempts).unwrap_or_else(|| because(Status::True, step)),
     }
+}
+
+fn because(status: Status, step: &Step) -> Verdict {
+    let sentence = match step {
+        Step::Wait(wait) => wait.sentence(),
+        _ => format!("{} under way", step.name()),
+    };
+    Verdict::new(status, step.name(), sentence)
+}
+
+fn refused(status: Status, step: &Step, attempts: &[Attempt]) -> Option<Verdict> {
+    let words = attempts
+        .iter()
+        .find(|a| a.step == *step)?
+        .refusal
+        .as_ref()?;
+    Some(Verdict::new(
+        status,
+        &format!("{}Refused", step.name()),
+        words,
+    ))
 }
 
 fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
@@ -261,6 +303,9 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
             "spec.backup is not set",
         );
     };
+    if let Some(error) = &backup.schedule_error {
+        return Verdict::new(Status::False, reason::INVALID_SCHEDULE, error);
+    }
     let finished = observed
         .backups
         .iter()
@@ -287,8 +332,7 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
     let overdue = backup.schedule.as_ref().and_then(|schedule| {
         let first = schedule.next_after(ended, desired.created)?;
         let second = schedule.next_after(first, desired.created)?;
-        (observed.now > second + backup.deadline_secs && active_backup(observed).is_none())
-            .then_some(second)
+        (observed.now > second + backup.deadline_secs).then_some(second)
     });
     if overdue.is_some() {
         let message = format!("two backups were missed since {name}");
@@ -307,7 +351,7 @@ fn no_space(observed: &Observed) -> Verdict {
         return Verdict::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
     };
     let figures = format!("{} of {}", human(report.db_size), human(report.quota));
-    if report.no_space {
+    if report.no_space() {
         let message = format!("the store refuses writes (NOSPACE): {figures} used");
         return Verdict::new(Status::True, reason::ALARM_RAISED, message);
     }
@@ -323,21 +367,17 @@ fn no_space(observed: &Observed) -> Verdict {
     )
 }
 
-fn degraded(
-    status: &StoreClusterStatus,
-    decision: &Decision,
-    result: Result<&Outcome, &ApplyError>,
-) -> Verdict {
-    if let Step::Wait(wait) = &decision.step
-        && wait.needs_a_person()
-    {
-        return Verdict::new(Status::True, wait.name(), wait.sentence());
-    }
-    if let Err(error) = result
-        && error.is_refusal()
-    {
-        let name = format!("{}Refused", decision.step.name());
-        return Verdict::new(Status::True, &name, error.to_string());
+/// The reason is that of the first trouble; the message names them all.
+fn degraded(status: &StoreClusterStatus, decision: &Decision, attempts: &[Attempt]) -> Verdict {
+    let mut troubles = decision.open.iter().filter_map(|step| match step {
+        Step::Wait(wait) => wait.needs_a_person().then(|| because(Status::True, step)),
+        _ => refused(Status::True, step, attempts),
+    });
+    if let Some(mut first) = troubles.next() {
+        first
+            .message
+            .extend(troubles.map(|next| format!("; {}", next.message)));
+        return first;
     }
     if status.defragmentation_failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
         let message = format!(
@@ -352,19 +392,25 @@ fn degraded(
 /// The sentence in `kubectl get`.
 fn message(
     ready: &Verdict,
+    progressing: &Verdict,
     degraded: &Verdict,
     no_space: &Verdict,
-    decision: &Decision,
     observed: &Observed,
 ) -> String {
-    match &decision.step {
-        Step::Wait(wait) => wait.sentence(),
-        _ if ready.status != Status::True => format!("{} under way", decision.step.name()),
-        _ if degraded.status == Status::True => degraded.message.clone(),
-        _ if no_space.status == Status::True => no_space.message.clone(),
-        _ => match active_backup(observed) {
-            Some(backup) => format!("ready, taking backup {}", backup.name_any()),
-            None => "ready".to_owned(),
-        },
+    let news = [
+        (degraded, degraded.status == Status::True),
+        (ready, ready.status != Status::True),
+        (no_space, no_space.status == Status::True),
+        (progressing, progressing.reason != reason::UP_TO_DATE),
+    ];
+    if let Some((verdict, _)) = news.iter().find(|(_, notable)| *notable) {
+        return verdict.message.clone();
+    }
+    match active_backup(observed) {
+        Some(backup) => format!("ready, taking backup {}", backup.name_any()),
+        None if observed.defragmentation == Some(Defragmentation::Running) => {
+            "ready, defragmenting".to_owned()
+        }
+        None => "ready".to_owned(),
     }
 }

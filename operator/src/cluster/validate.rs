@@ -1,46 +1,34 @@
 //! Spec to `Desired`: everything parsed, every default filled, names derived.
 //!
 //! What CEL already refused is not asked again; what it cannot see (sizes, schedules, time zones) is
-//! checked here, and a spec that fails becomes a condition, never a panic or an endless retry.
+//! checked here, section by section. A section that fails becomes a finding for the conditions, and
+//! the rest of the spec is served: a typing error never ends the care for a store that runs.
 
-use k8s_openapi::api::core::v1::{ObjectReference, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::api::core::v1::{LocalObjectReference, ObjectReference, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
+use super::build::settings::PodSettings;
+use super::plan::Wait;
 use crate::crd::{
-    BackupSpec, CompactionSpec, DefragmentationMode, PodSecurity, PvcTarget, Resources,
-    RestoreSpec, StorageSpec, StoreCluster,
+    BackupSpec, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, PvcTarget, Resources,
+    RestoreSpec, StorageSpec, StoreCluster, StoreClusterSpec,
 };
-use crate::quantity::{self, QuantityError};
-use crate::schedule::{Schedule, ScheduleError};
+use crate::quantity;
+use crate::schedule::Schedule;
 
-/// Smallest quota the store can start with.
-const QUOTA_MIN_BYTES: i64 = 1 << 20;
-
-/// A spec the operator cannot follow.
+/// An object without metadata that the API server always sets.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum ValidateError {
-    #[error("the object has no {0}")]
-    Incomplete(&'static str),
-    #[error("{field}: {source}")]
-    Size {
-        field: &'static str,
-        source: QuantityError,
-    },
-    #[error("quota {quota} must be smaller than the volume of {volume}")]
-    QuotaOverVolume { quota: String, volume: String },
-    #[error("quota {0} must be at least 1 MiB")]
-    QuotaTooSmall(String),
-    #[error("backup.schedule: {0}")]
-    Schedule(#[from] ScheduleError),
-}
+#[error("the object has no {0}")]
+pub struct Incomplete(&'static str);
 
 /// What the operator is told when it starts, as far as objects depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Repository of the store's image; a StoreCluster's version is the tag.
     pub store_repository: String,
+    /// Pull secrets for stores that name none.
+    pub pull_secrets: Vec<String>,
     /// The operator's own image: pods of backups take the agent from it.
     pub agent_image: String,
     /// Pull policy of the operator's own image in those pods.
@@ -64,20 +52,26 @@ pub struct Desired {
     pub storage: StorageSpec,
     pub storage_bytes: i64,
     pub quota_bytes: i64,
-    pub resources: Option<ResourceRequirements>,
+    /// The quota is the schema's default, so a volume too small for it is not the owner's mistake.
+    pub quota_is_default: bool,
+    pub pod: PodSettings,
     pub compaction: Option<CompactionSpec>,
     pub backup: Option<DesiredBackup>,
     pub defragmentation: DesiredDefragmentation,
     pub restore: Option<RestoreSpec>,
-    pub security: PodSecurity,
     pub paused: bool,
     pub settings: Settings,
+    /// The parts of the spec that are not followed, and why.
+    pub findings: Vec<Wait>,
 }
 
 /// The backup half of a spec.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DesiredBackup {
     pub schedule: Option<Schedule>,
+    /// Why the schedule of the spec cannot be followed.
+    pub schedule_error: Option<String>,
+    pub resources: Option<ResourceRequirements>,
     pub suspend: bool,
     pub keep: usize,
     pub deadline_secs: i64,
@@ -104,7 +98,13 @@ impl Desired {
 
     /// Volume of the member.
     pub fn volume_name(&self) -> String {
-        format!("data-{}-0", self.name)
+        data_claim(&self.name)
+    }
+
+    /// How the pods that write and remove backups run.
+    pub fn backup_pod(&self) -> PodSettings {
+        let resources = self.backup.as_ref().and_then(|b| b.resources.clone());
+        self.pod.for_helper(resources)
     }
 
     /// Service that clients use: only members that are ready stand behind it.
@@ -132,66 +132,67 @@ impl Desired {
     }
 }
 
-/// Understands a StoreCluster, or says what is wrong with it.
-pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, ValidateError> {
+/// Understands a StoreCluster. Quota and compaction are judged by `in_force`, which knows the
+/// volume and what runs.
+pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, Incomplete> {
     let spec = &cluster.spec;
-    let incomplete = ValidateError::Incomplete;
-    let storage_bytes = size("storage.size", &spec.storage.size)?;
-    let quota_bytes = size("quota", &spec.quota)?;
-    if quota_bytes < QUOTA_MIN_BYTES {
-        return Err(ValidateError::QuotaTooSmall(spec.quota.0.clone()));
-    }
-    if quota_bytes >= storage_bytes {
-        return Err(ValidateError::QuotaOverVolume {
-            quota: spec.quota.0.clone(),
-            volume: spec.storage.size.0.clone(),
-        });
-    }
-    let name = cluster.meta().name.clone().ok_or(incomplete("name"))?;
+    let name = cluster.meta().name.clone().ok_or(Incomplete("name"))?;
     let image = spec.image.clone().unwrap_or_else(|| {
         format!(
             "{}:{}",
             settings.store_repository,
-            spec.version.as_deref().unwrap_or("latest")
+            spec.version
+                .as_deref()
+                .unwrap_or("latest")
+                .trim_start_matches('v')
         )
     });
-    let backup = spec.backup.as_ref().map(|b| backup(b, &name)).transpose()?;
-    if let Some(PvcTarget { size: Some(q), .. }) = backup.as_ref().and_then(|b| b.make.as_ref()) {
-        size("backup.storage.pvc.size", q)?;
-    }
+    let backup = spec.backup.as_ref().map(|b| backup(b, &name));
+    let mut invalid = Vec::from_iter(backup.as_ref().and_then(|b| b.schedule_error.clone()));
+    let mut size = |field: &str, size| {
+        quantity::bytes(size)
+            .map_err(|error| invalid.push(format!("{field}: {error}")))
+            .ok()
+    };
     let defrag = &spec.defragmentation;
     Ok(Desired {
-        namespace: cluster.namespace().ok_or(incomplete("namespace"))?,
-        uid: cluster.uid().ok_or(incomplete("uid"))?,
+        namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
+        uid: cluster.uid().ok_or(Incomplete("uid"))?,
         generation: cluster.meta().generation,
         created: cluster
             .creation_timestamp()
-            .ok_or(incomplete("creationTimestamp"))?
+            .ok_or(Incomplete("creationTimestamp"))?
             .0
             .as_second(),
-        owner: cluster.controller_owner_ref(&()).ok_or(incomplete("uid"))?,
+        owner: cluster.controller_owner_ref(&()).ok_or(Incomplete("uid"))?,
         reference: cluster.object_ref(&()),
         name,
         replicas: spec.replicas,
         image,
         pull_policy: spec.image_pull_policy.as_str(),
         storage: spec.storage.clone(),
-        storage_bytes,
-        quota_bytes,
-        resources: spec.resources.as_ref().map(requirements),
+        storage_bytes: size("storage.size", &spec.storage.size).unwrap_or(0),
+        quota_bytes: size("quota", &spec.quota).unwrap_or(0),
+        quota_is_default: spec.quota.0 == DEFAULT_QUOTA,
+        pod: pod_settings(spec, settings),
         compaction: spec.compaction.clone(),
         backup,
         defragmentation: DesiredDefragmentation {
             automatic: defrag.mode == DefragmentationMode::Automatic,
-            min_bytes: size("defragmentation.minSize", &defrag.min_size)?,
+            min_bytes: size("defragmentation.minSize", &defrag.min_size).unwrap_or(i64::MAX),
             min_free_percent: i64::from(defrag.min_free_ratio_percent),
             min_interval_secs: i64::from(defrag.min_interval_seconds),
         },
         restore: spec.bootstrap.as_ref().map(|b| b.restore.clone()),
-        security: spec.security.clone(),
         paused: spec.paused,
         settings: settings.clone(),
+        findings: invalid.into_iter().map(Wait::InvalidSpec).collect(),
     })
+}
+
+/// The claim that holds a cluster's data.
+pub fn data_claim(cluster_name: &str) -> String {
+    format!("data-{cluster_name}-0")
 }
 
 /// The claim a cluster's backups go to.
@@ -202,24 +203,45 @@ pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
         .unwrap_or_else(|| format!("{cluster_name}-backup"))
 }
 
-fn size(field: &'static str, quantity: &Quantity) -> Result<i64, ValidateError> {
-    quantity::bytes(quantity).map_err(|source| ValidateError::Size { field, source })
+/// An empty list means the same as none, and must not replace a pod.
+fn pod_settings(spec: &StoreClusterSpec, settings: &Settings) -> PodSettings {
+    let by_default = settings
+        .pull_secrets
+        .iter()
+        .cloned()
+        .map(|name| LocalObjectReference { name });
+    PodSettings {
+        security: spec.security.clone(),
+        resources: spec.resources.as_ref().map(requirements),
+        image_pull_secrets: spec
+            .image_pull_secrets
+            .clone()
+            .unwrap_or_else(|| by_default.collect()),
+        node_selector: spec.node_selector.clone().unwrap_or_default(),
+        tolerations: spec.tolerations.clone().unwrap_or_default(),
+        affinity: spec.affinity.clone().unwrap_or_default(),
+        topology_spread_constraints: spec.topology_spread_constraints.clone().unwrap_or_default(),
+        priority_class_name: spec.priority_class_name.clone().unwrap_or_default(),
+    }
 }
 
-fn backup(spec: &BackupSpec, name: &str) -> Result<DesiredBackup, ValidateError> {
-    let schedule = match &spec.schedule {
-        Some(text) => Some(Schedule::parse(text, spec.time_zone.as_deref())?),
-        None => None,
-    };
+fn backup(spec: &BackupSpec, name: &str) -> DesiredBackup {
+    let parse = |text| Schedule::parse(text, spec.time_zone.as_deref());
+    let schedule = spec.schedule.as_deref().map(parse).transpose();
     let target = &spec.storage.pvc;
-    Ok(DesiredBackup {
-        schedule,
+    DesiredBackup {
+        schedule_error: schedule
+            .as_ref()
+            .err()
+            .map(|error| format!("backup.schedule: {error}")),
+        schedule: schedule.unwrap_or_default(),
+        resources: spec.resources.as_ref().map(requirements),
         suspend: spec.suspend,
         keep: usize::try_from(spec.retention.count).unwrap_or(1).max(1),
         deadline_secs: i64::from(spec.deadline_seconds),
         claim: backup_claim(name, target),
         make: target.size.is_some().then(|| target.clone()),
-    })
+    }
 }
 
 fn requirements(resources: &Resources) -> ResourceRequirements {

@@ -5,7 +5,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// The store answers and every part of the spec is in force.
+/// Clients are served. Whether the whole spec is in force is for Progressing to say.
 pub const READY: &str = "Ready";
 /// The operator is changing something, or waits for a change to land.
 pub const PROGRESSING: &str = "Progressing";
@@ -24,9 +24,8 @@ pub mod reason {
     pub const STORE_UNREACHABLE: &str = "StoreUnreachable";
     pub const UP_TO_DATE: &str = "UpToDate";
     pub const AS_EXPECTED: &str = "AsExpected";
-    pub const PAUSED: &str = "Paused";
     pub const INVALID_SPEC: &str = "InvalidSpec";
-    pub const REPLICAS_NOT_SUPPORTED: &str = "ReplicasNotSupported";
+    pub const INVALID_SCHEDULE: &str = "InvalidSchedule";
     pub const ALARM_RAISED: &str = "AlarmRaised";
     pub const QUOTA_REACHED: &str = "QuotaReached";
     pub const SPACE_AVAILABLE: &str = "SpaceAvailable";

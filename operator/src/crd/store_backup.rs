@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
     printcolumn(name = "Succeeded", type_ = "string", json_path = ".status.conditions[?(@.type=='Succeeded')].status"),
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type=='Succeeded')].reason"),
     printcolumn(name = "Revision", type_ = "integer", json_path = ".status.revision"),
-    printcolumn(name = "Size", type_ = "integer", json_path = ".status.sizeBytes"),
+    printcolumn(name = "Size", type_ = "string", json_path = ".status.size"),
     printcolumn(name = "Completed", type_ = "date", json_path = ".status.completionTime"),
     printcolumn(name = "Path", type_ = "string", json_path = ".status.location.path", priority = 1),
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message", priority = 1),
@@ -98,6 +98,10 @@ pub struct StoreBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
 
+    /// Size of the file as people read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<String>,
+
     /// SHA-256 of the whole file, hexadecimal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
@@ -105,6 +109,12 @@ pub struct StoreBackupStatus {
     /// Where the file is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<BackupLocation>,
+
+    /// User, placement and resources of the pod that wrote the file, kept for the pod that removes
+    /// it when the StoreCluster is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::record_schema")]
+    pub pod_settings: Option<serde_json::Value>,
 
     /// One sentence for people: what it waits for, or why it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

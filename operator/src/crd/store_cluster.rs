@@ -10,13 +10,39 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::{
+    Affinity, LocalObjectReference, Toleration, TopologySpreadConstraint,
+};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{quantities_schema, size_schema};
+use super::{StoreClusterStatus, quantities_schema, size_rule, size_schema};
+
+/// The quota of a StoreCluster that names none.
+pub const DEFAULT_QUOTA: &str = "2Gi";
+
+/// Files belong to the user that wrote them. A store that is down may change its user, since that
+/// is how a wrong one is corrected.
+const USER_RULE: &str = "(has(oldSelf.status) && oldSelf.status.readyReplicas == 0) || \
+    (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && \
+    (has(self.spec.security.user) && self.spec.security.user == 'Platform') == \
+    (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))";
+
+/// Ties the retention of a compaction to its mode, unless `exempt` holds. It is used once for new
+/// objects and once for changed values, so that a stored object that breaks it stays writable.
+fn retention_rule(exempt: &str) -> kube::core::Rule {
+    kube::core::Rule::new(format!(
+        "!has(self.spec.compaction) || {exempt} || (self.spec.compaction.mode == 'Revision' ? \
+         self.spec.compaction.retention.matches('^[0-9]+$') : \
+         self.spec.compaction.retention.matches('^([0-9]{{1,3}}|([0-9]+([.][0-9]+)?[smh])+)$'))"
+    ))
+    .message(
+        "spec.compaction.retention must be a number in mode Revision, \
+         and a duration such as 30m or 1h30m in mode Periodic",
+    )
+}
 
 /// What a StoreCluster should be.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,16 +60,20 @@ use super::{quantities_schema, size_schema};
     doc = "A store that speaks etcd's v3 API, kept running, backed up, defragmented and within quota.",
     validation = Rule::new("self.metadata.name.size() <= 40").message("metadata.name must be no longer than 40 characters, since the names of pods and backups are made from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')").message("metadata.name must be a DNS label that begins with a letter, since Services are named after it"),
+    validation = Rule::new(USER_RULE).message("spec.security.runAsUser and spec.security.user must not change, since the store's files belong to that user"),
+    validation = retention_rule("has(self.status)"),
+    validation = retention_rule("(has(oldSelf.spec.compaction) && oldSelf.spec.compaction == self.spec.compaction)"),
+    scale(spec_replicas_path = ".spec.replicas", status_replicas_path = ".status.replicas", label_selector_path = ".status.selector"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type=='Ready')].status"),
     printcolumn(name = "Status", type_ = "string", json_path = ".status.message"),
-    printcolumn(name = "Members", type_ = "integer", json_path = ".status.readyReplicas"),
+    printcolumn(name = "Members", type_ = "string", json_path = ".status.columns.members"),
     printcolumn(name = "Desired", type_ = "integer", json_path = ".spec.replicas", priority = 1),
     printcolumn(name = "Leader", type_ = "string", json_path = ".status.leader", priority = 1),
-    printcolumn(name = "Version", type_ = "string", json_path = ".status.version"),
+    printcolumn(name = "Version", type_ = "string", json_path = ".status.columns.release"),
     printcolumn(name = "Last-Backup", type_ = "date", json_path = ".status.lastBackup.time"),
     printcolumn(name = "Next-Backup", type_ = "string", json_path = ".status.nextBackupTime", priority = 1),
-    printcolumn(name = "DB-Size", type_ = "string", json_path = ".status.sizes.dbSize", priority = 1),
-    printcolumn(name = "Quota", type_ = "string", json_path = ".spec.quota", priority = 1),
+    printcolumn(name = "DB-Size", type_ = "string", json_path = ".status.columns.dbSize", priority = 1),
+    printcolumn(name = "Quota", type_ = "string", json_path = ".status.columns.quota", priority = 1),
     printcolumn(name = "No-Space", type_ = "string", json_path = ".status.conditions[?(@.type=='NoSpace')].status", priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
@@ -54,18 +84,16 @@ use super::{quantities_schema, size_schema};
 )]
 pub struct StoreClusterSpec {
     /// Number of voting members. Only 1 is served for now; more is answered with the condition
-    /// Ready=False, reason ReplicasNotSupported.
+    /// Degraded, reason ReplicasNotSupported, and a store that runs keeps its one member.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 1, max = 7))]
     #[x_kube(validation = Rule::new("self % 2 == 1").message("must be odd, since an even member adds a way to fail and no tolerance"))]
     pub replicas: i32,
 
-    /// Version of the store to run. Names the image's tag unless `image` is set.
+    /// Version of the store to run. Without a leading `v` it is the image's tag, unless `image` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(
-        length(max = 64),
-        regex(pattern = r"^[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?$")
-    )]
+    #[schemars(length(max = 64))]
+    #[x_kube(validation = Rule::new("self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')").message("must be a version such as 0.1.0; for any other tag set image"))]
     pub version: Option<String>,
 
     /// Image of the store, in place of the operator's default repository and `version`.
@@ -77,17 +105,44 @@ pub struct StoreClusterSpec {
     #[serde(default)]
     pub image_pull_policy: ImagePullPolicy,
 
+    /// Secrets for pulling the images of all pods of this store, in place of the operator's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_pull_secrets: Option<Vec<LocalObjectReference>>,
+
     /// The volume of each member.
     pub storage: StorageSpec,
 
-    /// Size of the database from which on the store refuses writes (NOSPACE).
+    /// Size of the database from which on the store refuses writes (NOSPACE). It must be smaller
+    /// than the volume; on a volume too small for the default, 60% of the volume is in force.
     #[serde(default = "default_quota")]
     #[schemars(schema_with = "size_schema")]
+    #[x_kube(validation = size_rule(">"))]
     pub quota: Quantity,
 
     /// CPU and memory of the store's container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
+
+    /// Labels a node must have to run any pod of this store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_selector: Option<BTreeMap<String, String>>,
+
+    /// Taints that all pods of this store tolerate, as in a pod's spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tolerations: Option<Vec<Toleration>>,
+
+    /// Affinity of members, as in a pod's spec. Pods of backups follow its node affinity only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Affinity>,
+
+    /// How members are spread, as in a pod's spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
+
+    /// PriorityClass of all pods of this store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub priority_class_name: Option<String>,
 
     /// Compaction by the store itself. Leave it out under a kube-apiserver, which compacts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,7 +175,7 @@ fn default_replicas() -> i32 {
 }
 
 fn default_quota() -> Quantity {
-    Quantity("2Gi".to_owned())
+    Quantity(DEFAULT_QUOTA.to_owned())
 }
 
 /// When the kubelet pulls an image.
@@ -151,7 +206,7 @@ impl ImagePullPolicy {
 pub struct StorageSpec {
     /// Size of the volume. May grow when the StorageClass can expand volumes; may not shrink.
     #[schemars(schema_with = "size_schema")]
-    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0").message("must not shrink"))]
+    #[x_kube(validation = size_rule(">"), validation = Rule::new("!isQuantity(string(self)) || quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0").message("must not shrink"))]
     pub size: Quantity,
 
     /// StorageClass of the volume; the cluster's default when left out. Immutable.
@@ -195,8 +250,9 @@ pub struct Resources {
 pub struct CompactionSpec {
     /// By age or by number of revisions.
     pub mode: CompactionMode,
-    /// How much history stays: a duration such as `1h`, or a number of revisions.
-    #[schemars(length(min = 1, max = 16), regex(pattern = r"^[0-9]+(s|m|h)?$"))]
+    /// How much history stays: a number of revisions, or in mode Periodic a duration such as
+    /// `1h30m`, where a number below 1000 without a unit means hours.
+    #[schemars(length(min = 1, max = 16))]
     pub retention: String,
 }
 
@@ -224,7 +280,7 @@ pub struct BackupSpec {
     /// Without it only StoreBackups made by hand are taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
-    #[x_kube(validation = Rule::new("self.startsWith('@') || self.split(' ').filter(f, f != '').size() == 5").message("must have five cron fields or begin with @"))]
+    #[x_kube(validation = Rule::new("self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')").message("must have five cron fields or begin with @; a time zone belongs in timeZone"))]
     pub schedule: Option<String>,
 
     /// IANA name of the time zone the schedule is read in; UTC when left out.
@@ -242,6 +298,11 @@ pub struct BackupSpec {
 
     /// Where backups are kept.
     pub storage: BackupStorage,
+
+    /// CPU and memory of the pods that write and remove backups. If left out: the store's limits,
+    /// and its requests up to 100m and 128Mi.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
 
     /// Seconds after which a backup that has not ended is given up.
     #[serde(default = "default_backup_deadline")]
@@ -297,9 +358,10 @@ pub struct PvcTarget {
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: Option<String>,
 
-    /// Size of the claim the operator makes. It outlives the StoreCluster.
+    /// Size of the claim the operator makes. The claim grows with it, never shrinks, and outlives the StoreCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "size_schema")]
+    #[x_kube(validation = size_rule(">"))]
     pub size: Option<Quantity>,
 
     /// StorageClass of the claim the operator makes.
@@ -320,6 +382,7 @@ pub struct DefragmentationSpec {
     /// Size of the database below which it is left alone.
     #[serde(default = "default_min_size")]
     #[schemars(schema_with = "size_schema")]
+    #[x_kube(validation = size_rule(">="))]
     pub min_size: Quantity,
 
     /// Free share of the database below which it is left alone.
@@ -403,7 +466,12 @@ pub struct BackupRef {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSecurity {
-    /// User the processes run as.
+    /// Fixed, if left out: `runAsUser` and `fsGroup` hold. Platform: pods name no user or group,
+    /// for platforms that assign them, such as OpenShift.
+    #[serde(default, skip_serializing_if = "PodUser::is_fixed")]
+    pub user: PodUser,
+
+    /// User the processes run as. It cannot change while the store is ready.
     #[serde(default = "default_user")]
     #[schemars(range(min = 1, max = 2_147_483_647_i64))]
     pub run_as_user: i64,
@@ -414,6 +482,20 @@ pub struct PodSecurity {
     pub fs_group: i64,
 }
 
+/// Where the user of the pods comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum PodUser {
+    #[default]
+    Fixed,
+    Platform,
+}
+
+impl PodUser {
+    pub fn is_fixed(&self) -> bool {
+        *self == Self::Fixed
+    }
+}
+
 fn default_user() -> i64 {
     65532
 }
@@ -421,148 +503,9 @@ fn default_user() -> i64 {
 impl Default for PodSecurity {
     fn default() -> Self {
         Self {
+            user: PodUser::Fixed,
             run_as_user: default_user(),
             fs_group: default_user(),
         }
     }
-}
-
-/// What the operator last saw of a StoreCluster. Everything but the history of the last backup and
-/// defragmentation can be computed again.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct StoreClusterStatus {
-    /// Generation of the spec this status speaks of.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub observed_generation: Option<i64>,
-
-    /// Ready, Progressing, BackupReady, NoSpace, Degraded.
-    #[serde(default)]
-    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
-    pub conditions: Vec<Condition>,
-
-    /// One sentence for people; programs read the conditions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
-
-    /// Voting members that answer.
-    #[serde(default)]
-    pub ready_replicas: i32,
-
-    /// URL clients use inside the cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<String>,
-
-    /// The store's cluster ID, hexadecimal. Once set, the operator never lets a blank volume start.
-    #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
-
-    /// The member's ID, hexadecimal.
-    #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
-    pub member_id: Option<String>,
-
-    /// Name of the leading member.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub leader: Option<String>,
-
-    /// API version the store reports.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
-
-    /// Image the member runs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-
-    /// Alarms raised, such as NOSPACE.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-kubernetes-list-type" = "set"))]
-    pub alarms: Vec<String>,
-
-    /// Sizes of the database, refreshed when they change noticeably; the metrics are exact.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sizes: Option<StoreSizes>,
-
-    /// The defragmentation that ended last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_defragmentation: Option<LastDefragmentation>,
-
-    /// Defragmentations that failed since the last one that succeeded.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub defragmentation_failures: i32,
-
-    /// When a defragmentation was last begun.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_defragmentation_attempt_time: Option<Time>,
-
-    /// The newest backup that succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_backup: Option<LastBackup>,
-
-    /// The moment of the schedule that was last acted on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_schedule_time: Option<Time>,
-
-    /// When the next scheduled backup begins.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next_backup_time: Option<Time>,
-
-    /// What the store was restored from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restore: Option<RestoreStatus>,
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-fn is_zero(n: &i32) -> bool {
-    *n == 0
-}
-
-/// Sizes of the database in bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct StoreSizes {
-    /// Bytes the database occupies; the quota is measured against it.
-    pub db_size: i64,
-    /// Bytes of it that hold live data.
-    pub db_size_in_use: i64,
-    /// Quota the store reports.
-    pub quota: i64,
-}
-
-/// A defragmentation that ended.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct LastDefragmentation {
-    /// When it ended.
-    pub time: Time,
-    /// Size of the database before.
-    pub before_bytes: i64,
-    /// Size of the database after.
-    pub after_bytes: i64,
-}
-
-/// A backup that succeeded.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct LastBackup {
-    /// Name of the StoreBackup.
-    pub name: String,
-    /// When it ended.
-    pub time: Time,
-    /// Revision it holds.
-    pub revision: i64,
-}
-
-/// A restore that happened.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct RestoreStatus {
-    /// Name of the StoreBackup.
-    pub backup_name: String,
-    /// Revision of the backup, before it was raised.
-    pub backup_revision: i64,
-    /// When the restored store first answered.
-    pub time: Time,
 }

@@ -27,9 +27,15 @@ spec:
     - --file=/backup/11111111-2222-3333-4444-555555555555/sample-20260301000100.db
     command:
     - /agent/ballast-agent
-    image: ballast:0.1.0
-    imagePullPolicy: IfNotPresent
+    image: registry.example/ballast:1
+    imagePullPolicy: Always
     name: backup
+    resources:
+      limits:
+        memory: '536870912'
+      requests:
+        cpu: 100m
+        memory: '134217728'
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:
@@ -44,6 +50,8 @@ spec:
       name: agent
       readOnly: true
   enableServiceLinks: false
+  imagePullSecrets:
+  - name: registry
   initContainers:
   - args:
     - agent
@@ -54,25 +62,35 @@ spec:
     image: ballast-operator:0.1.0
     imagePullPolicy: IfNotPresent
     name: agent
+    resources:
+      limits:
+        memory: '536870912'
+      requests:
+        cpu: 100m
+        memory: '134217728'
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:
         drop:
         - ALL
       readOnlyRootFilesystem: true
+    terminationMessagePolicy: FallbackToLogsOnError
     volumeMounts:
     - mountPath: /agent
       name: agent
+  nodeSelector:
+    pool: control
+  priorityClassName: high
   restartPolicy: Never
   securityContext:
-    fsGroup: 65532
     fsGroupChangePolicy: OnRootMismatch
-    runAsGroup: 65532
     runAsNonRoot: true
-    runAsUser: 65532
     seccompProfile:
       type: RuntimeDefault
   terminationGracePeriodSeconds: 5
+  tolerations:
+  - key: control
+    operator: Exists
   volumes:
   - name: backup
     persistentVolumeClaim:

@@ -1,8 +1,6 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  annotations:
-    ballast.dev/spec-hash: 14f728436111b51e
   labels:
     app.kubernetes.io/component: backup
     app.kubernetes.io/instance: sample

@@ -1,8 +1,6 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  annotations:
-    ballast.dev/spec-hash: eb4e23965ed6351f
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample

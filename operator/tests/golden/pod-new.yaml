@@ -2,6 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
+    ballast.dev/needs-hash: ecaf25f4a7825612
     ballast.dev/spec-hash: 882e6ef2d2cd3374
   labels:
     app.kubernetes.io/component: store

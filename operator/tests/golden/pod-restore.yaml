@@ -2,15 +2,15 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: 18bd001875f54cf6
+    ballast.dev/restored-revision: '1000'
+    ballast.dev/spec-hash: c1f245bbc3d7ed97
   labels:
-    app.kubernetes.io/component: store
-    app.kubernetes.io/instance: sample
+    app.kubernetes.io/component: restore
     app.kubernetes.io/managed-by: ballast-operator
     app.kubernetes.io/name: ballast
     ballast.dev/cluster: sample
     ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
-  name: sample-0
+  name: sample-restore
   namespace: default
   ownerReferences:
   - apiVersion: ballast.dev/v1alpha1
@@ -19,94 +19,15 @@ metadata:
     name: sample
     uid: 11111111-2222-3333-4444-555555555555
 spec:
+  affinity:
+    podAntiAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/component: store
+        topologyKey: host
   automountServiceAccountToken: false
   containers:
-  - args:
-    - --name=sample-0
-    - --data-dir=/var/lib/ballast/data
-    - --listen-client-urls=http://0.0.0.0:2379
-    - --advertise-client-urls=http://sample-0.sample.default.svc:2379
-    - --listen-peer-urls=http://0.0.0.0:2380
-    - --initial-cluster-state=new
-    - --initial-advertise-peer-urls=http://sample-0.sample.default.svc:2380
-    - --initial-cluster=sample-0=http://sample-0.sample.default.svc:2380
-    - --initial-cluster-token=default-sample-11111111-2222-3333-4444-555555555555
-    - --quota-backend-bytes=1073741824
-    - --auto-defrag=off
-    - --auto-compaction-mode=periodic
-    - --auto-compaction-retention=1h
-    command:
-    - /usr/local/bin/ballast
-    image: registry.example/ballast:1
-    imagePullPolicy: Always
-    livenessProbe:
-      failureThreshold: 6
-      httpGet:
-        path: /livez
-        port: 2379
-        scheme: HTTP
-      periodSeconds: 10
-      timeoutSeconds: 5
-    name: store
-    ports:
-    - containerPort: 2379
-      name: client
-      protocol: TCP
-    - containerPort: 2380
-      name: peer
-      protocol: TCP
-    readinessProbe:
-      failureThreshold: 3
-      httpGet:
-        path: /readyz
-        port: 2379
-        scheme: HTTP
-      periodSeconds: 3
-      timeoutSeconds: 5
-    resources:
-      limits:
-        memory: 512Mi
-      requests:
-        cpu: 100m
-    securityContext:
-      allowPrivilegeEscalation: false
-      capabilities:
-        drop:
-        - ALL
-      readOnlyRootFilesystem: true
-    startupProbe:
-      failureThreshold: 900
-      httpGet:
-        path: /livez
-        port: 2379
-        scheme: HTTP
-      periodSeconds: 2
-      timeoutSeconds: 5
-    terminationMessagePolicy: FallbackToLogsOnError
-    volumeMounts:
-    - mountPath: /var/lib/ballast
-      name: data
-  enableServiceLinks: false
-  hostname: sample-0
-  initContainers:
-  - args:
-    - agent
-    - install
-    - --to=/agent/ballast-agent
-    command:
-    - /usr/local/bin/ballast-operator
-    image: ballast-operator:0.1.0
-    imagePullPolicy: IfNotPresent
-    name: agent
-    securityContext:
-      allowPrivilegeEscalation: false
-      capabilities:
-        drop:
-        - ALL
-      readOnlyRootFilesystem: true
-    volumeMounts:
-    - mountPath: /agent
-      name: agent
   - args:
     - agent
     - restore
@@ -114,6 +35,7 @@ spec:
     - --snapshot=/backup/uid-of-old/before-1234.db
     - --sha256=00ff
     - --data-dir=/var/lib/ballast/data
+    - --mark=11111111-2222-3333-4444-555555555555/00ff
     - --
     - --name=sample-0
     - --bump-revision=1000000000
@@ -126,6 +48,11 @@ spec:
     image: registry.example/ballast:1
     imagePullPolicy: Always
     name: restore
+    resources:
+      limits:
+        memory: 512Mi
+      requests:
+        cpu: '2'
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:
@@ -142,17 +69,51 @@ spec:
     - mountPath: /agent
       name: agent
       readOnly: true
-  restartPolicy: Always
+  enableServiceLinks: false
+  imagePullSecrets:
+  - name: registry
+  initContainers:
+  - args:
+    - agent
+    - install
+    - --to=/agent/ballast-agent
+    command:
+    - /usr/local/bin/ballast-operator
+    image: ballast-operator:0.1.0
+    imagePullPolicy: IfNotPresent
+    name: agent
+    resources:
+      limits:
+        memory: 512Mi
+      requests:
+        cpu: '2'
+    securityContext:
+      allowPrivilegeEscalation: false
+      capabilities:
+        drop:
+        - ALL
+      readOnlyRootFilesystem: true
+    terminationMessagePolicy: FallbackToLogsOnError
+    volumeMounts:
+    - mountPath: /agent
+      name: agent
+  nodeSelector:
+    pool: control
+  priorityClassName: high
+  restartPolicy: OnFailure
   securityContext:
-    fsGroup: 2000
     fsGroupChangePolicy: OnRootMismatch
-    runAsGroup: 2000
     runAsNonRoot: true
-    runAsUser: 1000
     seccompProfile:
       type: RuntimeDefault
-  subdomain: sample
-  terminationGracePeriodSeconds: 30
+  terminationGracePeriodSeconds: 5
+  tolerations:
+  - key: control
+    operator: Exists
+  topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: zone
+    whenUnsatisfiable: ScheduleAnyway
   volumes:
   - name: data
     persistentVolumeClaim:

@@ -32,7 +32,7 @@ spec:
     - mountPath: /backup
       name: backup
   enableServiceLinks: false
-  restartPolicy: Never
+  restartPolicy: OnFailure
   securityContext:
     fsGroup: 65532
     fsGroupChangePolicy: OnRootMismatch

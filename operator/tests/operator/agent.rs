@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use ballast_operator::agent::{AgentCommand, AgentError, run};
 use ballast_operator::backup::plan::BackupReport;
@@ -29,14 +30,20 @@ impl Beside {
     }
 
     fn store_does(&self, script: &str) {
-        let path = self.path("ballast");
+        let path = self.path("script");
         let here = self.folder.path().display();
         fs::write(
             &path,
             format!("#!/bin/sh\nset -e\ncd {here}\necho \"$@\" >> calls\n{script}"),
         )
         .unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        // Another process makes the executable: a file that this one has open for writing while
+        // a second test forks cannot be run ("text file busy").
+        let installed = Command::new("install")
+            .arg(path)
+            .arg(self.path("ballast"))
+            .status();
+        assert!(installed.unwrap().success());
     }
 
     fn calls(&self) -> String {
@@ -54,11 +61,16 @@ impl Beside {
     }
 
     fn restore(&self) -> Result<(), AgentError> {
+        self.restore_as(Some("first"))
+    }
+
+    fn restore_as(&self, mark: Option<&str>) -> Result<(), AgentError> {
         run(AgentCommand::Restore {
             ballast: self.path("ballast"),
             snapshot: self.path("snapshot"),
             sha256: hash(&fs::read(self.path("snapshot")).unwrap()),
             data_dir: self.path("data"),
+            mark: mark.map(str::to_owned),
             flags: vec!["--bump-revision=5".to_owned()],
         })
     }
@@ -99,6 +111,7 @@ fn a_backup_appears_under_its_name_only_when_it_is_whole_and_is_reported() {
     assert!(exists(&beside.path("backups/uid/b.db")));
     assert!(!exists(&beside.path("backups/uid/b.db.part")));
     assert!(beside.calls().contains("--endpoints=http://store:2379"));
+    assert_eq!(beside.calls().matches("snapshot status").count(), 1);
 }
 
 #[test]
@@ -142,7 +155,20 @@ fn a_restore_happens_once() {
 }
 
 #[test]
-fn an_interrupted_restore_begins_anew() {
+fn data_that_this_restore_did_not_write_is_refused_and_kept() {
+    for earlier in [None, Some("another")] {
+        let beside = Beside::new("mkdir \"$5\"; echo old > \"$5/db\"");
+        beside.restore_as(earlier).unwrap();
+        assert!(matches!(beside.restore(), Err(AgentError::NotEmpty(_))));
+        // A member's pod of 0.1.0 runs the restore, without a mark, at each of its starts.
+        beside.restore_as(None).unwrap();
+        assert_eq!(beside.calls().lines().count(), 1);
+        assert!(exists(&beside.path("data/db")));
+    }
+}
+
+#[test]
+fn an_interrupted_restore_begins_again() {
     let beside = Beside::new("mkdir \"$5\"; echo half > \"$5/half\"; exit 1");
     assert!(beside.restore().is_err());
     assert!(!exists(&beside.path("data")));
@@ -159,6 +185,7 @@ fn another_file_than_the_recorded_one_is_not_restored() {
         snapshot: beside.path("snapshot"),
         sha256: "00".to_owned(),
         data_dir: beside.path("data"),
+        mark: None,
         flags: Vec::new(),
     });
     assert!(matches!(error, Err(AgentError::OtherFile { .. })));

@@ -3,14 +3,14 @@
 
 use std::path::Path;
 
-use crate::support::{CREATED, NOW, UID, backup, cluster, desired, desired_with, settings};
+use crate::support::{CREATED, UID, backup, desired, desired_with, settings};
 use ballast_operator::backup::build::{build_backup_pod, build_remove_pod};
-use ballast_operator::backup::plan::View;
-use ballast_operator::cluster::apply::build_scheduled_backup;
-use ballast_operator::cluster::build::pod::{RestoreSource, Start, build_pod, pod_hash};
+use ballast_operator::cluster::build::backup::build_scheduled_backup;
+use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
+use ballast_operator::cluster::build::pod::{Start, build_pod, pod_hash};
 use ballast_operator::cluster::build::service::{build_client_service, build_peer_service};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
-use ballast_operator::crd::PodSecurity;
+use ballast_operator::cluster::validate::Desired;
 use serde::Serialize;
 use serde_json::json;
 
@@ -26,15 +26,36 @@ fn golden(name: &str, object: &impl Serialize) {
     assert_eq!(built, wanted, "{name} changed; UPDATE=1 rewrites it");
 }
 
-fn restore() -> Start {
-    Start::Restore(RestoreSource {
-        backup_name: "before".to_owned(),
+/// A store that sets all that its pods can be told.
+fn placed() -> Desired {
+    let members = json!({ "matchLabels": { "app.kubernetes.io/component": "store" } });
+    desired_with(json!({
+        "image": "registry.example/ballast:1",
+        "imagePullPolicy": "Always",
+        "imagePullSecrets": [{ "name": "registry" }],
+        "resources": { "requests": { "cpu": "2" }, "limits": { "memory": "512Mi" } },
+        "compaction": { "mode": "Periodic", "retention": "1h" },
+        "security": { "user": "Platform" },
+        "nodeSelector": { "pool": "control" },
+        "tolerations": [{ "key": "control", "operator": "Exists" }],
+        "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [
+            { "topologyKey": "host", "labelSelector": members },
+        ] } },
+        "topologySpreadConstraints": [
+            { "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway" },
+        ],
+        "priorityClassName": "high",
+    }))
+}
+
+fn restore() -> RestoreSource {
+    RestoreSource {
         claim: "old-backup".to_owned(),
         path: "uid-of-old/before-1234.db".to_owned(),
         sha256: "00ff".to_owned(),
         revision: 1000,
         bump_revision: 1_000_000_000,
-    })
+    }
 }
 
 #[test]
@@ -52,30 +73,33 @@ fn services_and_volumes_are_as_written_down() {
 #[test]
 fn pods_of_a_store_are_as_written_down() {
     golden("pod-new.yaml", &build_pod(&desired(), &Start::New));
-    let d = desired_with(json!({
-        "image": "registry.example/ballast:1",
-        "imagePullPolicy": "Always",
-        "resources": { "requests": { "cpu": "100m" }, "limits": { "memory": "512Mi" } },
-        "compaction": { "mode": "Periodic", "retention": "1h" },
-        "security": { "runAsUser": 1000, "fsGroup": 2000 },
-    }));
-    golden("pod-restore.yaml", &build_pod(&d, &restore()));
+    golden("pod-placed.yaml", &build_pod(&placed(), &Start::Existing));
+    golden(
+        "pod-restore.yaml",
+        &build_restore_pod(&placed(), &restore()),
+    );
+    let smaller = desired_with(json!({ "resources": { "requests": { "cpu": "500m" } } }));
+    let mut member = build_pod(&smaller, &Start::Existing);
+    member.spec.as_mut().unwrap().node_name = Some("node-1".to_owned());
+    golden("pod-check.yaml", &build_check_pod(&placed(), &member));
 }
 
 #[test]
 fn pods_of_a_backup_are_as_written_down() {
     let backup = backup("sample-20260301000100", UID, None);
     let location = backup.status.as_ref().unwrap().location.clone().unwrap();
-    let view = View {
-        now: NOW,
-        namespace: "default".to_owned(),
-        backup: backup.clone(),
-        cluster: Some(cluster()),
-        pod: None,
-        others: Vec::new(),
-    };
-    golden("backup-pod.yaml", &build_backup_pod(&view, &settings()));
-    let remove = build_remove_pod(&backup, &location, &PodSecurity::default(), &settings());
+    golden(
+        "backup-pod.yaml",
+        &build_backup_pod(&backup, &location, &placed()),
+    );
+    let name = "sample-20260301000100-remove".to_owned();
+    let remove = build_remove_pod(
+        &backup,
+        name,
+        &location,
+        &desired().backup_pod(),
+        &settings(),
+    );
     golden("remove-pod.yaml", &remove);
     let due = build_scheduled_backup(&desired(), "sample-20260301000100", CREATED + 60);
     golden("scheduled-backup.yaml", &due);
@@ -86,7 +110,6 @@ fn how_a_pod_began_is_no_reason_to_replace_it() {
     let d = desired();
     let hash = |start: &Start| build_pod(&d, start).metadata.annotations.unwrap();
     assert_eq!(hash(&Start::New), hash(&Start::Existing));
-    assert_eq!(hash(&restore()), hash(&Start::Existing));
 }
 
 #[test]

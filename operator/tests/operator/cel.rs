@@ -8,12 +8,23 @@ fn refusal(cluster: &StoreCluster) -> Option<String> {
     cluster.validate_cel().err().map(|e| e.to_string())
 }
 
+fn compaction(mode: &str, retention: &str) -> Value {
+    json!({ "compaction": { "mode": mode, "retention": retention } })
+}
+
 #[test]
 fn the_sample_and_its_like_are_taken() {
     for change in [
         json!({}),
         json!({ "version": null, "image": "x" }),
         json!({ "replicas": 3 }),
+        json!({ "version": "v0.1.0" }),
+        json!({ "storage": { "size": "0.5Gi" }, "quota": "1e8" }),
+        json!({ "defragmentation": { "minSize": 0 } }),
+        json!({ "backup": { "schedule": " 0\t3 ? * 1\n" } }),
+        compaction("Periodic", "1h30m"),
+        compaction("Periodic", "24"),
+        compaction("Revision", "1000"),
         json!({ "backup": { "schedule": "0 3 * * *" } }),
         json!({ "backup": { "storage": { "pvc": { "size": null, "claimName": "mine" } } } }),
         json!({ "backup": null }),
@@ -27,6 +38,12 @@ fn what_makes_no_sense_is_refused_with_a_sentence() {
     for (change, words) in [
         (json!({ "version": null }), "must set version or image"),
         (json!({ "replicas": 2 }), "must be odd"),
+        (json!({ "version": "latest" }), "such as 0.1.0"),
+        (json!({ "quota": "512MB" }), "such as 8Gi"),
+        (json!({ "storage": { "size": "8gi" } }), "such as 8Gi"),
+        (json!({ "storage": { "size": "0" } }), "positive size"),
+        (compaction("Revision", "1h"), "a number in mode Revision"),
+        (compaction("Periodic", "1000"), "a duration such as"),
         (
             json!({ "backup": { "schedule": "0 3 * *" } }),
             "must have five cron fields",
@@ -70,7 +87,17 @@ fn names_that_cannot_name_a_service_are_refused() {
 fn what_cannot_change_is_held() {
     let restore = json!({ "bootstrap": { "restore": { "backupRef": { "name": "b" } } } });
     let class = json!({ "storage": { "storageClassName": "fast" } });
-    let rows: [(Value, Value, Option<&str>); 9] = [
+    let rows: [(Value, Value, Option<&str>); _] = [
+        (
+            json!({}),
+            json!({ "security": { "runAsUser": 7 } }),
+            Some("must not change"),
+        ),
+        (
+            json!({}),
+            json!({ "security": { "user": "Platform" } }),
+            Some("must not change"),
+        ),
         (json!({}), json!({ "storage": { "size": "8Gi" } }), None),
         (json!({}), json!({ "storage": { "size": "4096Mi" } }), None),
         (
@@ -132,4 +159,22 @@ fn a_backups_spec_is_fixed_and_its_status_is_not() {
     other.spec.cluster_ref.name = "another".to_owned();
     let said = other.validate_cel_update(&old).unwrap_err().to_string();
     assert!(said.contains("must not change"), "{said}");
+}
+
+#[test]
+fn a_stored_mistake_can_be_kept_or_corrected_but_not_made() {
+    let update = |old: Value, new: Value, ready: i32| {
+        let [old, new] = [old, new].map(|change| StoreCluster {
+            status: serde_json::from_value(json!({ "readyReplicas": ready })).unwrap(),
+            ..cluster_with(change)
+        });
+        new.validate_cel_update(&old).is_ok()
+    };
+    let wrong = || compaction("Periodic", "1000");
+    assert!(update(wrong(), wrong(), 1));
+    assert!(update(wrong(), compaction("Revision", "1000"), 1));
+    assert!(!update(json!({}), wrong(), 1));
+    let user = || json!({ "security": { "runAsUser": 7 } });
+    assert!(update(user(), json!({}), 0));
+    assert!(!update(user(), json!({}), 1));
 }

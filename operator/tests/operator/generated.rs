@@ -78,7 +78,11 @@ fn crds_hold_to_the_api_conventions() {
             let property = path.rsplit('.').next().unwrap_or_default();
             assert_ne!(node["type"], "number", "{name}{path}: no floats");
             let bounded = node["maxLength"].is_u64() || node["enum"].is_array();
-            if node["type"] == "string" && path.starts_with(".spec") && property != "*" {
+            let of_a_pod = path
+                .split('.')
+                .any(|part| crdgen::POD_FIELDS.contains(&part));
+            if node["type"] == "string" && !of_a_pod && path.starts_with(".spec") && property != "*"
+            {
                 assert!(bounded, "{name}{path} has no bound");
             }
         });

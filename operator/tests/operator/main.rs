@@ -4,10 +4,15 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod agent;
+mod backups;
 mod build_golden;
 mod cel;
+mod edits;
 mod generated;
 mod leader;
 mod plan;
+mod process;
 mod reconcile;
+mod released;
+mod restores;
 mod support;

@@ -2,9 +2,12 @@
 
 use crate::support::{CREATED, NOW, UID, backup, desired, desired_with, healthy, report};
 use ballast_operator::clock;
-use ballast_operator::cluster::build::pod::{RestoreSource, Start};
+use ballast_operator::cluster::build::helper::RestoreSource;
+use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::observe::{Observed, StoreView};
-use ballast_operator::cluster::plan::{DefragCause, PodFault, ServiceKind, Step, Wait, plan};
+use ballast_operator::cluster::plan::{
+    Attempt, DefragCause, PodFault, ServiceKind, Step, Wait, plan,
+};
 use ballast_operator::cluster::validate::Desired;
 use ballast_operator::crd::LastDefragmentation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
@@ -86,7 +89,7 @@ fn more_than_one_replica_is_answered_with_a_sentence_and_nothing_else() {
 
 #[test]
 fn an_object_that_is_being_deleted_is_waited_for_and_never_acted_on() {
-    let d = desired();
+    let d = desired_with(json!({ "backup": null }));
     let deleted = |change: fn(&mut Observed)| waits(&step(&d, change));
     assert_eq!(
         deleted(|o| o.pod.as_mut().unwrap().metadata.deletion_timestamp = Some(gone())),
@@ -94,7 +97,7 @@ fn an_object_that_is_being_deleted_is_waited_for_and_never_acted_on() {
     );
     assert_eq!(
         deleted(|o| o.volume.as_mut().unwrap().metadata.deletion_timestamp = Some(gone())),
-        "ObjectTerminating"
+        "VolumeTerminating"
     );
     assert_eq!(
         deleted(|o| o.peer_service.as_mut().unwrap().metadata.deletion_timestamp = Some(gone())),
@@ -167,7 +170,7 @@ fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
         Step::DeletePod(PodFault::OutOfDate)
     );
     observed.backups = vec![backup("sample-1", UID, None)];
-    assert_eq!(plan(&newer, &observed).step, Step::Idle);
+    assert_eq!(waits(&plan(&newer, &observed).step), "WaitingForBackup");
     observed
         .pod
         .as_mut()
@@ -312,13 +315,14 @@ fn defragmentation_follows_its_rule() {
             o.store = StoreView::Up(ballast_operator::store_client::StoreReport {
                 db_size: size,
                 db_size_in_use: in_use,
-                no_space,
+                no_space_members: Vec::from_iter(no_space.then_some(1)),
                 ..report()
             });
             o.history.last_defragmentation = ended.map(|ago| LastDefragmentation {
                 time: clock::at(NOW - ago),
                 before_bytes: 0,
                 after_bytes: 0,
+                in_use_bytes: None,
             });
             o.history.defragmentation_failures = failures;
             o.history.last_defragmentation_attempt_time =
@@ -481,7 +485,6 @@ fn a_new_store_waits_for_the_backup_it_is_restored_from() {
         assert_eq!(waits(&step), "RestoreSourceNotReady", "{outcome:?}");
     }
     let source = RestoreSource {
-        backup_name: "b".to_owned(),
         claim: "sample-backup".to_owned(),
         path: format!("{UID}/b.db"),
         sha256: "00ff".to_owned(),
@@ -490,7 +493,7 @@ fn a_new_store_waits_for_the_backup_it_is_restored_from() {
     };
     assert_eq!(
         new(|o| o.restore_backup = Some(backup("b", UID, Some(true)))),
-        Step::CreatePod(Start::Restore(source))
+        Step::RestorePod(source)
     );
     assert_eq!(
         step(&d, |o| o.pod = None),
@@ -509,13 +512,51 @@ fn a_service_that_somebody_changed_is_put_right() {
 }
 
 #[test]
-fn a_volume_grows_last_of_all() {
+fn a_refused_step_waits_out_its_pause_and_lets_others_pass() {
     let larger = desired_with(json!({ "storage": { "size": "8Gi" } }));
     let mut observed = healthy(&desired());
-    assert_eq!(plan(&larger, &observed).step, Step::UpdateVolume);
-    observed.now = CREATED + 120;
-    assert!(matches!(
-        plan(&larger, &observed).step,
-        Step::CreateBackup { .. }
-    ));
+    observed.attempts = vec![Attempt {
+        step: Step::UpdateVolume,
+        count: 5,
+        not_before: NOW + 80,
+        refusal: Some("cannot expand".to_owned()),
+    }];
+    for (later, want) in [(0, "Idle"), (30, "CreateBackup"), (80, "UpdateVolume")] {
+        observed.now = NOW + later;
+        assert_eq!(plan(&larger, &observed).step.name(), want);
+    }
+}
+
+#[test]
+fn what_only_a_person_can_end_is_not_polled() {
+    for change in [json!({ "paused": true }), json!({ "replicas": 3 })] {
+        let d = desired_with(change);
+        assert_eq!(plan(&d, &healthy(&d)).again_secs, 30);
+    }
+}
+
+#[test]
+fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another() {
+    let d = desired_with(json!({ "defragmentation": { "minFreeRatioPercent": 20 } }));
+    // Live data of the 200 MiB, seconds since the last attempt, and the step.
+    for (live_mib, attempted, want) in [
+        (120, 5000, "Idle"),
+        (60, 5000, "Defragment"),
+        (60, 30, "Idle"),
+    ] {
+        let got = step(&d, |o| {
+            o.store = StoreView::Up(ballast_operator::store_client::StoreReport {
+                db_size_in_use: live_mib << 20,
+                ..report()
+            });
+            o.history.last_defragmentation_attempt_time = Some(clock::at(NOW - attempted));
+            o.history.last_defragmentation = Some(LastDefragmentation {
+                time: clock::at(NOW - 4000),
+                before_bytes: 500 << 20,
+                after_bytes: 200 << 20,
+                in_use_bytes: Some(120 << 20),
+            });
+        });
+        assert_eq!(got.name(), want, "{live_mib} MiB, {attempted} s");
+    }
 }

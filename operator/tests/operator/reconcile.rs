@@ -1,186 +1,16 @@
 //! Whole passes against an API server in memory and a store that says what the test wants.
 //! One scenario per test: what a user does, and what is there afterwards.
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
-use crate::support::fake_kube::FakeKube;
-use crate::support::{cluster_with, report, settings};
-use async_trait::async_trait;
-use ballast_operator::context::Context;
-use ballast_operator::crd::{StoreBackup, StoreCluster};
-use ballast_operator::events::Events;
-use ballast_operator::metrics::Metrics;
-use ballast_operator::store_client::{StoreClient, StoreError, StoreReport};
-use ballast_operator::{backup, cluster};
+use ballast_operator::cluster;
+use ballast_operator::crd::StoreCluster;
+use ballast_operator::store_client::StoreReport;
 use kube::core::DeserializeGuard;
-use serde_json::{Value, json};
+use serde_json::json;
 
-const CLUSTERS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storeclusters";
-const BACKUPS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storebackups";
-const PODS: &str = "api/v1/namespaces/default/pods";
-const CLAIMS: &str = "api/v1/namespaces/default/persistentvolumeclaims";
-const SERVICES: &str = "api/v1/namespaces/default/services";
-const EVENTS: &str = "apis/events.k8s.io/v1/namespaces/default/events";
-
-/// A store in memory: what it reports, and what it was asked to do.
-#[derive(Default)]
-struct FakeStore {
-    report: Mutex<Option<StoreReport>>,
-    calls: Mutex<Vec<&'static str>>,
-}
-
-impl FakeStore {
-    fn says(&self, report: Option<StoreReport>) {
-        *self.report.lock().unwrap() = report;
-    }
-
-    fn calls(&self) -> Vec<&'static str> {
-        std::mem::take(&mut self.calls.lock().unwrap())
-    }
-}
-
-#[async_trait]
-impl StoreClient for FakeStore {
-    async fn report(&self, endpoint: &str) -> Result<StoreReport, StoreError> {
-        self.report
-            .lock()
-            .unwrap()
-            .clone()
-            .ok_or_else(|| StoreError::Connect {
-                endpoint: endpoint.to_owned(),
-                reason: "connection refused".to_owned(),
-            })
-    }
-
-    async fn defragment(&self, _: &str) -> Result<(), StoreError> {
-        self.calls.lock().unwrap().push("defragment");
-        if let Some(report) = self.report.lock().unwrap().as_mut() {
-            report.db_size = report.db_size_in_use;
-        }
-        Ok(())
-    }
-
-    async fn disarm_no_space(&self, _: &str, _: u64) -> Result<(), StoreError> {
-        self.calls.lock().unwrap().push("disarm");
-        if let Some(report) = self.report.lock().unwrap().as_mut() {
-            report.no_space = false;
-        }
-        Ok(())
-    }
-}
-
-struct World {
-    kube: FakeKube,
-    store: Arc<FakeStore>,
-    ctx: Arc<Context>,
-}
-
-impl World {
-    fn new() -> Self {
-        let kube = FakeKube::default();
-        let store = Arc::new(FakeStore::default());
-        let ctx = Arc::new(Context {
-            client: kube.client(),
-            store: store.clone(),
-            settings: settings(),
-            events: Events::new(kube.client(), Some("test".to_owned())),
-            metrics: Arc::new(Metrics::new()),
-            resync: Duration::from_secs(30),
-            retry_after: Duration::from_secs(1),
-        });
-        Self { kube, store, ctx }
-    }
-
-    /// A user applies a StoreCluster without a schedule, so that the wall clock decides nothing.
-    fn apply(&self, change: Value) {
-        let mut object =
-            serde_json::to_value(cluster_with(json!({ "backup": { "schedule": null } }))).unwrap();
-        crate::support::merge(&mut object["spec"], change);
-        object["metadata"]["uid"] = Value::Null;
-        self.kube.put(CLUSTERS, object);
-    }
-
-    fn cluster(&self) -> Value {
-        self.kube
-            .get(CLUSTERS, "sample")
-            .expect("the StoreCluster is there")
-    }
-
-    fn condition(&self, type_: &str) -> Value {
-        let cluster = self.cluster();
-        let all = cluster["status"]["conditions"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
-        all.into_iter()
-            .find(|c| c["type"] == type_)
-            .unwrap_or(Value::Null)
-    }
-
-    /// One pass over the StoreCluster; an error is the text of it.
-    async fn pass(&self) -> Result<(), String> {
-        let Some(object) = self.kube.get(CLUSTERS, "sample") else {
-            return Ok(());
-        };
-        let guard: DeserializeGuard<StoreCluster> = serde_json::from_value(object).unwrap();
-        let result = cluster::reconcile(Arc::new(guard), self.ctx.clone()).await;
-        result.map(|_| ()).map_err(|e| e.to_string())
-    }
-
-    async fn backup_pass(&self, name: &str) -> Result<(), String> {
-        let Some(object) = self.kube.get(BACKUPS, name) else {
-            return Ok(());
-        };
-        let guard: DeserializeGuard<StoreBackup> = serde_json::from_value(object).unwrap();
-        let result = backup::reconcile(Arc::new(guard), self.ctx.clone()).await;
-        result.map(|_| ()).map_err(|e| e.to_string())
-    }
-
-    /// Passes until one writes nothing.
-    async fn settle(&self) {
-        for _ in 0..30 {
-            self.kube.writes();
-            self.pass().await.unwrap();
-            if self.kube.writes().is_empty() {
-                return;
-            }
-        }
-        panic!("the operator never comes to rest");
-    }
-
-    /// The kubelet brings the pod up, and the store in it answers.
-    fn kubelet_starts(&self) {
-        self.kube.change(
-            PODS,
-            "sample-0",
-            json!({ "status": {
-                "phase": "Running",
-                "podIP": "10.0.0.7",
-                "conditions": [{ "type": "Ready", "status": "True" }],
-            } }),
-        );
-        self.store.says(Some(report()));
-    }
-
-    async fn running(change: Value) -> Self {
-        let world = Self::new();
-        world.apply(change);
-        world.settle().await;
-        world.kubelet_starts();
-        world.settle().await;
-        world
-    }
-
-    fn event_reasons(&self) -> Vec<String> {
-        let names = self.kube.names(EVENTS);
-        let reason = |name: &String| self.kube.get(EVENTS, name).unwrap()["reason"].clone();
-        names
-            .iter()
-            .map(|n| reason(n).as_str().unwrap_or_default().to_owned())
-            .collect()
-    }
-}
+use crate::support::report;
+use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
 
 #[tokio::test]
 async fn an_applied_store_becomes_ready_and_then_nothing_more_is_written() {
@@ -267,8 +97,8 @@ async fn deletion_waits_for_the_pods_and_then_lets_go() {
     );
     world.kube.delete(CLUSTERS, "sample");
     world.kube.writes();
-    assert!(world.pass().await.is_err(), "the pod is on its way");
-    assert!(world.pass().await.is_err());
+    world.pass().await.unwrap();
+    world.pass().await.unwrap();
     let deletes = world
         .kube
         .writes()
@@ -283,18 +113,31 @@ async fn deletion_waits_for_the_pods_and_then_lets_go() {
 }
 
 #[tokio::test]
-async fn a_volume_that_is_to_stay_loses_its_owner_before_the_owner_goes() {
+async fn retain_holds_whatever_else_the_last_edit_said() {
+    for also in [
+        json!({}),
+        json!({ "quota": "8Gi" }),
+        json!({ "paused": true }),
+        json!({ "replicas": "many" }),
+    ] {
+        let world = World::running(json!({})).await;
+        assert!(world.volume_is_owned());
+        world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
+        world.edit(also.clone());
+        world.kube.delete(CLUSTERS, "sample");
+        world.settle().await;
+        assert!(world.kube.get(CLUSTERS, "sample").is_none(), "{also}");
+        assert!(!world.volume_is_owned(), "{also}");
+    }
+}
+
+#[tokio::test]
+async fn a_pod_on_a_lost_node_does_not_hold_a_deletion_for_ever() {
     let world = World::running(json!({})).await;
-    let owners =
-        || world.kube.get(CLAIMS, "data-sample-0").unwrap()["metadata"]["ownerReferences"].clone();
-    assert!(owners().is_array());
-    let retain = json!({ "spec": { "storage": { "whenDeleted": "Retain" } } });
-    world.kube.change(CLUSTERS, "sample", retain);
-    world.kube.delete(CLUSTERS, "sample");
-    assert!(world.pass().await.is_err());
-    world.pass().await.unwrap();
+    world.going(PODS, "sample-0");
+    world.going(CLUSTERS, "sample");
+    world.settle().await;
     assert!(world.kube.get(CLUSTERS, "sample").is_none());
-    assert!(owners().is_null());
 }
 
 /// A pod that is being deleted must not be replaced under its own name before it is gone.
@@ -409,7 +252,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
     let full = StoreReport {
         db_size: 1 << 30,
         db_size_in_use: 1 << 30,
-        no_space: true,
+        no_space_members: vec![1],
         ..report()
     };
     world.store.says(Some(full));
@@ -431,7 +274,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
     );
 
     world.store.says(Some(StoreReport {
-        no_space: true,
+        no_space_members: vec![1],
         ..report()
     }));
     world.settle().await;
@@ -440,178 +283,108 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
 }
 
 #[tokio::test]
-async fn a_refused_change_degrades_and_does_not_hold_up_the_rest() {
+async fn an_alarm_that_a_former_member_raised_is_lifted_too() {
     let world = World::running(json!({})).await;
-    world
-        .kube
-        .refuse("persistentvolumeclaims/data-sample-0", 403);
-    world.kube.change(
-        CLUSTERS,
-        "sample",
-        json!({ "spec": { "storage": { "size": "8Gi" } } }),
-    );
-    assert!(world.pass().await.is_err());
-    assert_eq!(world.condition("Degraded")["reason"], "UpdateVolumeRefused");
-    assert_eq!(world.condition("Ready")["status"], "True");
+    world.store.says(Some(StoreReport {
+        no_space_members: vec![0x99, 1],
+        ..report()
+    }));
+    world.settle().await;
+    assert_eq!(world.store.calls(), ["disarm", "disarm"]);
+    assert_eq!(world.says("NoSpace"), "False SpaceAvailable");
+}
+
+#[tokio::test]
+async fn passes_go_on_while_a_defragmentation_runs() {
+    let world = World::running(json!({})).await;
+    let slow = world.store.busy.lock().await;
     world.store.says(Some(StoreReport {
         db_size_in_use: 20 << 20,
         ..report()
     }));
-    world.pass().await.unwrap();
+    world.settle().await;
+    assert_eq!(world.cluster()["status"]["message"], "ready, defragmenting");
+    drop(slow);
+    world.settle().await;
     assert_eq!(world.store.calls(), ["defragment"]);
+    assert!(world.cluster()["status"]["lastDefragmentation"].is_object());
 }
 
-fn backup_object(name: &str) -> Value {
-    json!({
-        "apiVersion": "ballast.dev/v1alpha1",
-        "kind": "StoreBackup",
-        "metadata": {
-            "name": name,
-            "creationTimestamp": ballast_operator::clock::now().0.to_string(),
-        },
-        "spec": { "clusterRef": { "name": "sample" } },
-    })
+#[tokio::test]
+async fn a_volume_that_is_being_deleted_keeps_its_pod_and_is_backed_up_at_once() {
+    let world = World::running(json!({})).await;
+    let pod = world.pod("sample-0");
+    world.going(CLAIMS, "data-sample-0");
+    world.edit(json!({ "quota": "2Gi" }));
+    world.settle().await;
+    assert_eq!(world.says("Degraded"), "True VolumeTerminating");
+    assert_eq!(world.says("Ready"), "True StoreReady");
+    assert_eq!(world.pod("sample-0"), pod);
+    assert_eq!(world.kube.names(BACKUPS), ["sample-last-uid-0-sa"]);
 }
 
-fn finish_pod(world: &World, pod: &str, phase: &str, message: &str) {
-    let code = i32::from(phase == "Failed");
+#[tokio::test]
+async fn labels_and_selectors_that_somebody_changed_are_put_back() {
+    let world = World::running(json!({})).await;
+    let all = [
+        (SERVICES, "sample"),
+        (CLAIMS, "data-sample-0"),
+        (PODS, "sample-0"),
+        (SERVICES, "sample-client"),
+    ];
+    let look = || {
+        all.map(|(kind, name)| {
+            let object = world.kube.get(kind, name).unwrap();
+            json!([object["metadata"]["labels"], object["spec"]])
+        })
+    };
+    let before = look();
+    for (kind, name) in &all[..3] {
+        world
+            .kube
+            .change(kind, name, json!({ "metadata": { "labels": null } }));
+    }
     world.kube.change(
-        PODS,
-        pod,
-        json!({ "status": { "phase": phase, "containerStatuses": [{
-            "name": "backup", "image": "", "imageID": "", "ready": false, "restartCount": 0,
-            "state": { "terminated": { "exitCode": code, "message": message } },
-        }] } }),
-    );
-}
-
-#[tokio::test]
-async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_deleted() {
-    let world = World::running(json!({})).await;
-    world.kube.put(BACKUPS, backup_object("by-hand"));
-    for _ in 0..4 {
-        world.backup_pass("by-hand").await.unwrap();
-    }
-    let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
-    assert_eq!(status["conditions"][0]["reason"], "Running");
-    assert!(
-        status["startTime"].is_string(),
-        "intent is recorded before the pod"
-    );
-    assert_eq!(world.kube.names(PODS), ["by-hand-run", "sample-0"]);
-
-    let said = r#"{"revision":1234,"totalKeys":7,"sizeBytes":20512,"sha256":"aa"}"#;
-    finish_pod(&world, "by-hand-run", "Succeeded", said);
-    for _ in 0..3 {
-        world.backup_pass("by-hand").await.unwrap();
-    }
-    let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
-    assert_eq!(status["conditions"][0]["status"], "True");
-    assert_eq!(status["revision"], 1234);
-    assert_eq!(
-        world.kube.names(PODS),
-        ["sample-0"],
-        "the pod is tidied away"
+        SERVICES,
+        "sample-client",
+        json!({ "spec": { "selector": { "a": "b" } } }),
     );
     world.settle().await;
-    assert_eq!(world.cluster()["status"]["lastBackup"]["name"], "by-hand");
-    assert_eq!(world.condition("BackupReady")["status"], "True");
-
-    world.kube.delete(BACKUPS, "by-hand");
-    assert!(world.backup_pass("by-hand").await.is_err());
-    let pod = world
-        .kube
-        .get(PODS, "by-hand-remove")
-        .expect("a pod removes the file");
-    let path = status["location"]["path"].as_str().unwrap();
-    assert!(
-        pod["spec"]["containers"][0]["args"]
-            .to_string()
-            .contains(path)
-    );
-    finish_pod(&world, "by-hand-remove", "Succeeded", "");
-    world.backup_pass("by-hand").await.unwrap();
-    assert!(world.kube.get(BACKUPS, "by-hand").is_none());
-    assert_eq!(world.kube.names(PODS), ["sample-0"]);
+    assert_eq!(look(), before);
 }
 
 #[tokio::test]
-async fn a_backup_that_fails_three_times_says_why() {
-    let world = World::running(json!({})).await;
-    world.kube.put(BACKUPS, backup_object("b"));
-    world.backup_pass("b").await.unwrap();
-    world.backup_pass("b").await.unwrap();
-    for _ in 0..3 {
-        world.backup_pass("b").await.unwrap();
-        finish_pod(&world, "b-run", "Failed", "no space left on device");
-        world.backup_pass("b").await.unwrap();
-    }
-    let status = world.kube.get(BACKUPS, "b").unwrap()["status"].clone();
-    assert_eq!(status["conditions"][0]["status"], "False");
-    assert_eq!(status["message"], "no space left on device");
-    world.settle().await;
-    assert_eq!(world.condition("BackupReady")["reason"], "LastBackupFailed");
-}
-
-#[tokio::test]
-async fn a_backup_of_a_store_without_backup_storage_is_rejected() {
-    let world = World::running(json!({ "backup": null })).await;
-    world.kube.put(BACKUPS, backup_object("b"));
-    world.backup_pass("b").await.unwrap();
-    world.backup_pass("b").await.unwrap();
-    let status = world.kube.get(BACKUPS, "b").unwrap()["status"].clone();
-    assert_eq!(status["conditions"][0]["reason"], "Rejected");
-}
-
-#[tokio::test]
-async fn a_backup_whose_volume_is_gone_can_be_deleted() {
-    let world = World::running(json!({})).await;
-    let mut object = serde_json::to_value(crate::support::backup("b", "uid", Some(true))).unwrap();
-    object["metadata"]["finalizers"] = json!(["ballast.dev/backup"]);
-    world.kube.put(BACKUPS, object);
-    world.kube.vanish(CLAIMS, "sample-backup");
-    world.kube.delete(BACKUPS, "b");
-    world.backup_pass("b").await.unwrap();
-    assert!(world.kube.get(BACKUPS, "b").is_none());
-    assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
-}
-
-#[tokio::test]
-async fn a_restored_store_starts_with_the_backup_and_remembers_it() {
+async fn a_store_in_a_pod_of_another_owner_is_not_taken_for_ours() {
     let world = World::new();
-    world.kube.put(
-        BACKUPS,
-        serde_json::to_value(crate::support::backup("before", "uid-of-old", Some(true))).unwrap(),
-    );
-    world.apply(json!({ "bootstrap": { "restore": { "backupRef": { "name": "before" } } } }));
-    world.settle().await;
-    let pod = world
+    world
         .kube
-        .get(PODS, "sample-0")
-        .expect("the backup is there");
-    let args = pod["spec"]["initContainers"][1]["args"].to_string();
-    assert!(args.contains("--bump-revision=1000000000") && args.contains("--mark-compacted"));
-    assert!(args.contains("uid-of-old/before.db"), "{args}");
+        .put(PODS, json!({ "metadata": { "name": "sample-0" } }));
     world.kubelet_starts();
+    world.apply(json!({}));
     world.settle().await;
-    let restore = world.cluster()["status"]["restore"].clone();
-    assert_eq!(restore["backupName"], "before");
-    assert_eq!(restore["backupRevision"], 1000);
-    assert!(
-        world.kube.get(PODS, "sample-0").is_some(),
-        "and is not replaced for having begun so"
-    );
+    assert_eq!(world.says("Ready"), "False NameTaken");
+    assert!(world.cluster()["status"]["clusterID"].is_null());
 }
 
 #[tokio::test]
-async fn an_object_that_cannot_be_read_is_left_alone() {
-    let world = World::new();
-    let broken = json!({
-        "apiVersion": "ballast.dev/v1alpha1", "kind": "StoreCluster",
-        "metadata": { "name": "sample" }, "spec": { "replicas": "many" },
-    });
-    world.kube.put(CLUSTERS, broken);
-    world.kube.writes();
-    world.pass().await.unwrap();
-    assert!(world.kube.writes().is_empty());
+async fn an_object_that_cannot_be_read_says_so_and_keeps_its_store() {
+    let world = World::running(json!({})).await;
+    let pod = world.pod("sample-0");
+    world.edit(json!({ "imagePullPolicy": "OfANewerRelease" }));
+    world.settle().await;
+    assert_eq!(world.says("Ready"), "Unknown InvalidSpec");
+    assert!(world.message().contains("OfANewerRelease"));
+    assert_eq!(world.cluster()["status"]["clusterID"], "abc");
+    assert_eq!(world.pod("sample-0"), pod);
+}
+
+#[tokio::test]
+async fn kubectl_is_given_figures_that_people_read() {
+    let world = World::running(json!({ "version": "v0.1.0" })).await;
+    let status = &world.cluster()["status"];
+    assert_eq!(status["image"], "ballast:0.1.0");
+    assert_eq!(
+        status["columns"],
+        json!({ "members": "1/1", "release": "0.1.0", "dbSize": "200.0 MiB", "quota": "1.0 GiB" })
+    );
 }

@@ -3,8 +3,11 @@
 //! Promises: the same input gives the same bytes, since a hash of them decides whether a live object
 //! is up to date; no builder reads a clock or the network.
 
+pub mod backup;
+pub mod helper;
 pub mod pod;
 pub mod service;
+pub mod settings;
 pub mod volume;
 
 use std::collections::BTreeMap;
@@ -14,16 +17,17 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::validate::Desired;
+use crate::objects::MANAGER;
 
-/// Field manager of every write, and `managed-by` of every object.
-pub const MANAGER: &str = "ballast-operator";
+/// The program that made an object.
+pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 /// Hash of the object as built; a live object with another one is out of date.
 pub const HASH_ANNOTATION: &str = "ballast.dev/spec-hash";
 /// Name of the StoreCluster.
 pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
 /// UID of the StoreCluster: names come back, UIDs do not.
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
-/// What a pod is for: `store` or `backup`.
+/// What a pod is for: `store`, `backup`, `restore` or `check`.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
 /// Labels by which a member of the store is found.
@@ -40,10 +44,7 @@ pub fn store_selector(name: &str) -> BTreeMap<String, String> {
 /// Labels of every object of a store.
 pub fn store_labels(desired: &Desired) -> BTreeMap<String, String> {
     let mut labels = store_selector(&desired.name);
-    labels.insert(
-        "app.kubernetes.io/managed-by".to_owned(),
-        MANAGER.to_owned(),
-    );
+    labels.insert(MANAGED_BY_LABEL.to_owned(), MANAGER.to_owned());
     labels.insert(CLUSTER_LABEL.to_owned(), desired.name.clone());
     labels.insert(CLUSTER_UID_LABEL.to_owned(), desired.uid.clone());
     labels

@@ -9,9 +9,10 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::{COMPONENT_LABEL, hash, owned, stamp};
+use super::{COMPONENT_LABEL, owned};
 use crate::cluster::validate::{Desired, DesiredBackup};
 use crate::crd::WhenDeleted;
+use crate::quantity;
 
 /// The data of the one member.
 pub fn build_data_volume(desired: &Desired) -> PersistentVolumeClaim {
@@ -19,14 +20,14 @@ pub fn build_data_volume(desired: &Desired) -> PersistentVolumeClaim {
     if desired.storage.when_deleted == WhenDeleted::Retain {
         metadata.owner_references = None;
     }
-    stamped(PersistentVolumeClaim {
+    PersistentVolumeClaim {
         metadata,
         spec: Some(claim(
             &desired.storage.size,
             desired.storage.storage_class_name.clone(),
         )),
         status: None,
-    })
+    }
 }
 
 /// The claim for backups, when it is the operator's to make.
@@ -39,14 +40,14 @@ pub fn build_backup_volume(
     metadata.owner_references = None;
     let labels = metadata.labels.get_or_insert_default();
     labels.insert(COMPONENT_LABEL.to_owned(), "backup".to_owned());
-    Some(stamped(PersistentVolumeClaim {
+    Some(PersistentVolumeClaim {
         metadata,
         spec: Some(claim(
             target.size.as_ref()?,
             target.storage_class_name.clone(),
         )),
         status: None,
-    }))
+    })
 }
 
 fn claim(size: &Quantity, class: Option<String>) -> PersistentVolumeClaimSpec {
@@ -61,8 +62,13 @@ fn claim(size: &Quantity, class: Option<String>) -> PersistentVolumeClaimSpec {
     }
 }
 
-fn stamped(mut volume: PersistentVolumeClaim) -> PersistentVolumeClaim {
-    let hash = hash(&volume);
-    stamp(&mut volume.metadata, hash);
-    volume
+/// The size a claim asks for.
+pub fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<i64> {
+    let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+    quantity::bytes(requests.get("storage")?).ok()
+}
+
+/// The size a claim has, once it is bound.
+pub fn capacity_bytes(claim: &PersistentVolumeClaim) -> Option<i64> {
+    quantity::bytes(claim.status.as_ref()?.capacity.as_ref()?.get("storage")?).ok()
 }

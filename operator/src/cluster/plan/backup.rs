@@ -2,28 +2,30 @@
 //!
 //! Only one backup of a store runs at a time; a moment that comes meanwhile waits. Of several missed
 //! moments the last is made up for. Retention looks only at scheduled backups of this very
-//! StoreCluster (its UID, not its name) and counts only those that succeeded.
+//! StoreCluster (its UID, not its name) and counts only those that succeeded. A backup that is
+//! being restored stays.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::{Decision, Step};
+use super::{Step, serving};
 use crate::cluster::build::CLUSTER_UID_LABEL;
-use crate::cluster::observe::{Observed, is_going};
+use crate::cluster::build::backup::SCHEDULED_LABEL;
+use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::crd::{StoreBackup, conditions};
+use crate::objects::is_going;
 
-/// Marks a StoreBackup the schedule made, and that retention may delete.
-pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
-/// The moment it was made for.
-pub const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
 /// Failed scheduled backups that stay to be looked at.
 const FAILED_KEPT_MAX: usize = 3;
 
-pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Decision> {
-    due(desired, observed)
-        .or_else(|| prune(desired, observed))
-        .map(Decision::act)
+/// A store whose volume is being deleted is backed up at once, whatever its schedule says.
+pub(super) fn last(desired: &Desired, observed: &Observed) -> Option<Step> {
+    serving(observed).and(desired.backup.as_ref())?;
+    observed.volume.as_ref().filter(|claim| is_going(*claim))?;
+    let name = format!("{}-last-{:.8}", desired.name, desired.uid);
+    let taken = observed.backups.iter().any(|b| b.name_any() == name);
+    (!taken).then_some(Step::CreateLastBackup { name })
 }
 
 /// When the next scheduled backup begins.
@@ -43,7 +45,8 @@ pub fn active_backup(observed: &Observed) -> Option<&StoreBackup> {
         .find(|b| !is_going(*b) && outcome(b).is_none())
 }
 
-fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
+pub(super) fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
+    serving(observed)?;
     let backup = desired.backup.as_ref().filter(|b| !b.suspend)?;
     let schedule = backup.schedule.as_ref()?;
     let last = observed
@@ -61,9 +64,21 @@ fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
         .then_some(Step::CreateBackup { name, due: moment })
 }
 
-fn prune(desired: &Desired, observed: &Observed) -> Option<Step> {
-    let keep = desired.backup.as_ref()?.keep;
-    let scheduled = |succeeded: bool| {
+pub(super) fn prune(desired: &Desired, observed: &Observed) -> Option<Step> {
+    serving(observed)?;
+    expired_backups(desired, observed)
+        .into_iter()
+        .map(ResourceExt::name_any)
+        .find(|name| !observed.awaited_backups.contains(name))
+        .map(|name| Step::DeleteBackup { name })
+}
+
+/// The scheduled backups beyond retention, in the order in which they go.
+pub fn expired_backups<'a>(desired: &Desired, observed: &'a Observed) -> Vec<&'a StoreBackup> {
+    let Some(backup) = &desired.backup else {
+        return Vec::new();
+    };
+    let beyond = |succeeded: bool, keep: usize| {
         let mut all: Vec<&StoreBackup> = observed
             .backups
             .iter()
@@ -71,12 +86,11 @@ fn prune(desired: &Desired, observed: &Observed) -> Option<Step> {
             .filter(|b| outcome(b) == Some(succeeded))
             .collect();
         // Names hold the moment, so that they sort by age.
-        all.sort_by_key(|b| std::cmp::Reverse(b.name_any()));
+        all.sort_by_key(|b| b.name_any());
+        all.truncate(all.len().saturating_sub(keep));
         all
     };
-    oldest_beyond(scheduled(true), keep.max(1))
-        .or_else(|| oldest_beyond(scheduled(false), FAILED_KEPT_MAX))
-        .map(|b| Step::DeleteBackup { name: b.name_any() })
+    [beyond(true, backup.keep), beyond(false, FAILED_KEPT_MAX)].concat()
 }
 
 fn is_scheduled_for(backup: &StoreBackup, uid: &str) -> bool {
@@ -85,10 +99,6 @@ fn is_scheduled_for(backup: &StoreBackup, uid: &str) -> bool {
         && labels
             .get(CLUSTER_UID_LABEL)
             .is_some_and(|label| label == uid)
-}
-
-fn oldest_beyond(newest_first: Vec<&StoreBackup>, keep: usize) -> Option<&StoreBackup> {
-    newest_first.into_iter().skip(keep).last()
 }
 
 /// Some(true) when it succeeded, Some(false) when it failed, None while it is under way.

@@ -1,27 +1,47 @@
 //! The rule of defragmentation: large enough, empty enough, not too soon after the last.
 
-use super::{Decision, DefragCause, Step, active_backup};
+use super::{DefragCause, Step, active_backup, serving};
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
+use crate::store_client::StoreReport;
 
 /// Longest pause after failures.
 const BACKOFF_SECS_MAX: i64 = 3600;
 /// Pause after the first failure; it doubles from there.
 const BACKOFF_SECS: i64 = 60;
+/// Time left to a run that an earlier operator process began and did not see end.
+const UNSEEN_RUN_SECS: i64 = 600;
+/// With less live data the overhead of a database says nothing about a larger one.
+const TELLING_BYTES: i64 = 1 << 20;
+/// A larger ratio of size to live data after a run comes from writes during it, not from its pages.
+const OVERHEAD_FACTOR_MAX: i64 = 3;
 
-pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Decision> {
-    let report = observed.store.report()?;
+pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let report = serving(observed)?;
     let rule = &desired.defragmentation;
-    let worth_it =
-        report.db_size >= rule.min_bytes && report.free_percent() >= rule.min_free_percent;
-    (worth_it && may_run(desired, observed))
-        .then(|| Decision::act(Step::Defragment(DefragCause::Rule)))
+    let gain = report.db_size - expected_size(observed, report);
+    let worth_it = report.db_size >= rule.min_bytes
+        && gain.saturating_mul(100) >= report.db_size.saturating_mul(rule.min_free_percent);
+    (worth_it && may_run(desired, observed)).then_some(Step::Defragment(DefragCause::Rule))
 }
 
-/// Whether one may begin now: not switched off, no backup under way, the pauses kept.
+/// The size a run would leave: the live data, with the overhead that the last run left.
+pub(super) fn expected_size(observed: &Observed, report: &StoreReport) -> i64 {
+    let live = report.db_size_in_use;
+    let last = observed.history.last_defragmentation.as_ref();
+    let scaled = last.and_then(|last| {
+        let then = last.in_use_bytes.filter(|bytes| *bytes >= TELLING_BYTES)?;
+        i64::try_from(i128::from(live) * i128::from(last.after_bytes) / i128::from(then)).ok()
+    });
+    scaled.map_or(live, |size| {
+        size.min(live.saturating_mul(OVERHEAD_FACTOR_MAX)).max(live)
+    })
+}
+
+/// Whether one may begin now: not switched off, no other and no backup under way, the pauses kept.
 pub(super) fn may_run(desired: &Desired, observed: &Observed) -> bool {
     let rule = &desired.defragmentation;
-    if !rule.automatic || active_backup(observed).is_some() {
+    if !rule.automatic || observed.defragmentation.is_some() || active_backup(observed).is_some() {
         return false;
     }
     let history = &observed.history;
@@ -34,10 +54,11 @@ pub(super) fn may_run(desired: &Desired, observed: &Observed) -> bool {
         .last_defragmentation_attempt_time
         .as_ref()
         .map(|t| t.0.as_second());
-    let pause_after_failure = match history.defragmentation_failures {
+    let pause_after_attempt = match history.defragmentation_failures {
         failures if failures > 0 => (BACKOFF_SECS << (failures - 1).min(10)).min(BACKOFF_SECS_MAX),
+        _ if begun > ended => UNSEEN_RUN_SECS,
         _ => 0,
     };
     ended.is_none_or(|time| quiet_since(time, rule.min_interval_secs))
-        && begun.is_none_or(|time| quiet_since(time, pause_after_failure))
+        && begun.is_none_or(|time| quiet_since(time, pause_after_attempt))
 }

@@ -1,354 +1,189 @@
 //! The planner: what a store should be, what was seen of it, and the one next step.
 //!
-//! Pure: no clock, no network, no memory but the status. One step per pass, so that "never two
-//! things at once" holds by construction and every rule is a row of a table test. The order of the
-//! rules below is the order of precedence.
-//!
-//! ```text
-//! paused > more than one replica > objects > volume > pod > store > space > backups > rest
-//! ```
+//! Pure: no clock, no network. Every rule says what it still needs, a step or a wait, and checks its
+//! own preconditions, so that neither a wait nor a refused step holds up an unrelated rule. The first
+//! step is taken, one per pass; the conditions are computed from the whole list.
 
 mod backup;
 mod defrag;
 mod member;
 mod quota;
 mod restore;
+mod service;
+mod step;
+mod update;
+mod volume;
 
-pub use backup::{SCHEDULED_AT_ANNOTATION, SCHEDULED_LABEL, active_backup, next_backup};
-pub use restore::resolve as resolve_restore;
+pub use backup::{active_backup, expired_backups, next_backup};
+pub use step::{DefragCause, PodFault, ServiceKind, Step, Wait};
+pub use update::is_outdated;
 
-use super::build::CLUSTER_LABEL;
-use super::build::pod::Start;
-use super::build::service::{build_client_service, build_peer_service};
-use super::build::volume::{build_backup_volume, build_data_volume};
-use super::observe::{Observed, StoreView, is_going, is_up_to_date};
+use kube::{Resource, ResourceExt};
+
+use super::build::store_labels;
+use super::observe::{Observed, StoreView, is_ours};
 use super::validate::Desired;
+use crate::objects::{has_label, is_going};
+use crate::pod_state::is_ready;
+use crate::store_client::StoreReport;
 
-/// Shortest time between two looks at a store that needs nothing.
-const IDLE_SECS: i64 = 30;
+/// Time between two looks at a store that needs nothing, or needs a person.
+pub const IDLE_SECS: i64 = 30;
 /// Time until the next look at something that is on its way.
 const WAIT_SECS: i64 = 5;
 
-/// Which of the two Services.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServiceKind {
-    Client,
-    Peer,
-}
+type Rule = fn(&Desired, &Observed) -> Option<Step>;
 
-/// Why a pod has to go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PodFault {
-    /// It ended and would never come back by itself, as after a node was shut down.
-    Terminated,
-    /// It was built from an older spec.
-    OutOfDate,
-}
+/// In the order of precedence.
+const RULES: &[Rule] = &[
+    volume::owner,
+    service::peer,
+    service::client,
+    volume::data,
+    volume::backups,
+    restore::plan,
+    update::plan,
+    member::pod,
+    member::labels,
+    store,
+    volume::growth,
+    update::tidy,
+    backup::last,
+    quota::plan,
+    defrag::plan,
+    backup::due,
+    backup::prune,
+];
 
-/// Why a store is defragmented.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DefragCause {
-    /// The rule of the spec.
-    Rule,
-    /// NOSPACE is raised and the live data would fit.
-    NoSpace,
-}
-
-/// Why nothing is done, although something is missing.
+/// A step that was tried and is still needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wait {
-    Paused,
-    ReplicasNotSupported {
-        wanted: i32,
-    },
-    /// An object of that name belongs to somebody else.
-    NameTaken {
-        kind: &'static str,
-        name: String,
-    },
-    /// The store ran before and its volume is gone: an empty one must not take its place.
-    VolumeLost {
-        volume: String,
-    },
-    ObjectTerminating {
-        kind: &'static str,
-        name: String,
-    },
-    RestoreSource {
-        detail: String,
-    },
-    PodStarting {
-        detail: String,
-    },
-    /// It fails again and again, or what it needs cannot be had.
-    PodFailing {
-        detail: String,
-    },
-    StoreUnreachable {
-        detail: String,
-    },
-    /// The cluster ID is not the one that was recorded.
-    WrongCluster {
-        seen: u64,
-        recorded: String,
-    },
-    Corrupt,
-}
-
-/// The next thing to do. Its name is the event's reason and the metric's label.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Everything is as it should be.
-    Idle,
-    Wait(Wait),
-    ApplyService(ServiceKind),
-    CreateVolume,
-    UpdateVolume,
-    CreateBackupVolume,
-    CreatePod(Start),
-    DeletePod(PodFault),
-    Defragment(DefragCause),
-    DisarmNoSpace,
-    CreateBackup {
-        name: String,
-        due: i64,
-    },
-    DeleteBackup {
-        name: String,
-    },
-}
-
-impl Step {
-    /// Name of the step, as events and metrics show it.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Idle => "Idle",
-            Self::Wait(wait) => wait.name(),
-            Self::ApplyService(_) => "ApplyService",
-            Self::CreateVolume => "CreateVolume",
-            Self::UpdateVolume => "UpdateVolume",
-            Self::CreateBackupVolume => "CreateBackupVolume",
-            Self::CreatePod(Start::Restore(_)) => "RestorePod",
-            Self::CreatePod(_) => "CreatePod",
-            Self::DeletePod(_) => "ReplacePod",
-            Self::Defragment(_) => "Defragment",
-            Self::DisarmNoSpace => "DisarmNoSpace",
-            Self::CreateBackup { .. } => "CreateBackup",
-            Self::DeleteBackup { .. } => "DeleteBackup",
-        }
-    }
-
-    /// Whether the step changes anything.
-    pub fn acts(&self) -> bool {
-        !matches!(self, Self::Idle | Self::Wait(_))
-    }
-}
-
-impl Wait {
-    /// Name of what is waited for: the reason in the conditions.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Paused => "Paused",
-            Self::ReplicasNotSupported { .. } => "ReplicasNotSupported",
-            Self::NameTaken { .. } => "NameTaken",
-            Self::VolumeLost { .. } => "VolumeLost",
-            Self::ObjectTerminating { .. } => "ObjectTerminating",
-            Self::RestoreSource { .. } => "RestoreSourceNotReady",
-            Self::PodStarting { .. } => "PodStarting",
-            Self::PodFailing { .. } => "PodFailing",
-            Self::StoreUnreachable { .. } => "StoreUnreachable",
-            Self::WrongCluster { .. } => "WrongCluster",
-            Self::Corrupt => "Corrupt",
-        }
-    }
-
-    /// Whether only a person can help.
-    pub fn needs_a_person(&self) -> bool {
-        match self {
-            Self::ReplicasNotSupported { .. }
-            | Self::NameTaken { .. }
-            | Self::VolumeLost { .. }
-            | Self::PodFailing { .. }
-            | Self::WrongCluster { .. }
-            | Self::Corrupt => true,
-            Self::Paused
-            | Self::ObjectTerminating { .. }
-            | Self::RestoreSource { .. }
-            | Self::PodStarting { .. }
-            | Self::StoreUnreachable { .. } => false,
-        }
-    }
-
-    /// The sentence for the status.
-    pub fn sentence(&self) -> String {
-        match self {
-            Self::Paused => "paused: the operator changes nothing while spec.paused is true".into(),
-            Self::ReplicasNotSupported { wanted } => {
-                format!("replicas {wanted} is not served yet: set replicas to 1")
-            }
-            Self::NameTaken { kind, name } => {
-                format!(
-                    "{kind} {name} belongs to another owner: rename the StoreCluster or remove it"
-                )
-            }
-            Self::VolumeLost { volume } => format!(
-                "volume {volume} is gone and an empty one must not take its place: \
-                 restore a StoreBackup into a new StoreCluster"
-            ),
-            Self::ObjectTerminating { kind, name } => {
-                format!("waiting until {kind} {name} is gone")
-            }
-            Self::RestoreSource { detail }
-            | Self::PodStarting { detail }
-            | Self::PodFailing { detail } => detail.clone(),
-            Self::StoreUnreachable { detail } => format!("the store does not answer: {detail}"),
-            Self::WrongCluster { seen, recorded } => {
-                format!("the store answers as cluster {seen:x}, but {recorded} was recorded")
-            }
-            Self::Corrupt => "the store raised CORRUPT: compare it with a backup".into(),
-        }
-    }
+pub struct Attempt {
+    pub step: Step,
+    pub count: u32,
+    /// When it may be tried again.
+    pub not_before: i64,
+    /// Kubernetes' words, if it refused the step.
+    pub refusal: Option<String>,
 }
 
 /// A step, and when to look again if nothing happens in between.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub step: Step,
+    /// Everything that is still to be done or waited for, `step` included.
+    pub open: Vec<Step>,
     pub again_secs: i64,
-}
-
-impl Decision {
-    fn act(step: Step) -> Self {
-        Self {
-            step,
-            again_secs: 1,
-        }
-    }
-
-    fn wait(wait: Wait) -> Self {
-        Self {
-            step: Step::Wait(wait),
-            again_secs: WAIT_SECS,
-        }
-    }
 }
 
 /// The one next step.
 pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
-    gate(desired)
-        .or_else(|| services(desired, observed))
-        .or_else(|| member::volume(desired, observed))
-        .or_else(|| backup_volume(desired, observed))
-        .or_else(|| member::pod(desired, observed))
-        .or_else(|| store(observed))
-        .or_else(|| quota::plan(desired, observed))
-        .or_else(|| defrag::plan(desired, observed))
-        .or_else(|| backup::plan(desired, observed))
-        .or_else(|| volume_update(desired, observed))
-        .unwrap_or_else(|| idle(desired, observed))
-}
-
-fn gate(desired: &Desired) -> Option<Decision> {
-    if desired.paused {
-        return Some(Decision::wait(Wait::Paused));
-    }
-    (desired.replicas != 1).then(|| {
-        Decision::wait(Wait::ReplicasNotSupported {
-            wanted: desired.replicas,
-        })
-    })
-}
-
-fn services(desired: &Desired, observed: &Observed) -> Option<Decision> {
-    let wanted = [
-        (
-            ServiceKind::Peer,
-            build_peer_service(desired),
-            &observed.peer_service,
-        ),
-        (
-            ServiceKind::Client,
-            build_client_service(desired),
-            &observed.client_service,
-        ),
-    ];
-    wanted.into_iter().find_map(|(kind, built, live)| {
-        if let Some(live) = live {
-            if let Some(wait) = obstacle(desired, "Service", live) {
-                return Some(Decision::wait(wait));
-            }
-            if is_up_to_date(&built, live) {
-                return None;
-            }
+    let open = open(desired, observed);
+    let due_in = |step: &Step| match step {
+        Step::Wait(wait) if wait.needs_a_person() || *wait == Wait::Paused => IDLE_SECS,
+        Step::Wait(_) => WAIT_SECS,
+        _ => {
+            let attempt = observed.attempts.iter().find(|a| a.step == *step);
+            attempt.map_or(0, |a| a.not_before - observed.now)
         }
-        Some(Decision::act(Step::ApplyService(kind)))
-    })
-}
-
-fn backup_volume(desired: &Desired, observed: &Observed) -> Option<Decision> {
-    let backup = desired.backup.as_ref()?;
-    build_backup_volume(desired, backup)?;
-    observed
-        .backup_volume
-        .is_none()
-        .then(|| Decision::act(Step::CreateBackupVolume))
-}
-
-/// Last of all, since a StorageClass that cannot expand volumes refuses it every time, and nothing
-/// else may wait for that.
-fn volume_update(desired: &Desired, observed: &Observed) -> Option<Decision> {
-    let live = observed.volume.as_ref()?;
-    (!is_up_to_date(&build_data_volume(desired), live)).then_some(Decision {
-        step: Step::UpdateVolume,
-        again_secs: IDLE_SECS,
-    })
-}
-
-fn store(observed: &Observed) -> Option<Decision> {
-    match &observed.store {
-        StoreView::NotAsked => Some(Decision::wait(Wait::PodStarting {
-            detail: "waiting for the pod's address".to_owned(),
-        })),
-        StoreView::Unreachable(detail) => Some(Decision::wait(Wait::StoreUnreachable {
-            detail: detail.clone(),
-        })),
-        StoreView::Up(report) => {
-            if let Some(recorded) = &observed.history.cluster_id
-                && *recorded != format!("{:x}", report.cluster_id)
-            {
-                return Some(Decision::wait(Wait::WrongCluster {
-                    seen: report.cluster_id,
-                    recorded: recorded.clone(),
-                }));
-            }
-            report.corrupt.then(|| Decision::wait(Wait::Corrupt))
-        }
-    }
-}
-
-fn idle(desired: &Desired, observed: &Observed) -> Decision {
-    let next = next_backup(desired, observed).map_or(IDLE_SECS, |next| next - observed.now);
+    };
+    let step = open
+        .iter()
+        .find(|step| due_in(step) <= 0)
+        .or_else(|| open.iter().find(|step| !step.acts()));
+    let again_secs = open
+        .iter()
+        .map(due_in)
+        .chain(next_backup(desired, observed).map(|next| next - observed.now))
+        .chain(observed.defragmentation.as_ref().map(|_| WAIT_SECS))
+        .fold(IDLE_SECS, i64::min)
+        .max(1);
     Decision {
-        step: Step::Idle,
-        again_secs: next.clamp(1, IDLE_SECS),
+        step: step.cloned().unwrap_or(Step::Idle),
+        open,
+        again_secs,
     }
+}
+
+fn open(desired: &Desired, observed: &Observed) -> Vec<Step> {
+    let mut open = Vec::new();
+    let wanted = desired.replicas;
+    // A store that cannot have three members keeps its one, but none is begun.
+    if wanted == 1 || observed.has_lived() || observed.pod.is_some() {
+        open.extend(RULES.iter().filter_map(|rule| rule(desired, observed)));
+    }
+    if wanted != 1 {
+        open.push(Step::Wait(Wait::ReplicasNotSupported { wanted }));
+    }
+    open.extend(desired.findings.iter().cloned().map(Step::Wait));
+    if desired.paused {
+        open.retain(|step| !step.acts());
+        open.insert(0, Step::Wait(Wait::Paused));
+    }
+    open
+}
+
+fn store(desired: &Desired, observed: &Observed) -> Option<Step> {
+    usable(desired, observed.pod.as_ref()).filter(|pod| is_ready(pod))?;
+    Some(Step::Wait(match &observed.store {
+        StoreView::NotAsked => Wait::PodStarting {
+            detail: "waiting for the pod's address".to_owned(),
+        },
+        StoreView::Unreachable(detail) => Wait::StoreUnreachable {
+            detail: detail.clone(),
+        },
+        StoreView::Up(_) => distrust(observed)?,
+    }))
+}
+
+/// Why a store that answers must not be worked on.
+pub fn distrust(observed: &Observed) -> Option<Wait> {
+    let report = observed.store.report()?;
+    match &observed.history.cluster_id {
+        Some(recorded) if *recorded != format!("{:x}", report.cluster_id) => {
+            Some(Wait::WrongCluster {
+                seen: report.cluster_id,
+                recorded: recorded.clone(),
+            })
+        }
+        _ => report.corrupt.then_some(Wait::Corrupt),
+    }
+}
+
+/// The report of a store that is fit for upkeep: ready, the right one, and not corrupt.
+fn serving(observed: &Observed) -> Option<&StoreReport> {
+    let fit = observed.pod.as_ref().is_some_and(is_ready) && distrust(observed).is_none();
+    observed.store.report().filter(|_| fit)
+}
+
+/// The object, if it is there, ours, and not being deleted.
+fn usable<'a, K: Resource<DynamicType = ()>>(
+    desired: &Desired,
+    live: Option<&'a K>,
+) -> Option<&'a K> {
+    live.filter(|live| is_ours(desired, *live) && !is_going(*live))
 }
 
 /// What forbids touching a live object: it is going, or it is somebody else's.
-///
-/// Ours carries the StoreCluster's name as a label; server-side apply would otherwise take over a
-/// Service that happens to have the same name.
-fn obstacle<K: kube::Resource>(desired: &Desired, kind: &'static str, live: &K) -> Option<Wait> {
-    let meta = live.meta();
-    let name = meta.name.clone().unwrap_or_default();
+fn obstacle<K>(desired: &Desired, live: &K) -> Option<Step>
+where
+    K: Resource<DynamicType = ()> + k8s_openapi::Resource,
+{
+    let (kind, name) = (K::KIND, live.name_any());
     if is_going(live) {
-        return Some(Wait::ObjectTerminating { kind, name });
+        return Some(Step::Wait(Wait::ObjectTerminating { kind, name }));
     }
-    let label = meta.labels.as_ref().and_then(|l| l.get(CLUSTER_LABEL));
-    let owners = meta.owner_references.iter().flatten();
-    let foreign = label != Some(&desired.name)
-        || owners
-            .into_iter()
-            .any(|o| o.controller == Some(true) && o.uid != desired.uid);
-    foreign.then_some(Wait::NameTaken { kind, name })
+    (!is_ours(desired, live)).then_some(Step::Wait(Wait::NameTaken { kind, name }))
+}
+
+/// A new store is begun only once both of its Services are its own.
+fn may_begin(desired: &Desired, observed: &Observed) -> bool {
+    [&observed.peer_service, &observed.client_service]
+        .iter()
+        .all(|service| usable(desired, service.as_ref()).is_some())
+}
+
+fn has_store_labels(desired: &Desired, live: &impl Resource) -> bool {
+    store_labels(desired)
+        .iter()
+        .all(|(key, value)| has_label(live, key, value))
 }

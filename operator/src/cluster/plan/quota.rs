@@ -3,7 +3,7 @@
 //! Never disarmed without headroom, or the next write raises it again. When the live data itself
 //! fills the quota only a person can decide: raise the quota, or delete and compact.
 
-use super::{Decision, DefragCause, Step, defrag};
+use super::{DefragCause, Step, defrag, serving};
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::store_client::StoreReport;
@@ -11,15 +11,15 @@ use crate::store_client::StoreReport;
 /// Share of the quota below which there is headroom.
 const HEADROOM_PERCENT: i64 = 90;
 
-pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Decision> {
-    let report = observed.store.report().filter(|r| r.no_space)?;
+pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let report = serving(observed).filter(|r| r.no_space())?;
     if has_headroom(report, report.db_size) {
-        return Some(Decision::act(Step::DisarmNoSpace));
+        return Some(Step::DisarmNoSpace);
     }
     // Defragmenting cannot take the database below what is live.
-    let would_help = has_headroom(report, report.db_size_in_use);
+    let would_help = has_headroom(report, defrag::expected_size(observed, report));
     (would_help && defrag::may_run(desired, observed))
-        .then(|| Decision::act(Step::Defragment(DefragCause::NoSpace)))
+        .then_some(Step::Defragment(DefragCause::NoSpace))
 }
 
 fn has_headroom(report: &StoreReport, size: i64) -> bool {

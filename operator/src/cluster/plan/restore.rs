@@ -1,12 +1,88 @@
-//! Which backup a new store is filled from, and whether it is there yet.
+//! Fills the volume of a new store from a backup, before the member has a pod.
+//!
+//! ```text
+//! the backup has succeeded -> a pod fills the volume -> the claim is marked -> that pod goes
+//! ```
 
-use crate::cluster::build::pod::RestoreSource;
-use crate::cluster::observe::is_going;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+use super::{Step, Wait, may_begin, obstacle, usable};
+use crate::agent::EXIT_NOT_EMPTY;
+use crate::cluster::build::HASH_ANNOTATION;
+use crate::cluster::build::helper::{
+    Helper, RESTORED_FOR_ANNOTATION, RestoreSource, build_restore_pod,
+};
+use crate::cluster::observe::Observed;
+use crate::cluster::validate::Desired;
 use crate::crd::{RestoreSpec, StoreBackup, conditions};
+use crate::objects::{is_going, is_owned_by};
+use crate::pod_state;
+
+const DELETE_POD: Step = Step::DeleteHelper(Helper::Restore);
+
+pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let spec = desired.restore.as_ref()?;
+    if observed.has_lived() || observed.pod.is_some() {
+        return None;
+    }
+    let to_fill =
+        usable(desired, observed.volume.as_ref()).is_some() && !is_filled(desired, observed);
+    let source = resolve(spec, observed.restore_backup.as_ref());
+    let Some(pod) = &observed.restore_pod else {
+        return (to_fill && may_begin(desired, observed)).then_some(match source {
+            Ok(source) => Step::RestorePod(source),
+            Err(detail) => Step::Wait(Wait::RestoreSource { detail }),
+        });
+    };
+    if let Some(wait) = obstacle(desired, pod) {
+        return Some(wait);
+    }
+    // A claim that is being deleted waits for this pod to go.
+    if !to_fill || !is_owned_by(pod, &desired.uid) {
+        return Some(DELETE_POD);
+    }
+    Some(follow(desired, pod, source.ok().as_ref()))
+}
+
+/// Whether the member may start on the volume.
+pub(super) fn is_done(desired: &Desired, observed: &Observed) -> bool {
+    is_filled(desired, observed) && observed.restore_pod.is_none()
+}
+
+fn is_filled(desired: &Desired, observed: &Observed) -> bool {
+    let claim = observed.volume.as_ref();
+    claim.and_then(|c| c.annotations().get(RESTORED_FOR_ANNOTATION)) == Some(&desired.uid)
+}
+
+fn follow(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step {
+    let exit_code = pod_state::exit(pod, Helper::Restore.name()).map(|exit| exit.exit_code);
+    if exit_code == Some(0) {
+        return Step::RecordRestore;
+    }
+    let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
+    let current = source.is_some_and(|s| hash(&build_restore_pod(desired, s)) == hash(pod));
+    // A pod that is at work may finish, even if its backup was deleted meanwhile.
+    let at_work = pod_state::phase(pod) == "Running" && exit_code.is_none();
+    if pod_state::has_ended(pod) || !(current || at_work) {
+        return DELETE_POD;
+    }
+    Step::Wait(if exit_code == Some(EXIT_NOT_EMPTY.into()) {
+        Wait::VolumeNotEmpty {
+            volume: desired.volume_name(),
+        }
+    } else if let Some(detail) = pod_state::failure(pod) {
+        Wait::PodFailing { detail }
+    } else {
+        let detail = pod_state::unschedulable(pod)
+            .unwrap_or_else(|| "filling the volume from the backup".to_owned());
+        Wait::Restoring { detail }
+    })
+}
 
 /// The source, or the sentence that says what is missing. Waiting is right in every case but one:
 /// the backup may be running, or be applied after the StoreCluster.
-pub fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSource, String> {
+fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSource, String> {
     let name = &spec.backup_ref.name;
     let Some(backup) = backup else {
         return Err(format!("StoreBackup {name} does not exist"));
@@ -25,7 +101,6 @@ pub fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<Resto
     let incomplete = || format!("StoreBackup {name} does not say where its file is");
     let location = status.location.ok_or_else(incomplete)?;
     Ok(RestoreSource {
-        backup_name: name.clone(),
         claim: location.claim_name,
         path: location.path,
         sha256: status.sha256.ok_or_else(incomplete)?,

@@ -1,8 +1,8 @@
 //! An API server in memory, as far as the operator uses one: names, UIDs, resource versions,
 //! generations, finalizers, deletion timestamps, the status subresource, and a log of every write.
 //!
-//! Server-side apply is a deep merge without ownership, which is all that a single writer can tell
-//! apart from the real thing.
+//! Server-side apply is a deep merge without ownership, in which a Service's selector is replaced
+//! as a whole. There is no garbage collector: tests look at owner references.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -75,6 +75,8 @@ impl FakeKube {
             object["metadata"]["generation"] = json!(generation);
         }
         merge(object, change);
+        let object = object.clone();
+        state.store(collection, name, object);
     }
 
     /// Deletes as a user would: finalizers hold.
@@ -88,13 +90,18 @@ impl FakeKube {
         self.state.lock().unwrap().objects.remove(&key);
     }
 
-    /// From now on writes whose path ends so are answered with this code.
+    /// From now on writes whose path ends so are answered with this code; so is `/version`.
     pub(crate) fn refuse(&self, path_end: &str, code: u16) {
         self.state
             .lock()
             .unwrap()
             .refuse
             .push((path_end.to_owned(), code));
+    }
+
+    /// Ends all refusals.
+    pub(crate) fn allow_all(&self) {
+        self.state.lock().unwrap().refuse.clear();
     }
 
     /// The writes since the last call, as `METHOD path`.
@@ -115,8 +122,11 @@ impl FakeKube {
             .unwrap_or_default()
             .to_owned();
         let mut state = self.state.lock().unwrap();
-        if parts.method != Method::GET {
+        let write = parts.method != Method::GET;
+        if write {
             state.writes.push(format!("{} {path}", parts.method));
+        }
+        if write || path == "/version" {
             let refusal = state
                 .refuse
                 .iter()
@@ -128,6 +138,7 @@ impl FakeKube {
         let target = Target::parse(&path);
         match (parts.method, target.name.as_deref()) {
             (Method::GET, Some(name)) => found(state.object(&target.collection, name).cloned()),
+            (Method::GET, None) if path == "/version" => success(json!({ "major": "1" })),
             (Method::GET, None) => state.list(&target.collection, &query),
             (Method::POST, None) => {
                 let name = body["metadata"]["name"]
@@ -137,14 +148,13 @@ impl FakeKube {
                 if state.object(&target.collection, &name).is_some() {
                     return failure(409, "already exists");
                 }
+                if query.contains("dryRun") {
+                    return success(body);
+                }
                 success(state.create(&target.collection, &name, body))
             }
             (Method::PATCH, Some(name)) => {
-                if patch.contains("json-patch") {
-                    state.json_patch(&target.collection, name, &body)
-                } else {
-                    state.merge(&target, name, body, patch.contains("apply"))
-                }
+                state.merge(&target, name, body, patch.contains("apply"))
             }
             (Method::PUT, Some(name)) => {
                 let live = state.object(&target.collection, name);
@@ -225,7 +235,8 @@ impl State {
         let query = query.replace("%3D", "=").replace("%2F", "/");
         let selector = query
             .split('&')
-            .find_map(|p| p.strip_prefix("labelSelector="));
+            .find_map(|p| p.strip_prefix("labelSelector="))
+            .filter(|s| !s.is_empty());
         let matches = |object: &Value| {
             selector.is_none_or(|s| {
                 let (key, value) = s.split_once('=').unwrap_or((s, ""));
@@ -256,48 +267,14 @@ impl State {
                 failure(404, "not found")
             };
         };
-        if target.status {
-            object["status"] = body["status"].clone();
-        } else {
-            let spec = object["spec"].clone();
-            if apply && body["metadata"]["ownerReferences"].is_null() {
-                // What the one field manager stops applying is gone.
-                let meta = object["metadata"]
-                    .as_object_mut()
-                    .expect("an object has metadata");
-                meta.remove("ownerReferences");
-            }
-            merge(&mut object, body);
-            if object["spec"] != spec {
-                let generation = object["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
-                object["metadata"]["generation"] = json!(generation);
-            }
+        let read = &body["metadata"]["resourceVersion"];
+        if read.is_string() && *read != object["metadata"]["resourceVersion"] {
+            return failure(409, "the object has been modified");
         }
-        success(self.store(collection, name, object))
-    }
-
-    /// Only what kube's finalizer helper sends.
-    fn json_patch(&mut self, collection: &str, name: &str, patch: &Value) -> Response<Body> {
-        let Some(mut object) = self.object(collection, name).cloned() else {
-            return failure(404, "not found");
-        };
-        for operation in patch.as_array().into_iter().flatten() {
-            let path = operation["path"].as_str().unwrap_or_default();
-            let finalizers = &mut object["metadata"]["finalizers"];
-            match (operation["op"].as_str().unwrap_or_default(), path) {
-                ("test", _) => {}
-                ("add", "/metadata/finalizers") => *finalizers = operation["value"].clone(),
-                ("add", _) => {
-                    let list = finalizers.as_array_mut().expect("tested by the patch");
-                    list.push(operation["value"].clone());
-                }
-                ("remove", path) => {
-                    let at: usize = path.rsplit('/').next().unwrap().parse().unwrap();
-                    finalizers.as_array_mut().unwrap().remove(at);
-                }
-                (op, path) => return failure(400, &format!("{op} {path} is not served here")),
-            }
+        if apply && body["spec"]["selector"].is_object() {
+            object["spec"]["selector"] = Value::Null;
         }
+        merge(&mut object, body);
         let held = object["metadata"]["finalizers"]
             .as_array()
             .is_some_and(|f| !f.is_empty());

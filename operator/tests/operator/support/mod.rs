@@ -2,6 +2,7 @@
 //! when all is well. Each test says only what is different.
 
 pub(crate) mod fake_kube;
+pub(crate) mod world;
 
 use ballast_operator::cluster::build::pod::{Start, build_pod};
 use ballast_operator::cluster::build::service::{build_client_service, build_peer_service};
@@ -22,6 +23,7 @@ pub(crate) const UID: &str = "11111111-2222-3333-4444-555555555555";
 pub(crate) fn settings() -> Settings {
     Settings {
         store_repository: "ballast".to_owned(),
+        pull_secrets: Vec::new(),
         agent_image: "ballast-operator:0.1.0".to_owned(),
         agent_pull_policy: "IfNotPresent".to_owned(),
     }
@@ -101,7 +103,7 @@ pub(crate) fn report() -> StoreReport {
             name: "sample-0".to_owned(),
             learner: false,
         }],
-        no_space: false,
+        no_space_members: Vec::new(),
         corrupt: false,
     }
 }
@@ -131,13 +133,12 @@ pub(crate) fn healthy(desired: &Desired) -> Observed {
         backup_volume: backup.and_then(|b| build_backup_volume(desired, b)),
         pod: Some(ready_pod(desired)),
         store: StoreView::Up(report()),
-        backups: Vec::new(),
-        restore_backup: None,
         history: StoreClusterStatus {
             cluster_id: Some("abc".to_owned()),
             last_schedule_time: Some(ballast_operator::clock::at(CREATED + 60)),
             ..StoreClusterStatus::default()
         },
+        ..Observed::default()
     }
 }
 
@@ -156,7 +157,11 @@ pub(crate) fn backup(name: &str, uid: &str, succeeded: Option<bool>) -> StoreBac
             "namespace": "default",
             "uid": format!("backup-uid-of-{name}"),
             "creationTimestamp": "2026-03-01T00:01:00Z",
-            "labels": { "ballast.dev/scheduled": "true", "ballast.dev/cluster-uid": uid },
+            "labels": {
+                "ballast.dev/scheduled": "true",
+                "ballast.dev/cluster": "sample",
+                "ballast.dev/cluster-uid": uid,
+            },
         },
         "spec": { "clusterRef": { "name": "sample" } },
         "status": {

@@ -1,0 +1,220 @@
+//! Short-lived pods of a store: one fills its volume from a backup, one tries out a changed spec.
+//!
+//! An image of the store holds one static binary and no shell, so what a restore or a backup needs
+//! beside `ballast snapshot` is done by an agent: the operator's own binary, which an init container
+//! copies into an empty volume.
+
+use k8s_openapi::api::core::v1::{
+    Container, EmptyDirVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
+    PreferredSchedulingTerm, Volume,
+};
+use kube::ResourceExt;
+
+use super::pod::{
+    DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, cluster_args,
+    container_security, mount, needs_hash,
+};
+use super::settings::{PodSettings, increase};
+use super::{COMPONENT_LABEL, hash, owned, stamp};
+use crate::cluster::validate::{Desired, Settings};
+use crate::pod_state;
+
+/// Where the operator's image holds its binary.
+const OPERATOR_BINARY: &str = "/usr/local/bin/ballast-operator";
+/// Where the agent is copied to.
+pub const AGENT_BINARY: &str = "/agent/ballast-agent";
+/// Where a backup claim is mounted.
+pub const BACKUP_MOUNT: &str = "/backup";
+/// On a restore's pod, and then on the claim it filled: the revision of the backup.
+pub const REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
+/// On a claim: the UID of the StoreCluster whose restore filled it.
+pub const RESTORED_FOR_ANNOTATION: &str = "ballast.dev/restored-for";
+/// A helper has nothing to save when it is stopped.
+pub const GRACE_SECS: i64 = 5;
+
+/// Which of the two pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Helper {
+    Restore,
+    Check,
+}
+
+impl Helper {
+    /// Name of its container, and its component label.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Restore => "restore",
+            Self::Check => "check",
+        }
+    }
+
+    pub fn pod_name(self, desired: &Desired) -> String {
+        format!("{}-{}", desired.name, self.name())
+    }
+}
+
+/// A backup that is there to be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreSource {
+    pub claim: String,
+    pub path: String,
+    pub sha256: String,
+    pub revision: i64,
+    pub bump_revision: i64,
+}
+
+/// Fills the volume and ends, so that the member's pod never holds the backup volume. It is placed
+/// like the member, since the first pod of a claim decides where its volume is made.
+pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
+    let mut args = vec![
+        "agent".to_owned(),
+        "restore".to_owned(),
+        format!("--ballast={STORE_BINARY}"),
+        format!("--snapshot={BACKUP_MOUNT}/{}", source.path),
+        format!("--sha256={}", source.sha256),
+        format!("--data-dir={DATA_DIR}"),
+        format!("--mark={}/{}", desired.uid, source.sha256),
+        "--".to_owned(),
+        format!("--name={}", desired.member_name()),
+        format!("--bump-revision={}", source.bump_revision),
+        "--mark-compacted".to_owned(),
+    ];
+    args.extend(cluster_args(desired));
+    let restore = Container {
+        command: Some(vec![AGENT_BINARY.to_owned()]),
+        args: Some(args),
+        volume_mounts: Some(vec![
+            mount("data", DATA_MOUNT, false),
+            mount("backup", BACKUP_MOUNT, true),
+            mount("agent", "/agent", true),
+        ]),
+        ..in_store_image(Helper::Restore.name(), desired, &desired.pod)
+    };
+    let spec = PodSpec {
+        init_containers: Some(vec![agent_container(&desired.settings, &desired.pod)]),
+        containers: vec![restore],
+        volumes: Some(vec![
+            claim_volume("data", &desired.volume_name(), false),
+            claim_volume("backup", &source.claim, true),
+            agent_volume(),
+        ]),
+        ..desired.pod.spec("OnFailure", GRACE_SECS)
+    };
+    let mut pod = helper_pod(desired, Helper::Restore, hash(&spec), spec);
+    pod.annotations_mut()
+        .insert(REVISION_ANNOTATION.to_owned(), source.revision.to_string());
+    pod
+}
+
+/// Runs the new image with `--version` while `member` still serves: on its node if possible, so that
+/// the image is there afterwards, and with the resources that the new pod needs in addition.
+pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
+    let running = member.spec.clone().unwrap_or_default();
+    let old = pod_state::container(member, STORE_CONTAINER).and_then(|c| c.resources.clone());
+    let new = desired.pod.resources.as_ref();
+    let mut settings = desired
+        .pod
+        .for_helper(new.map(|new| increase(&old.unwrap_or_default(), new)));
+    // With a higher priority it could preempt the member.
+    settings.priority_class_name = running.priority_class_name.unwrap_or_default();
+    if let Some(node) = running.node_name {
+        let affinity = settings.affinity.node_affinity.get_or_insert_default();
+        let preferred = &mut affinity.preferred_during_scheduling_ignored_during_execution;
+        preferred.get_or_insert_default().push(prefer_node(node));
+    }
+    let check = Container {
+        command: Some(vec![STORE_BINARY.to_owned()]),
+        args: Some(vec!["--version".to_owned()]),
+        ..in_store_image(Helper::Check.name(), desired, &settings)
+    };
+    let spec = PodSpec {
+        containers: vec![check],
+        // Named but not mounted: the scheduler then considers only nodes that can reach the volume.
+        volumes: Some(vec![claim_volume("data", &desired.volume_name(), false)]),
+        ..settings.spec("OnFailure", GRACE_SECS)
+    };
+    helper_pod(desired, Helper::Check, needs_hash(desired), spec)
+}
+
+fn prefer_node(node: String) -> PreferredSchedulingTerm {
+    let by_name = NodeSelectorRequirement {
+        key: "metadata.name".to_owned(),
+        operator: "In".to_owned(),
+        values: Some(vec![node]),
+    };
+    PreferredSchedulingTerm {
+        weight: 100,
+        preference: NodeSelectorTerm {
+            match_fields: Some(vec![by_name]),
+            match_expressions: None,
+        },
+    }
+}
+
+fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) -> Pod {
+    let mut metadata = owned(desired, helper.pod_name(desired));
+    let labels = metadata.labels.get_or_insert_default();
+    // No Service selects it, and no anti-affinity among this store's members applies to it.
+    labels.insert(COMPONENT_LABEL.to_owned(), helper.name().to_owned());
+    labels.remove("app.kubernetes.io/instance");
+    stamp(&mut metadata, hash);
+    Pod {
+        metadata,
+        spec: Some(spec),
+        status: None,
+    }
+}
+
+/// A container of the store's image, still without a command.
+pub fn in_store_image(name: &str, desired: &Desired, pod: &PodSettings) -> Container {
+    container(name, &desired.image, desired.pull_policy, pod)
+}
+
+/// A container of the operator's image that runs `agent <verb> <flag>`.
+pub fn in_operator_image(
+    verb: &str,
+    flag: String,
+    settings: &Settings,
+    pod: &PodSettings,
+) -> Container {
+    Container {
+        command: Some(vec![OPERATOR_BINARY.to_owned()]),
+        args: Some(vec!["agent".to_owned(), verb.to_owned(), flag]),
+        ..container(
+            verb,
+            &settings.agent_image,
+            &settings.agent_pull_policy,
+            pod,
+        )
+    }
+}
+
+fn container(name: &str, image: &str, pull_policy: &str, pod: &PodSettings) -> Container {
+    Container {
+        name: name.to_owned(),
+        image: Some(image.to_owned()),
+        image_pull_policy: Some(pull_policy.to_owned()),
+        resources: pod.resources.clone(),
+        security_context: Some(container_security()),
+        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
+        ..Container::default()
+    }
+}
+
+/// Copies the agent to where a container of another image can run it.
+pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
+    Container {
+        name: "agent".to_owned(),
+        volume_mounts: Some(vec![mount("agent", "/agent", false)]),
+        ..in_operator_image("install", format!("--to={AGENT_BINARY}"), settings, pod)
+    }
+}
+
+/// The empty volume the agent is copied to.
+pub fn agent_volume() -> Volume {
+    Volume {
+        name: "agent".to_owned(),
+        empty_dir: Some(EmptyDirVolumeSource::default()),
+        ..Volume::default()
+    }
+}

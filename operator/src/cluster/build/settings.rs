@@ -1,0 +1,144 @@
+//! What all pods of a store share: their user, where they may run, what they may use.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Affinity, LocalObjectReference, PodSecurityContext, PodSpec, ResourceRequirements,
+    SeccompProfile, Toleration, TopologySpreadConstraint,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde::{Deserialize, Serialize};
+
+use crate::crd::PodSecurity;
+use crate::quantity;
+
+/// The resources that a helper pod names if its store does, since a ResourceQuota may insist on
+/// them, and how much of each is enough for it, in thousandths.
+const ENOUGH: [(&str, i64); 3] = [
+    ("cpu", 100),
+    ("memory", (128 << 20) * 1000),
+    ("ephemeral-storage", (128 << 20) * 1000),
+];
+
+/// How a pod runs. A StoreBackup keeps this in its status, so fields are only ever added.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct PodSettings {
+    pub security: PodSecurity,
+    #[serde(skip_serializing_if = "is_default")]
+    pub resources: Option<ResourceRequirements>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub image_pull_secrets: Vec<LocalObjectReference>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_selector: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tolerations: Vec<Toleration>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub affinity: Affinity,
+    #[serde(skip_serializing_if = "is_default")]
+    pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority_class_name: String,
+}
+
+impl PodSettings {
+    /// A pod's spec, still without containers, that meets the "restricted" security standard.
+    pub fn spec(&self, restart_policy: &str, grace_secs: i64) -> PodSpec {
+        let fixed = |id| self.security.user.is_fixed().then_some(id);
+        PodSpec {
+            security_context: Some(PodSecurityContext {
+                run_as_non_root: Some(true),
+                run_as_user: fixed(self.security.run_as_user),
+                run_as_group: fixed(self.security.fs_group),
+                fs_group: fixed(self.security.fs_group),
+                fs_group_change_policy: Some("OnRootMismatch".to_owned()),
+                seccomp_profile: Some(SeccompProfile {
+                    type_: "RuntimeDefault".to_owned(),
+                    localhost_profile: None,
+                }),
+                ..PodSecurityContext::default()
+            }),
+            image_pull_secrets: if_set(&self.image_pull_secrets),
+            node_selector: if_set(&self.node_selector),
+            tolerations: if_set(&self.tolerations),
+            affinity: if_set(&self.affinity),
+            topology_spread_constraints: if_set(&self.topology_spread_constraints),
+            priority_class_name: if_set(&self.priority_class_name),
+            automount_service_account_token: Some(false),
+            enable_service_links: Some(false),
+            restart_policy: Some(restart_policy.to_owned()),
+            termination_grace_period_seconds: Some(grace_secs),
+            ..PodSpec::default()
+        }
+    }
+
+    /// For a short-lived pod beside the member: the same nodes, without the rules that keep members
+    /// apart. Unless `resources` are given it has the member's limits and small requests.
+    #[must_use]
+    pub fn for_helper(&self, resources: Option<ResourceRequirements>) -> Self {
+        let small = |member| {
+            requirements(|name, enough| {
+                (
+                    request(member, name).map(|n| n.min(enough)),
+                    limit(member, name),
+                )
+            })
+        };
+        Self {
+            resources: resources.or_else(|| self.resources.as_ref().map(small)),
+            affinity: Affinity {
+                node_affinity: self.affinity.node_affinity.clone(),
+                ..Affinity::default()
+            },
+            topology_spread_constraints: Vec::new(),
+            ..self.clone()
+        }
+    }
+}
+
+/// What `new` needs beyond `old`, and at least enough for a helper. If that cannot be had beside the
+/// old pod, the new pod cannot be had in its place.
+pub fn increase(old: &ResourceRequirements, new: &ResourceRequirements) -> ResourceRequirements {
+    requirements(|name, enough| {
+        let more = |old: Option<i64>, new: i64| (new - old.unwrap_or(0)).max(new.min(enough));
+        let requested = request(new, name).map(|new| more(request(old, name), new));
+        let limited = limit(new, name).map(|new| more(limit(old, name), new));
+        (requested, limited.map(|n| n.max(requested.unwrap_or(0))))
+    })
+}
+
+/// Asks `amounts` for the request and the limit of each resource in `ENOUGH`.
+fn requirements(amounts: impl Fn(&str, i64) -> (Option<i64>, Option<i64>)) -> ResourceRequirements {
+    let mut all = ResourceRequirements::default();
+    for (name, enough) in ENOUGH {
+        let (request, limit) = amounts(name, enough);
+        for (list, millis) in [(&mut all.requests, request), (&mut all.limits, limit)] {
+            let text = match millis {
+                Some(millis) if millis % 1000 == 0 => (millis / 1000).to_string(),
+                Some(millis) => format!("{millis}m"),
+                None => continue,
+            };
+            list.get_or_insert_default()
+                .insert(name.to_owned(), Quantity(text));
+        }
+    }
+    all
+}
+
+/// Kubernetes takes the limit for a request that is left out.
+fn request(resources: &ResourceRequirements, name: &str) -> Option<i64> {
+    let named = resources.requests.as_ref().and_then(|all| all.get(name));
+    named.map_or_else(|| limit(resources, name), quantity::millis)
+}
+
+fn limit(resources: &ResourceRequirements, name: &str) -> Option<i64> {
+    quantity::millis(resources.limits.as_ref()?.get(name)?)
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn if_set<T: Clone + Default + PartialEq>(value: &T) -> Option<T> {
+    (!is_default(value)).then(|| value.clone())
+}

@@ -1,0 +1,59 @@
+//! The deletion of a StoreCluster. It needs neither a spec that can be parsed nor a healthy store.
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+use kube::api::DynamicObject;
+use serde_json::json;
+
+use super::build::CLUSTER_UID_LABEL;
+use super::validate::data_claim;
+use crate::objects::{Objects, RequestError, is_owned_by};
+
+/// How long pods are waited for: one on a lost node never ends. Its claim stays as long as it does.
+const PODS_SECS_MAX: i64 = 120;
+
+/// One pass towards the end; true lets the object go.
+pub(super) async fn cleanup(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+    now: i64,
+) -> Result<bool, RequestError> {
+    keep_volume(objects, cluster).await?;
+    let since = cluster.metadata.deletion_timestamp.as_ref();
+    if since.is_some_and(|since| now > since.0.as_second() + PODS_SECS_MAX) {
+        return Ok(true);
+    }
+    let uid = cluster.uid().unwrap_or_default();
+    let pods: Vec<Pod> = objects.list(&format!("{CLUSTER_UID_LABEL}={uid}")).await?;
+    for pod in &pods {
+        objects.delete(pod).await?;
+    }
+    Ok(pods.is_empty())
+}
+
+/// Takes the owner off a volume that is to stay. The planner does that too, but a deletion may
+/// follow at once on the change of policy. A policy that this release does not know keeps the data.
+pub async fn keep_volume(
+    objects: &Objects<'_>,
+    cluster: &DynamicObject,
+) -> Result<(), RequestError> {
+    if cluster.data["spec"]["storage"]["whenDeleted"] == "Delete" {
+        return Ok(());
+    }
+    let uid = cluster.uid().unwrap_or_default();
+    let claim = objects
+        .get::<PersistentVolumeClaim>(&data_claim(&cluster.name_any()))
+        .await?;
+    let Some(claim) = claim.filter(|claim| is_owned_by(claim, &uid)) else {
+        return Ok(());
+    };
+    let others: Vec<_> = claim
+        .owner_references()
+        .iter()
+        .filter(|o| o.uid != uid)
+        .collect();
+    let change = json!({ "metadata": { "ownerReferences": others } });
+    objects
+        .patch::<PersistentVolumeClaim>(&claim.metadata, change)
+        .await
+}

@@ -1,0 +1,93 @@
+//! Decides which quota and compaction a member runs with. Pure.
+//!
+//! A value of the spec that would harm the store is not passed on: the member keeps the value it
+//! has, and a finding says so.
+
+use super::build::pod::STORE_CONTAINER;
+use super::build::volume::{capacity_bytes, requested_bytes};
+use super::observe::Observed;
+use super::plan::Wait;
+use super::validate::Desired;
+use crate::crd::{CompactionMode, CompactionSpec};
+use crate::pod_state;
+use crate::quantity::{self, human};
+
+/// Smallest quota the store can start with.
+const QUOTA_MIN_BYTES: i64 = 1 << 20;
+/// Share of the volume for a database whose quota does not fit. The rest is for the log and for
+/// defragmentation.
+const QUOTA_SHARE_PERCENT: i64 = 60;
+
+/// `desired`, with the values that can be in force now.
+pub fn in_force(mut desired: Desired, observed: &Observed) -> Desired {
+    quota(&mut desired, observed);
+    compaction(&mut desired, observed);
+    desired
+}
+
+/// A full disk stops the store, so the quota stays below what the volume holds today.
+fn quota(desired: &mut Desired, observed: &Observed) {
+    let claim = observed.volume.as_ref();
+    let requested = claim
+        .and_then(requested_bytes)
+        .unwrap_or(desired.storage_bytes);
+    let volume = claim
+        .and_then(capacity_bytes)
+        .map_or(requested, |bytes| bytes.min(requested));
+    let fits = |quota: &i64| (QUOTA_MIN_BYTES..volume).contains(quota);
+    let wish = desired.quota_bytes;
+    if fits(&wish) {
+        return;
+    }
+    let share = (volume / 100 * QUOTA_SHARE_PERCENT).max(QUOTA_MIN_BYTES);
+    let kept = running(observed, "--quota-backend-bytes")
+        .and_then(|bytes| bytes.parse().ok())
+        .or(observed.history.sizes.as_ref().map(|sizes| sizes.quota))
+        .filter(fits)
+        .unwrap_or(share);
+    let grown = requested.max(desired.storage_bytes);
+    if desired.quota_is_default && wish >= grown {
+        desired.quota_bytes = kept.max(share);
+        return;
+    }
+    desired.quota_bytes = kept;
+    let sentence = |why: &str| format!("quota {} {why}: {} is in force", human(wish), human(kept));
+    desired.findings.push(if wish < QUOTA_MIN_BYTES {
+        Wait::InvalidSpec(sentence("must be at least 1 MiB"))
+    } else if wish >= grown {
+        Wait::InvalidSpec(sentence(&format!(
+            "must be smaller than the volume of {}",
+            human(grown)
+        )))
+    } else {
+        Wait::VolumeResizing(sentence("waits for the volume to grow"))
+    });
+}
+
+fn compaction(desired: &mut Desired, observed: &Observed) {
+    let Some(wish) = desired.compaction.take_if(|wish| !makes_sense(wish)) else {
+        return;
+    };
+    desired.findings.push(Wait::InvalidSpec(format!(
+        "compaction.retention {:?} does not fit mode {:?} and is not in force",
+        wish.retention, wish.mode
+    )));
+    let mode = [CompactionMode::Periodic, CompactionMode::Revision]
+        .into_iter()
+        .find(|mode| running(observed, "--auto-compaction-mode") == Some(mode.as_flag()));
+    let retention = running(observed, "--auto-compaction-retention").map(str::to_owned);
+    desired.compaction = mode
+        .zip(retention)
+        .map(|(mode, retention)| CompactionSpec { mode, retention })
+        .filter(makes_sense);
+}
+
+fn makes_sense(compaction: &CompactionSpec) -> bool {
+    let retention = &compaction.retention;
+    retention.parse::<u64>().is_ok()
+        || (compaction.mode == CompactionMode::Periodic && quantity::seconds(retention).is_some())
+}
+
+fn running<'a>(observed: &'a Observed, flag: &str) -> Option<&'a str> {
+    pod_state::argument(observed.pod.as_ref()?, STORE_CONTAINER, flag)
+}

@@ -1,0 +1,86 @@
+//! The claims for data and for backups: made, grown, owned by policy.
+//!
+//! The data volume is never replaced, since an empty one under a store that ran before would be a
+//! silent, empty store. Growth does not wait for a healthy store, which a full disk prevents, and
+//! no claim is asked for less than it has.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+
+use super::{Step, Wait, has_store_labels, may_begin, obstacle, usable};
+use crate::cluster::build::volume::{capacity_bytes, requested_bytes};
+use crate::cluster::observe::Observed;
+use crate::cluster::validate::Desired;
+use crate::crd::WhenDeleted;
+use crate::objects::{is_going, is_owned_by};
+use crate::quantity::{self, human};
+
+pub(super) fn data(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let volume = desired.volume_name();
+    match &observed.volume {
+        None if observed.has_lived() => Some(Step::Wait(Wait::VolumeLost { volume })),
+        None => may_begin(desired, observed).then_some(Step::CreateVolume),
+        Some(live) if is_going(live) && observed.has_lived() => {
+            Some(Step::Wait(Wait::VolumeTerminating { volume }))
+        }
+        Some(live) => obstacle(desired, live),
+    }
+}
+
+/// `Retain` takes the owner off at once. A retained volume gets a new owner only when its store has
+/// answered: deleting a StoreCluster that never ran must not delete the data of an earlier one.
+pub(super) fn owner(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let live = usable(desired, observed.volume.as_ref())?;
+    let owned = is_owned_by(live, &desired.uid);
+    let to_be_owned = desired.storage.when_deleted == WhenDeleted::Delete;
+    let wrong = owned != to_be_owned || !has_store_labels(desired, live);
+    (wrong && (owned || observed.has_lived())).then_some(Step::SetVolumeOwner)
+}
+
+pub(super) fn growth(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let live = usable(desired, observed.volume.as_ref())?;
+    grow(live, desired.storage_bytes, Step::UpdateVolume).or_else(|| resizing(live))
+}
+
+/// The growth of this claim is not waited for: its file system follows at the next backup.
+pub(super) fn backups(desired: &Desired, observed: &Observed) -> Option<Step> {
+    let target = desired.backup.as_ref()?.make.as_ref()?;
+    if observed.backup_volume.is_none() {
+        return may_begin(desired, observed).then_some(Step::CreateBackupVolume);
+    }
+    let live = usable(desired, observed.backup_volume.as_ref())?;
+    let class = &target.storage_class_name;
+    if class.is_some() && *class != live.spec.as_ref()?.storage_class_name {
+        return Some(Step::Wait(Wait::InvalidSpec(format!(
+            "backup.storage.pvc.storageClassName: claim {} exists with another class",
+            live.name_any()
+        ))));
+    }
+    grow(
+        live,
+        quantity::bytes(target.size.as_ref()?).ok()?,
+        Step::UpdateBackupVolume,
+    )
+}
+
+/// Kubernetes lets a claim grow only once it is bound.
+fn grow(live: &PersistentVolumeClaim, wanted: i64, step: Step) -> Option<Step> {
+    let pending = live.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Pending");
+    (requested_bytes(live)? < wanted && !pending).then_some(step)
+}
+
+fn resizing(live: &PersistentVolumeClaim) -> Option<Step> {
+    let (has, wanted) = (capacity_bytes(live)?, requested_bytes(live)?);
+    if has >= wanted {
+        return None;
+    }
+    let mut conditions = live.status.as_ref()?.conditions.iter().flatten();
+    let said = conditions.find_map(|c| c.message.as_deref().filter(|_| c.type_.contains("Resiz")));
+    Some(Step::Wait(Wait::VolumeResizing(format!(
+        "volume {} grows from {} to {}: {}",
+        live.name_any(),
+        human(has),
+        human(wanted),
+        said.unwrap_or("waiting for its storage driver")
+    ))))
+}

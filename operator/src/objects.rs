@@ -1,0 +1,283 @@
+//! Reads and writes Kubernetes objects for both pipelines.
+//!
+//! Every request has a deadline. A patch names the `resourceVersion` that was read and a deletion
+//! the UID, so that a pass that was overtaken changes nothing.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{
+    ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams,
+    PostParams, Preconditions,
+};
+use kube::core::{DeserializeGuard, Status};
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// Field manager of every write, and `managed-by` of every object.
+pub const MANAGER: &str = "ballast-operator";
+/// A little more than the API server gives an admission webhook.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// A kind of object that lives in a namespace.
+pub trait Kind:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned
+{
+}
+
+impl<K> Kind for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + Debug
+        + DeserializeOwned
+{
+}
+
+/// A request that failed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {what}: {why}")]
+pub struct RequestError {
+    what: String,
+    why: String,
+    /// The API server's answer, if there was one.
+    status: Option<Box<Status>>,
+}
+
+impl RequestError {
+    /// Whether Kubernetes refused the request itself, so that asking again soon will not help.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.code(), 400 | 403 | 405 | 422)
+    }
+
+    /// Whether the object was made, changed or deleted since it was read.
+    pub fn is_overtaken(&self) -> bool {
+        matches!(self.code(), 404 | 409)
+    }
+
+    /// Whether the namespace is being deleted and takes no new objects.
+    pub fn is_namespace_terminating(&self) -> bool {
+        let details = self.status.as_ref().and_then(|s| s.details.as_ref());
+        details.is_some_and(|d| d.causes.iter().any(|c| c.reason == "NamespaceTerminating"))
+    }
+
+    fn code(&self) -> u16 {
+        self.status.as_ref().map_or(0, |status| status.code)
+    }
+}
+
+/// Whether the object is being deleted.
+pub fn is_going<K: Resource>(object: &K) -> bool {
+    object.meta().deletion_timestamp.is_some()
+}
+
+/// Whether the object with that UID is among its owners.
+pub fn is_owned_by<K: Resource>(object: &K, uid: &str) -> bool {
+    object.owner_references().iter().any(|o| o.uid == uid)
+}
+
+/// Whether the object has that label with that value.
+pub fn has_label<K: Resource>(object: &K, key: &str, value: &str) -> bool {
+    object.labels().get(key).is_some_and(|found| found == value)
+}
+
+/// The objects of one namespace.
+pub struct Objects<'a> {
+    pub client: &'a Client,
+    pub namespace: &'a str,
+}
+
+impl Objects<'_> {
+    fn api<K: Kind>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), self.namespace)
+    }
+
+    fn untyped<K: Kind>(&self) -> Api<DynamicObject> {
+        let resource = ApiResource::erase::<K>(&());
+        Api::namespaced_with(self.client.clone(), self.namespace, &resource)
+    }
+
+    pub async fn get<K: Kind>(&self, name: &str) -> Result<Option<K>, RequestError> {
+        request::<K, _>("read", name, self.api().get_opt(name)).await
+    }
+
+    /// Reads an object that this release may be unable to parse.
+    pub async fn get_untyped<K: Kind>(
+        &self,
+        name: &str,
+    ) -> Result<Option<DynamicObject>, RequestError> {
+        request::<K, _>("read", name, self.untyped::<K>().get_opt(name)).await
+    }
+
+    /// Lists by label selector. An object that cannot be parsed does not hide the others.
+    pub async fn list<K: Kind>(&self, selector: &str) -> Result<Vec<K>, RequestError> {
+        let api = self.api::<DeserializeGuard<K>>();
+        let params = ListParams::default().labels(selector);
+        let list = request::<K, _>("list", selector, api.list(&params)).await?;
+        Ok(list.into_iter().filter_map(|guard| guard.0.ok()).collect())
+    }
+
+    /// Writes our fields by server-side apply and leaves the others.
+    pub async fn apply<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
+        let (api, name) = (self.untyped::<K>(), object.name_any());
+        let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(object));
+        request::<K, _>("apply", &name, api.patch(&name, &params, &patch)).await?;
+        Ok(())
+    }
+
+    /// Creates. If the name is taken, the next pass sees by what.
+    pub async fn create<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
+        self.post(object, false).await
+    }
+
+    /// Asks whether `object` would be admitted in place of the one that has its name now. That a
+    /// ResourceQuota has no room for both is no refusal.
+    pub async fn admit<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
+        match self.post(object, true).await {
+            Err(error) if error.why.contains("exceeded quota") => Ok(()),
+            other => other,
+        }
+    }
+
+    async fn post<K: Kind + Serialize>(
+        &self,
+        object: &K,
+        dry_run: bool,
+    ) -> Result<(), RequestError> {
+        let params = PostParams {
+            dry_run,
+            field_manager: Some(MANAGER.to_owned()),
+        };
+        let (api, name) = (self.api(), object.name_any());
+        match request::<K, _>("create", &name, api.create(&params, object)).await {
+            Err(error) if error.code() != 409 => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes that very object, unless it is going or gone already.
+    pub async fn delete<K: Kind>(&self, object: &K) -> Result<(), RequestError> {
+        if is_going(object) {
+            return Ok(());
+        }
+        let params = DeleteParams::default().preconditions(Preconditions {
+            uid: object.uid(),
+            resource_version: None,
+        });
+        let (api, name) = (self.untyped::<K>(), object.name_any());
+        match request::<K, _>("delete", &name, api.delete(&name, &params)).await {
+            Err(error) if !error.is_overtaken() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Merges `change` into the object, if that is still as it was read.
+    pub async fn patch<K: Kind>(
+        &self,
+        read: &ObjectMeta,
+        change: Value,
+    ) -> Result<(), RequestError> {
+        let (name, params, patch) = guarded_patch(read, change);
+        let api = self.untyped::<K>();
+        request::<K, _>("change", name, api.patch(name, &params, &patch)).await?;
+        Ok(())
+    }
+
+    /// Adds the finalizer or takes it off. True if that took a write.
+    pub async fn set_finalizer<K: Kind>(
+        &self,
+        read: &ObjectMeta,
+        finalizer: &str,
+        wanted: bool,
+    ) -> Result<bool, RequestError> {
+        let mut all: Vec<&str> = read
+            .finalizers
+            .iter()
+            .flatten()
+            .map(String::as_str)
+            .collect();
+        if all.contains(&finalizer) == wanted {
+            return Ok(false);
+        }
+        all.retain(|other| *other != finalizer);
+        all.extend(wanted.then_some(finalizer));
+        self.patch::<K>(read, json!({ "metadata": { "finalizers": all } }))
+            .await?;
+        Ok(true)
+    }
+
+    /// Writes what differs between two statuses, if anything does.
+    ///
+    /// A merge patch, where server-side apply would remove the fields of a newer release, and fail
+    /// as a whole on the CRD of an older one.
+    pub async fn write_status<K: Kind>(
+        &self,
+        read: &ObjectMeta,
+        old: Value,
+        new: Value,
+    ) -> Result<(), RequestError> {
+        if old == new {
+            return Ok(());
+        }
+        let (name, params, patch) =
+            guarded_patch(read, json!({ "status": difference(&old, &new) }));
+        let api = self.untyped::<K>();
+        let call = api.patch_status(name, &params, &patch);
+        let stored = request::<K, _>("write the status of", name, call).await?;
+        let mut fields = new.as_object().into_iter().flat_map(|map| map.keys());
+        if let Some(field) = fields.find(|field| stored.data["status"][field].is_null()) {
+            tracing::warn!(
+                name,
+                field,
+                "the CRD is older than the operator: apply the output of `ballast-operator crds`"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn guarded_patch(read: &ObjectMeta, mut change: Value) -> (&str, PatchParams, Patch<Value>) {
+    change["metadata"]["resourceVersion"] = json!(read.resource_version);
+    let params = PatchParams {
+        field_manager: Some(MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
+    (
+        read.name.as_deref().unwrap_or_default(),
+        params,
+        Patch::Merge(change),
+    )
+}
+
+/// The merge patch that turns `old` into `new`.
+fn difference(old: &Value, new: &Value) -> Value {
+    let (Value::Object(before), Value::Object(after)) = (old, new) else {
+        return new.clone();
+    };
+    before
+        .keys()
+        .chain(after.keys())
+        .filter(|key| old[key] != new[key])
+        .map(|key| (key.clone(), difference(&old[key], &new[key])))
+        .collect()
+}
+
+/// Boxed, since kube's futures are large and a pass holds many.
+fn request<K: Kind, T>(
+    verb: &str,
+    name: &str,
+    call: impl Future<Output = kube::Result<T>>,
+) -> impl Future<Output = Result<T, RequestError>> {
+    Box::pin(async move {
+        let (why, status) = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(kube::Error::Api(status))) => (status.message.clone(), Some(status)),
+            Ok(Err(error)) => (error.to_string(), None),
+            Err(_) => ("the API server does not answer".to_owned(), None),
+        };
+        let what = format!("{verb} {} {name}", K::kind(&()));
+        Err(RequestError { what, why, status })
+    })
+}

@@ -1,0 +1,124 @@
+//! Reads from a pod how it fares, in the scheduler's and the kubelet's own words. Pure.
+//!
+//! Containers are found by name: a service mesh adds its own, in front or behind, and those may
+//! never end.
+
+use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
+
+/// The pod's phase.
+pub fn phase(pod: &Pod) -> &str {
+    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
+    phase.unwrap_or("Pending")
+}
+
+/// Whether the kubelet will start none of its containers again.
+pub fn has_ended(pod: &Pod) -> bool {
+    matches!(phase(pod), "Succeeded" | "Failed")
+}
+
+/// Whether the kubelet calls the pod ready.
+pub fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|s| s.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
+/// The container of that name.
+pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
+    pod.spec
+        .as_ref()?
+        .containers
+        .iter()
+        .find(|c| c.name == name)
+}
+
+/// The value of `--flag=value` among a container's arguments.
+pub fn argument<'a>(pod: &'a Pod, name: &str, flag: &str) -> Option<&'a str> {
+    let mut args = container(pod, name)?.args.iter().flatten();
+    args.find_map(|arg| arg.strip_prefix(flag)?.strip_prefix('='))
+}
+
+/// How the container ended last, if it ever did.
+pub fn exit<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTerminated> {
+    statuses(pod).find(|c| c.name == name).and_then(last_exit)
+}
+
+/// Whether the container has done its work.
+pub fn has_succeeded(pod: &Pod, name: &str) -> bool {
+    exit(pod, name).is_some_and(|exit| exit.exit_code == 0)
+}
+
+/// What a container said when it ended, or else how it ended.
+pub fn last_words(exit: &ContainerStateTerminated) -> String {
+    match exit.message.as_deref().map(str::trim) {
+        Some(said) if !said.is_empty() => said.to_owned(),
+        _ => {
+            let reason = exit.reason.as_deref().unwrap_or("Error");
+            format!("{reason}, exit status {}", exit.exit_code)
+        }
+    }
+}
+
+/// Why no node takes the pod.
+pub fn unschedulable(pod: &Pod) -> Option<String> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let refused = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
+    let why = refused.message.as_deref().unwrap_or("no reason given");
+    Some(format!("the pod cannot be scheduled: {why}"))
+}
+
+/// Why a container fails or cannot start, or why the kubelet gave the pod up.
+pub fn failure(pod: &Pod) -> Option<String> {
+    let evicted = pod
+        .status
+        .as_ref()?
+        .message
+        .clone()
+        .filter(|_| has_ended(pod));
+    evicted.or_else(|| statuses(pod).find_map(container_failure))
+}
+
+/// Whatever keeps the pod from doing its work.
+pub fn trouble(pod: &Pod) -> Option<String> {
+    unschedulable(pod).or_else(|| failure(pod))
+}
+
+fn container_failure(status: &ContainerStatus) -> Option<String> {
+    let state = status.state.as_ref()?;
+    let crash = last_exit(status).filter(|exit| exit.exit_code != 0);
+    let (reason, said) = if let Some(waiting) = &state.waiting {
+        let reason = waiting.reason.as_deref()?;
+        if matches!(reason, "PodInitializing" | "ContainerCreating") {
+            return None;
+        }
+        let said = crash.map(last_words).or_else(|| waiting.message.clone());
+        (reason, said.unwrap_or_else(|| "no message".to_owned()))
+    } else {
+        // A crash loop goes on while the next try is starting.
+        let looping = status.restart_count > 1 && status.started != Some(true);
+        let crash = crash.filter(|_| state.terminated.is_some() || looping)?;
+        ("failed", last_words(crash))
+    };
+    let (name, restarts) = (&status.name, status.restart_count);
+    Some(format!(
+        "container {name}: {reason} after {restarts} restarts: {said}"
+    ))
+}
+
+fn last_exit(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+    let mut states = status.state.iter().chain(&status.last_state);
+    states.find_map(|state| state.terminated.as_ref())
+}
+
+fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status
+        .iter()
+        .flat_map(|s| {
+            s.init_container_statuses
+                .iter()
+                .chain(&s.container_statuses)
+        })
+        .flatten()
+}

@@ -1,0 +1,259 @@
+//! The life of a StoreBackup, in whole passes: taken, failed, deleted.
+
+use serde_json::{Value, json};
+
+use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
+
+const REPORT: &str = r#"{"revision":1234,"totalKeys":7,"sizeBytes":20512,"sha256":"aa"}"#;
+
+fn backup_object(name: &str) -> Value {
+    json!({
+        "apiVersion": "ballast.dev/v1alpha1",
+        "kind": "StoreBackup",
+        "metadata": {
+            "name": name,
+            "creationTimestamp": ballast_operator::clock::now().0.to_string(),
+        },
+        "spec": { "clusterRef": { "name": "sample" } },
+    })
+}
+
+/// A running store with the backup `b` under way.
+async fn begun(change: Value) -> World {
+    let world = World::running(change).await;
+    world.kube.put(BACKUPS, backup_object("b"));
+    world.settle_backup("b").await;
+    world
+}
+
+async fn taken(change: Value) -> World {
+    let world = begun(change).await;
+    world.container_ends("b-run", 0, REPORT);
+    world.settle_backup("b").await;
+    world
+}
+
+/// The Succeeded condition of a backup, as text.
+fn verdict(world: &World, name: &str) -> String {
+    world.kube.get(BACKUPS, name).unwrap()["status"]["conditions"][0].to_string()
+}
+
+#[tokio::test]
+async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_deleted() {
+    let world = World::running(json!({})).await;
+    world.kube.put(BACKUPS, backup_object("by-hand"));
+    for _ in 0..4 {
+        world.backup_pass("by-hand").await.unwrap();
+    }
+    let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
+    assert_eq!(status["conditions"][0]["reason"], "Running");
+    assert!(
+        status["startTime"].is_string(),
+        "intent is recorded before the pod"
+    );
+    assert_eq!(world.kube.names(PODS), ["by-hand-run", "sample-0"]);
+
+    world.container_ends("by-hand-run", 0, REPORT);
+    for _ in 0..3 {
+        world.backup_pass("by-hand").await.unwrap();
+    }
+    let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
+    assert_eq!(status["conditions"][0]["status"], "True");
+    assert_eq!(status["revision"], 1234);
+    assert_eq!(
+        world.kube.names(PODS),
+        ["sample-0"],
+        "the pod is tidied away"
+    );
+    world.settle().await;
+    assert_eq!(world.cluster()["status"]["lastBackup"]["name"], "by-hand");
+    assert_eq!(world.condition("BackupReady")["status"], "True");
+
+    world.kube.delete(BACKUPS, "by-hand");
+    world.settle_backup("by-hand").await;
+    let pod = world
+        .kube
+        .get(PODS, "by-hand-remove")
+        .expect("a pod removes the file");
+    let path = status["location"]["path"].as_str().unwrap();
+    assert!(
+        pod["spec"]["containers"][0]["args"]
+            .to_string()
+            .contains(path)
+    );
+    world.container_ends("by-hand-remove", 0, "");
+    world.backup_pass("by-hand").await.unwrap();
+    assert!(world.kube.get(BACKUPS, "by-hand").is_none());
+    assert_eq!(world.kube.names(PODS), ["sample-0"]);
+}
+
+#[tokio::test]
+async fn a_backup_that_fails_three_times_says_why() {
+    let world = World::running(json!({})).await;
+    world.kube.put(BACKUPS, backup_object("b"));
+    world.settle_backup("b").await;
+    for _ in 0..3 {
+        world.backup_pass("b").await.unwrap();
+        world.container_ends("b-run", 1, "no space left on device");
+        world.backup_pass("b").await.unwrap();
+    }
+    let status = world.kube.get(BACKUPS, "b").unwrap()["status"].clone();
+    assert_eq!(status["conditions"][0]["status"], "False");
+    assert_eq!(status["message"], "no space left on device");
+    world.settle().await;
+    assert_eq!(world.condition("BackupReady")["reason"], "LastBackupFailed");
+}
+
+#[tokio::test]
+async fn a_backup_of_a_store_without_backup_storage_is_rejected() {
+    let world = World::running(json!({ "backup": null })).await;
+    world.kube.put(BACKUPS, backup_object("b"));
+    world.settle_backup("b").await;
+    let status = world.kube.get(BACKUPS, "b").unwrap()["status"].clone();
+    assert_eq!(status["conditions"][0]["reason"], "Rejected");
+}
+
+#[tokio::test]
+async fn a_backup_whose_volume_is_gone_can_be_deleted() {
+    let world = World::running(json!({})).await;
+    let mut object = serde_json::to_value(crate::support::backup("b", "uid", Some(true))).unwrap();
+    object["metadata"]["finalizers"] = json!(["ballast.dev/backup"]);
+    world.kube.put(BACKUPS, object);
+    world.kube.vanish(CLAIMS, "sample-backup");
+    world.kube.delete(BACKUPS, "b");
+    world.backup_pass("b").await.unwrap();
+    assert!(world.kube.get(BACKUPS, "b").is_none());
+    assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
+}
+
+#[tokio::test]
+async fn a_pod_of_another_owner_rejects_the_backup_and_is_never_deleted() {
+    for phase in ["Running", "Succeeded", "Failed"] {
+        let world = World::running(json!({})).await;
+        world.kube.put(
+            PODS,
+            json!({ "metadata": { "name": "b-run" }, "status": { "phase": phase } }),
+        );
+        world.kube.put(BACKUPS, backup_object("b"));
+        world.settle_backup("b").await;
+        let said = verdict(&world, "b");
+        assert!(
+            said.contains("Rejected") && said.contains("NameTaken"),
+            "{said}"
+        );
+        world.kube.delete(BACKUPS, "b");
+        world.settle_backup("b").await;
+        assert!(world.kube.names(BACKUPS).is_empty());
+        assert_eq!(world.kube.names(PODS), ["b-run", "sample-0"]);
+    }
+}
+
+#[tokio::test]
+async fn a_pod_of_another_owner_does_not_count_as_the_removal_of_the_file() {
+    let world = taken(json!({})).await;
+    for name in ["b-run", "b-remove"] {
+        world.kube.put(
+            PODS,
+            json!({ "metadata": { "name": name }, "status": { "phase": "Succeeded" } }),
+        );
+    }
+    world.kube.delete(BACKUPS, "b");
+    world.settle_backup("b").await;
+    assert_eq!(world.kube.names(BACKUPS), ["b"]);
+    world.container_ends(&world.kube.names(PODS)[3], 0, "");
+    world.settle_backup("b").await;
+    assert!(world.kube.names(BACKUPS).is_empty());
+    assert_eq!(world.kube.names(PODS), ["b-remove", "b-run", "sample-0"]);
+}
+
+#[tokio::test]
+async fn a_backup_says_what_keeps_its_pod_from_running() {
+    let world = begun(json!({ "backup": { "schedule": "0 24 * * *" } })).await;
+    world.image_is_missing("b-run");
+    world.settle_backup("b").await;
+    assert!(verdict(&world, "b").contains("no such image"));
+
+    world.kube.vanish(PODS, "b-run");
+    world.kube.refuse("/pods", 403);
+    assert!(world.backup_pass("b").await.is_err());
+    world.kube.change(
+        BACKUPS,
+        "b",
+        json!({ "status": { "startTime": "2020-01-01T00:00:00Z" } }),
+    );
+    world.settle_backup("b").await;
+    let said = verdict(&world, "b");
+    assert!(
+        said.contains("DeadlineExceeded") && said.contains("the test refuses"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn a_backup_that_only_queued_does_not_blame_the_store() {
+    let world = begun(json!({})).await;
+    let mut late = backup_object("late");
+    late["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
+    world.kube.put(BACKUPS, late);
+    world.settle_backup("late").await;
+    assert!(verdict(&world, "late").contains("within 3600s: waiting for backup b to end"));
+}
+
+#[tokio::test]
+async fn a_refused_removal_is_tried_again_and_never_given_up_in_silence() {
+    let world = taken(json!({})).await;
+    world.kube.refuse("/pods", 403);
+    world.kube.delete(BACKUPS, "b");
+    assert!(world.backup_pass("b").await.is_err());
+    assert_eq!(world.kube.names(BACKUPS), ["b"]);
+    world.going(BACKUPS, "b");
+    world.settle_backup("b").await;
+    assert!(world.kube.names(BACKUPS).is_empty());
+    assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
+}
+
+#[tokio::test]
+async fn neither_a_lost_node_nor_an_unreadable_object_holds_a_deletion() {
+    for change in [json!({}), json!({ "status": { "revision": "newer" } })] {
+        let world = begun(json!({})).await;
+        world.kube.change(BACKUPS, "b", change);
+        world.going(PODS, "b-run");
+        world.going(BACKUPS, "b");
+        world.settle_backup("b").await;
+        assert!(world.kube.names(BACKUPS).is_empty());
+        assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn a_file_is_removed_as_it_was_written_when_its_store_is_gone() {
+    let world = taken(json!({
+        "security": { "runAsUser": 2000 },
+        "nodeSelector": { "pool": "control" },
+        "resources": { "limits": { "cpu": "2" } },
+    }))
+    .await;
+    world.kube.vanish(CLUSTERS, "sample");
+    world.kube.delete(BACKUPS, "b");
+    world.settle_backup("b").await;
+    let spec = &world.pod("b-remove")["spec"];
+    assert_eq!(spec["securityContext"]["runAsUser"], 2000);
+    assert_eq!(spec["nodeSelector"]["pool"], "control");
+    assert_eq!(
+        spec["containers"][0]["resources"],
+        json!({ "requests": { "cpu": "100m" }, "limits": { "cpu": "2" } })
+    );
+}
+
+#[tokio::test]
+async fn an_update_that_waits_for_a_backup_is_not_called_done() {
+    let world = begun(json!({})).await;
+    world.edit(json!({ "quota": "2Gi" }));
+    world.settle().await;
+    assert_eq!(world.says("Progressing"), "True WaitingForBackup");
+    assert_eq!(world.condition("Ready")["observedGeneration"], 1);
+    world.container_ends("b-run", 0, REPORT);
+    world.settle_backup("b").await;
+    world.pass().await.unwrap();
+    assert_eq!(world.says("Ready"), "False ReplacePod");
+}

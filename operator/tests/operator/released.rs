@@ -1,0 +1,86 @@
+//! Objects that a released operator wrote, dumped from a real cluster and never edited: they can be
+//! read, pass today's rules, and are taken over without a restart.
+
+use std::sync::Arc;
+
+use ballast_operator::cluster;
+use ballast_operator::crd::{StoreBackup, StoreCluster};
+use ballast_operator::store_client::StoreReport;
+use serde_json::{Value, json};
+
+use crate::support::report;
+use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
+
+fn released(kind: &str) -> Vec<Value> {
+    let list: Value =
+        serde_yaml_ng::from_str(include_str!("../released/118d90e/objects.yaml")).unwrap();
+    let mut items = list["items"].as_array().unwrap().clone();
+    items.retain(|item| item["kind"] == kind);
+    assert!(!items.is_empty(), "{kind}");
+    items
+}
+
+#[test]
+fn released_objects_are_read_whole_and_can_be_updated_and_made_again() {
+    for object in released("StoreCluster") {
+        let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
+        assert_eq!(json!(cluster), object);
+        cluster.validate_cel_update(&cluster).unwrap();
+        cluster.status = None;
+        cluster.validate_cel().unwrap();
+    }
+    for object in released("StoreBackup") {
+        let backup: StoreBackup = serde_json::from_value(object.clone()).unwrap();
+        assert_eq!(json!(backup), object);
+        backup.validate_cel_update(&backup).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_services() {
+    let world = World::new();
+    for (kind, collection) in [
+        ("StoreCluster", CLUSTERS),
+        ("StoreBackup", BACKUPS),
+        ("Pod", PODS),
+        ("PersistentVolumeClaim", CLAIMS),
+        ("Service", SERVICES),
+    ] {
+        for object in released(kind) {
+            world.kube.put(collection, object);
+        }
+    }
+    for name in world.kube.names(BACKUPS) {
+        for _ in 0..3 {
+            world.backup_pass(&name).await.unwrap();
+        }
+    }
+    for before in released("StoreCluster") {
+        let id = before["status"]["clusterID"].as_str();
+        world.store.says(id.map(|id| StoreReport {
+            cluster_id: u64::from_str_radix(id, 16).unwrap(),
+            ..report()
+        }));
+        let seen = Arc::new(serde_json::from_value(before.clone()).unwrap());
+        for _ in 0..4 {
+            cluster::reconcile(Arc::clone(&seen), world.ctx.clone())
+                .await
+                .unwrap();
+        }
+        let name = before["metadata"]["name"].as_str().unwrap();
+        let after = world.kube.get(CLUSTERS, name).unwrap();
+        // Whether a backup is overdue depends on today's date.
+        let timeless = |object: &Value| {
+            let mut all = object["status"]["conditions"].as_array().unwrap().clone();
+            all.retain(|condition| condition["type"] != "BackupReady");
+            all
+        };
+        assert_eq!(timeless(&after), timeless(&before), "{name}");
+        for field in ["clusterID", "restore", "lastBackup"] {
+            assert_eq!(after["status"][field], before["status"][field], "{name}");
+        }
+    }
+    let mut writes = world.kube.writes();
+    writes.retain(|write| write.contains(" /api/v1/") || write.starts_with("DELETE"));
+    assert_eq!(writes, Vec::<String>::new());
+}

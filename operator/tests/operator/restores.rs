@@ -1,0 +1,104 @@
+//! New stores that are filled from a backup, in whole passes.
+
+use ballast_operator::agent::EXIT_NOT_EMPTY;
+use serde_json::{Value, json};
+
+use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
+use crate::support::{backup, cluster_with};
+
+const POD: &str = "sample-restore";
+
+fn from(backup: &str) -> Value {
+    json!({ "bootstrap": { "restore": { "backupRef": { "name": backup } } } })
+}
+
+async fn begin_restore(world: &World) {
+    world
+        .kube
+        .put(BACKUPS, json!(backup("before", "old", Some(true))));
+    world.apply(from("before"));
+    world.settle().await;
+    assert_eq!(world.kube.names(PODS), [POD]);
+}
+
+#[tokio::test]
+async fn a_restored_store_remembers_its_backup_and_does_not_hold_the_backup_volume() {
+    let world = World::new();
+    begin_restore(&world).await;
+    world.container_ends(POD, 0, "");
+    world.kube.vanish(BACKUPS, "before");
+    world.settle().await;
+    assert_eq!(world.kube.names(PODS), ["sample-0"]);
+    assert!(!world.pod("sample-0").to_string().contains("backup"));
+    world.kubelet_starts();
+    world.settle().await;
+    let restore = &world.cluster()["status"]["restore"];
+    assert_eq!(restore["backupName"], "before");
+    assert_eq!(restore["backupRevision"], 1000);
+}
+
+#[tokio::test]
+async fn a_retained_volume_is_neither_passed_off_as_the_backup_nor_taken_over() {
+    let world = World::running(json!({ "storage": { "whenDeleted": "Retain" } })).await;
+    world.kube.delete(CLUSTERS, "sample");
+    world.settle().await;
+    for service in world.kube.names(SERVICES) {
+        world.kube.vanish(SERVICES, &service);
+    }
+    begin_restore(&world).await;
+    world.container_ends(POD, EXIT_NOT_EMPTY.into(), "");
+    world.settle().await;
+    assert_eq!(world.says("Degraded"), "True VolumeNotEmpty");
+    assert_eq!(world.kube.names(PODS), [POD]);
+    assert!(world.cluster()["status"]["restore"].is_null());
+    assert!(!world.volume_is_owned());
+
+    // The owner follows the message and deletes the claim.
+    world.going(CLAIMS, "data-sample-0");
+    world.settle().await;
+    assert!(world.kube.names(PODS).is_empty());
+    world.kube.vanish(CLAIMS, "data-sample-0");
+    world.settle().await;
+    assert_eq!(world.says("Progressing"), "True Restoring");
+}
+
+#[tokio::test]
+async fn a_failing_restore_follows_a_backup_that_was_replaced() {
+    let world = World::new();
+    begin_restore(&world).await;
+    world.container_ends(POD, 1, "no such file");
+    world.settle().await;
+    assert!(world.message().contains("no such file"));
+    world
+        .kube
+        .put(BACKUPS, json!(backup("before", "other", Some(true))));
+    world.settle().await;
+    assert_eq!(
+        world.flag(POD, "--snapshot").unwrap(),
+        "/backup/other/before.db"
+    );
+}
+
+#[tokio::test]
+async fn a_backup_is_not_pruned_until_the_store_that_is_restored_from_it_answers() {
+    let world = World::running(json!({})).await;
+    let uid = &world.cluster()["metadata"]["uid"];
+    for name in ["s-1", "s-2", "s-3", "s-4"] {
+        world.kube.put(
+            BACKUPS,
+            json!(backup(name, uid.as_str().unwrap(), Some(true))),
+        );
+    }
+    let mut copy = json!(cluster_with(from("s-1")));
+    copy["metadata"]["name"] = json!("copy");
+    world.kube.put(CLUSTERS, copy);
+    world.settle().await;
+    assert_eq!(world.kube.names(BACKUPS), ["s-1", "s-3", "s-4"]);
+    world.kube.change(
+        CLUSTERS,
+        "copy",
+        json!({ "status": { "clusterID": "def" } }),
+    );
+    world.settle().await;
+    assert_eq!(world.kube.names(BACKUPS), ["s-3", "s-4"]);
+}

@@ -1,0 +1,265 @@
+//! The operator between an API server in memory and a store that says what the test wants.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::support::fake_kube::FakeKube;
+use crate::support::{cluster_with, report, settings};
+use async_trait::async_trait;
+use ballast_operator::context::Context;
+use ballast_operator::crd::{StoreBackup, StoreCluster};
+use ballast_operator::events::Events;
+use ballast_operator::memory::Memory;
+use ballast_operator::metrics::Metrics;
+use ballast_operator::store_client::{StoreClient, StoreError, StoreReport};
+use ballast_operator::{backup, cluster};
+use kube::core::DeserializeGuard;
+use serde_json::{Value, json};
+
+pub(crate) const CLUSTERS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storeclusters";
+pub(crate) const BACKUPS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storebackups";
+pub(crate) const PODS: &str = "api/v1/namespaces/default/pods";
+pub(crate) const CLAIMS: &str = "api/v1/namespaces/default/persistentvolumeclaims";
+pub(crate) const SERVICES: &str = "api/v1/namespaces/default/services";
+pub(crate) const EVENTS: &str = "apis/events.k8s.io/v1/namespaces/default/events";
+
+/// A store in memory: what it reports, and what it was asked to do.
+#[derive(Default)]
+pub(crate) struct FakeStore {
+    report: Mutex<Option<StoreReport>>,
+    calls: Mutex<Vec<&'static str>>,
+    /// No defragmentation ends while a test holds this.
+    pub(crate) busy: tokio::sync::Mutex<()>,
+}
+
+impl FakeStore {
+    pub(crate) fn says(&self, report: Option<StoreReport>) {
+        *self.report.lock().unwrap() = report;
+    }
+
+    pub(crate) fn calls(&self) -> Vec<&'static str> {
+        std::mem::take(&mut self.calls.lock().unwrap())
+    }
+}
+
+#[async_trait]
+impl StoreClient for FakeStore {
+    async fn report(&self, endpoint: &str) -> Result<StoreReport, StoreError> {
+        self.report
+            .lock()
+            .unwrap()
+            .clone()
+            .ok_or_else(|| StoreError::Connect {
+                endpoint: endpoint.to_owned(),
+                reason: "connection refused".to_owned(),
+            })
+    }
+
+    async fn defragment(&self, _: &str) -> Result<(), StoreError> {
+        self.calls.lock().unwrap().push("defragment");
+        drop(self.busy.lock().await);
+        if let Some(report) = self.report.lock().unwrap().as_mut() {
+            report.db_size = report.db_size_in_use;
+        }
+        Ok(())
+    }
+
+    async fn disarm_no_space(&self, _: &str, member: u64) -> Result<(), StoreError> {
+        self.calls.lock().unwrap().push("disarm");
+        if let Some(report) = self.report.lock().unwrap().as_mut() {
+            report.no_space_members.retain(|id| *id != member);
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct World {
+    pub(crate) kube: FakeKube,
+    pub(crate) store: Arc<FakeStore>,
+    pub(crate) ctx: Arc<Context>,
+}
+
+impl World {
+    pub(crate) fn new() -> Self {
+        let kube = FakeKube::default();
+        let store = Arc::new(FakeStore::default());
+        let ctx = Arc::new(Context {
+            client: kube.client(),
+            store: store.clone(),
+            settings: settings(),
+            events: Events::new(kube.client(), Some("test".to_owned())),
+            metrics: Arc::new(Metrics::new()),
+            resync: Duration::from_secs(30),
+            memory: Memory::default(),
+        });
+        Self { kube, store, ctx }
+    }
+
+    /// A user applies a StoreCluster without a schedule, so that the wall clock decides nothing.
+    pub(crate) fn apply(&self, change: Value) {
+        let mut object =
+            serde_json::to_value(cluster_with(json!({ "backup": { "schedule": null } }))).unwrap();
+        crate::support::merge(&mut object["spec"], change);
+        object["metadata"]["uid"] = Value::Null;
+        self.kube.put(CLUSTERS, object);
+    }
+
+    pub(crate) fn cluster(&self) -> Value {
+        self.kube
+            .get(CLUSTERS, "sample")
+            .expect("the StoreCluster is there")
+    }
+
+    pub(crate) fn condition(&self, type_: &str) -> Value {
+        let cluster = self.cluster();
+        let all = cluster["status"]["conditions"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        all.into_iter()
+            .find(|c| c["type"] == type_)
+            .unwrap_or(Value::Null)
+    }
+
+    /// One pass over the StoreCluster; an error is the text of it.
+    pub(crate) async fn pass(&self) -> Result<(), String> {
+        let Some(object) = self.kube.get(CLUSTERS, "sample") else {
+            return Ok(());
+        };
+        let guard: DeserializeGuard<StoreCluster> = serde_json::from_value(object).unwrap();
+        let result = cluster::reconcile(Arc::new(guard), self.ctx.clone()).await;
+        result.map(|_| ()).map_err(|e| e.to_string())
+    }
+
+    pub(crate) async fn backup_pass(&self, name: &str) -> Result<(), String> {
+        let Some(object) = self.kube.get(BACKUPS, name) else {
+            return Ok(());
+        };
+        let guard: DeserializeGuard<StoreBackup> = serde_json::from_value(object).unwrap();
+        let result = backup::reconcile(Arc::new(guard), self.ctx.clone()).await;
+        result.map(|_| ()).map_err(|e| e.to_string())
+    }
+
+    /// Passes until one writes nothing.
+    pub(crate) async fn settle(&self) {
+        for _ in 0..30 {
+            self.kube.writes();
+            self.pass().await.unwrap();
+            if self.kube.writes().is_empty() {
+                return;
+            }
+        }
+        panic!("the operator never comes to rest");
+    }
+
+    /// The kubelet brings the pod up, and the store in it answers.
+    pub(crate) fn kubelet_starts(&self) {
+        self.kube.change(
+            PODS,
+            "sample-0",
+            json!({ "status": {
+                "phase": "Running",
+                "podIP": "10.0.0.7",
+                "conditions": [{ "type": "Ready", "status": "True" }],
+            } }),
+        );
+        self.store.says(Some(report()));
+    }
+
+    pub(crate) async fn running(change: Value) -> Self {
+        let world = Self::new();
+        world.apply(change);
+        world.settle().await;
+        world.kubelet_starts();
+        world.settle().await;
+        world
+    }
+
+    /// Passes over a StoreBackup until one writes nothing.
+    pub(crate) async fn settle_backup(&self, name: &str) {
+        for _ in 0..30 {
+            self.kube.writes();
+            self.backup_pass(name).await.unwrap();
+            if self.kube.writes().is_empty() {
+                return;
+            }
+        }
+        panic!("the backup never comes to rest");
+    }
+
+    /// A user changes the spec.
+    pub(crate) fn edit(&self, spec: Value) {
+        self.kube
+            .change(CLUSTERS, "sample", Value::from_iter([("spec", spec)]));
+    }
+
+    /// The object was deleted long ago and is still there.
+    pub(crate) fn going(&self, collection: &str, name: &str) {
+        let change = json!({ "metadata": { "deletionTimestamp": "2020-01-01T00:00:00Z" } });
+        self.kube.change(collection, name, change);
+    }
+
+    /// Status and reason of a condition: `True StoreReady`.
+    pub(crate) fn says(&self, type_: &str) -> String {
+        let condition = self.condition(type_);
+        ["status", "reason"]
+            .map(|key| condition[key].as_str().unwrap())
+            .join(" ")
+    }
+
+    pub(crate) fn message(&self) -> String {
+        self.cluster()["status"]["message"].to_string()
+    }
+
+    pub(crate) fn pod(&self, name: &str) -> Value {
+        self.kube.get(PODS, name).expect("the pod is there")
+    }
+
+    /// The value of a flag of the pod's container.
+    pub(crate) fn flag(&self, pod: &str, flag: &str) -> Option<String> {
+        let pod = self.pod(pod);
+        let mut args = pod["spec"]["containers"][0]["args"].as_array()?.iter();
+        args.find_map(|arg| {
+            Some(
+                arg.as_str()?
+                    .strip_prefix(flag)?
+                    .strip_prefix('=')?
+                    .to_owned(),
+            )
+        })
+    }
+
+    pub(crate) fn volume_is_owned(&self) -> bool {
+        self.kube.get(CLAIMS, "data-sample-0").unwrap()["metadata"]["ownerReferences"][0]
+            .is_object()
+    }
+
+    /// The pod's own container ends. A mesh's proxy beside it keeps the pod Running.
+    pub(crate) fn container_ends(&self, pod: &str, code: i32, message: &str) {
+        let state = json!({ "terminated": { "exitCode": code, "message": message } });
+        self.container_is(pod, "Running", &state);
+    }
+
+    pub(crate) fn image_is_missing(&self, pod: &str) {
+        let state = json!({ "waiting": { "reason": "ErrImagePull", "message": "no such image" } });
+        self.container_is(pod, "Pending", &state);
+    }
+
+    fn container_is(&self, pod: &str, phase: &str, state: &Value) {
+        let containers = json!([
+            { "name": "proxy", "state": { "running": {} } },
+            { "name": self.pod(pod)["spec"]["containers"][0]["name"], "state": state },
+        ]);
+        let status = json!({ "phase": phase, "conditions": null, "containerStatuses": containers });
+        self.kube.change(PODS, pod, json!({ "status": status }));
+    }
+
+    pub(crate) fn event_reasons(&self) -> Vec<String> {
+        let names = self.kube.names(EVENTS);
+        let reason = |name: &String| self.kube.get(EVENTS, name).unwrap()["reason"].clone();
+        names
+            .iter()
+            .map(|n| reason(n).as_str().unwrap_or_default().to_owned())
+            .collect()
+    }
+}
