@@ -10,6 +10,9 @@ imagePullSecrets: []
 # Image of the store; a StoreCluster's spec.version is the tag.
 store:
   repository: ballast
+  # For the pods of stores that set no spec.imagePullSecrets, as in a pod: [{name: registry}].
+  # The Secrets must be in each store's namespace.
+  imagePullSecrets: []
 
 # Instances of the operator. One acts, the others wait for its Lease.
 replicas: 1
@@ -17,6 +20,13 @@ leaderElection: true
 
 # Namespaces the operator looks after. Empty: all, by a ClusterRole.
 watchNamespaces: []
+
+# Add StoreClusters and StoreBackups to the roles view, edit and admin. That takes ClusterRoles, so
+# if left unset it is done only when watchNamespaces is empty.
+aggregateRoles: null
+
+# After `helm uninstall`, run a Job that takes the operator's finalizers off all objects.
+releaseOnUninstall: true
 
 # Longest time between two looks at a store, in seconds.
 resyncSeconds: 30
@@ -31,7 +41,7 @@ resources:
   limits:
     memory: 256Mi
 
-# User the operator runs as.
+# User the operator runs as; null leaves it to the platform, as on OpenShift.
 runAsUser: 65532
 
 serviceAccount:

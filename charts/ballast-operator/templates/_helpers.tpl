@@ -21,6 +21,37 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* User and placement of the pods of this chart. */}}
+{{- define "ballast-operator.podSettings" -}}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  {{- with .Values.runAsUser }}
+  runAsUser: {{ int64 . }}
+  runAsGroup: {{ int64 . }}
+  {{- end }}
+  seccompProfile:
+    type: RuntimeDefault
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.affinity }}
+affinity:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{/* What the operator may do in a namespace it looks after; one rule per thing it does. */}}
 {{- define "ballast-operator.rules" -}}
 - apiGroups: ["ballast.dev"]
@@ -30,10 +61,6 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storebackups"]
   verbs: ["patch"]
-# Owner references with blockOwnerDeletion.
-- apiGroups: ["ballast.dev"]
-  resources: ["storeclusters/finalizers", "storebackups/finalizers"]
-  verbs: ["update"]
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters/status", "storebackups/status"]
   verbs: ["patch"]
@@ -41,10 +68,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 - apiGroups: ["ballast.dev"]
   resources: ["storebackups"]
   verbs: ["create", "delete"]
-# Pods are replaced, never changed.
+# Pods are replaced; only their labels are changed.
 - apiGroups: [""]
   resources: ["pods"]
-  verbs: ["get", "list", "watch", "create", "delete"]
+  verbs: ["get", "list", "watch", "create", "patch", "delete"]
 - apiGroups: [""]
   resources: ["services", "persistentvolumeclaims"]
   verbs: ["get", "list", "watch", "create", "patch"]

@@ -1,3 +1,6 @@
+{{- if and (gt (int .Values.replicas) 1) (not .Values.leaderElection) }}
+{{- fail "replicas above 1 need leaderElection: without it all instances act on the same stores" }}
+{{- end -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -25,19 +28,7 @@ spec:
       {{- end }}
     spec:
       serviceAccountName: {{ include "ballast-operator.serviceAccount" . }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: {{ .Values.runAsUser }}
-        runAsGroup: {{ .Values.runAsUser }}
-        seccompProfile:
-          type: RuntimeDefault
+      {{- include "ballast-operator.podSettings" . | trim | nindent 6 }}
       containers:
       - name: operator
         image: {{ include "ballast-operator.image" . }}
@@ -51,6 +42,8 @@ spec:
           value: {{ join "," .Values.watchNamespaces | quote }}
         - name: STORE_REPOSITORY
           value: {{ .Values.store.repository | quote }}
+        - name: STORE_PULL_SECRETS
+          value: "{{ range .Values.store.imagePullSecrets }}{{ .name }},{{ end }}"
         - name: OPERATOR_IMAGE
           value: {{ include "ballast-operator.image" . | quote }}
         - name: OPERATOR_PULL_POLICY
@@ -77,6 +70,7 @@ spec:
             path: /healthz
             port: metrics
         readinessProbe:
+          timeoutSeconds: 5
           httpGet:
             path: /readyz
             port: metrics
@@ -87,15 +81,3 @@ spec:
             drop: ["ALL"]
         resources:
           {{- toYaml .Values.resources | nindent 10 }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}

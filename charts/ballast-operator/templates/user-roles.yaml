@@ -1,0 +1,28 @@
+{{- if kindIs "bool" .Values.aggregateRoles | ternary .Values.aggregateRoles (empty .Values.watchNamespaces) }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ .Release.Namespace }}-{{ include "ballast-operator.name" . }}-view
+  labels:
+    {{- include "ballast-operator.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-view: "true"
+    rbac.authorization.k8s.io/aggregate-to-edit: "true"
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+rules:
+- apiGroups: ["ballast.dev"]
+  resources: ["storeclusters", "storeclusters/scale", "storeclusters/status", "storebackups", "storebackups/status"]
+  verbs: ["get", "list", "watch"]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ .Release.Namespace }}-{{ include "ballast-operator.name" . }}-edit
+  labels:
+    {{- include "ballast-operator.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-edit: "true"
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+rules:
+- apiGroups: ["ballast.dev"]
+  resources: ["storeclusters", "storeclusters/scale", "storebackups"]
+  verbs: ["create", "update", "patch", "delete", "deletecollection"]
+{{- end }}
