@@ -269,6 +269,11 @@ fn decode_payload(
     }
 }
 
+/// Decodes what a follower proposes. A leader appends only what it can apply whole.
+pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Command, CommandError> {
+    decode_command(bytes, false)
+}
+
 fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, CommandError> {
     let request = match decode_whole(bytes.clone()) {
         Err(error @ CommandError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,

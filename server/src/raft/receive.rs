@@ -7,17 +7,15 @@
 use std::sync::Arc;
 
 use ballast_api::ballastpeerpb as pb;
-use ballast_api::etcdserverpb::InternalRaftRequest;
 use futures::future::ready;
 use futures::{Stream, StreamExt};
 use openraft::errors::ClientWriteError;
 use openraft::raft::AppendEntriesRequest;
 use pb::refusal::Reason;
-use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::raft::command::{Command, TypeConfig};
+use crate::raft::command::{TypeConfig, decode_proposal};
 use crate::raft::node::{ProposeError, RaftNode};
 use crate::raft::wire::{self, WireError};
 
@@ -77,7 +75,13 @@ impl RaftNode {
         request: pb::AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         self.check_append(&request)?;
-        wire::append_in(request).map_err(|error| unreadable(&error))
+        wire::append_in(request).map_err(|error| {
+            // This member can never get past that entry, and would serve ever older data.
+            if matches!(&error, WireError::Entry(why) if why.is_newer()) {
+                self.failure.set(&error);
+            }
+            unreadable(&error)
+        })
     }
 
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
@@ -170,14 +174,17 @@ impl RaftNode {
         let mut numbers = Vec::with_capacity(batch.proposals.len());
         let mut commands = Vec::with_capacity(batch.proposals.len());
         for proposal in batch.proposals {
-            let reason = match (refused, InternalRaftRequest::decode(proposal.request)) {
-                (None, Ok(request)) => {
+            let reason = match (refused, decode_proposal(proposal.request)) {
+                (None, Ok(command)) => {
                     numbers.push(proposal.number);
-                    commands.push(Command(Arc::new(request)));
+                    commands.push(command);
                     continue;
                 }
                 (Some(reason), _) => reason,
-                (None, Err(_)) => Reason::Unreadable,
+                (None, Err(error)) => {
+                    tracing::warn!(%error, "refused a follower's proposal");
+                    Reason::Unreadable
+                }
             };
             // Without a listener there is nobody to tell.
             let _ = refusals.send(refuse(proposal.number, reason)).await;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
@@ -88,6 +89,10 @@ impl Member {
 
     pub(crate) fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel())
+    }
+
+    pub(crate) fn peer(&self) -> PeerClient<Channel> {
+        PeerClient::new(channel(self.peer_port))
     }
 
     pub(crate) async fn status(&self) -> pb::StatusResponse {

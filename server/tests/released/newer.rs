@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use ballast_api::ballastpeerpb as peerpb;
 use ballast_storage::wal::{self, Wal, WalEntry, WalOptions};
 use ballast_storage::{LogPosition, StorageError};
+use futures::StreamExt as _;
 use prost::encoding::{self, DecodeContext};
 
 use crate::fixture::{Fixture, checksums};
-use crate::member::{Member, ballast};
+use crate::member::{DEADLINE, Member, ballast};
 
 const NEWER: &str = "a newer release wrote it";
 const KIND_REQUEST: u8 = 1;
@@ -112,4 +114,73 @@ async fn a_newer_entry_in_the_log_is_refused_before_any_file_changes() {
         );
         assert_eq!(checksums(&dir), before);
     }
+}
+
+/// A stream of one message from the member `abc` of the same cluster, which stays open.
+async fn from_peer<T>(
+    to: &Member,
+    message: T,
+) -> tonic::Request<impl futures::Stream<Item = T> + use<T>> {
+    let header = to.status().await.header.unwrap();
+    let mut request =
+        tonic::Request::new(futures::stream::iter([message]).chain(futures::stream::pending()));
+    for (name, id) in [
+        ("ballast-cluster", header.cluster_id),
+        ("ballast-from", 0xabc),
+        ("ballast-to", header.member_id),
+    ] {
+        request
+            .metadata_mut()
+            .insert(name, format!("{id:x}").parse().unwrap());
+    }
+    request
+}
+
+#[tokio::test]
+async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
+    let fixture = Fixture::unpack("closed");
+    let member = Member::start(&fixture.path("m0"), &[]).await;
+    let put = [field(1, b"key"), field(UNKNOWN_FIELD, &[])].concat();
+    for request in [field(PUT, &put), field(AUTH_ENABLE, &[]), Vec::new()] {
+        let proposals = vec![peerpb::Proposal {
+            number: 1,
+            request: request.into(),
+        }];
+        let request = from_peer(&member, peerpb::Proposals { proposals }).await;
+        let mut refusals = member.peer().propose(request).await.unwrap().into_inner();
+        let refusal = tokio::time::timeout(DEADLINE, refusals.next())
+            .await
+            .expect("a refusal");
+        assert_eq!(
+            refusal.unwrap().unwrap().reason(),
+            peerpb::refusal::Reason::Unreadable
+        );
+    }
+    fixture.assert_served_by(&member).await;
+}
+
+/// If it stayed up, it would serve its old data without authentication.
+#[tokio::test]
+async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
+    let fixture = Fixture::unpack("closed");
+    let member = Member::start(&fixture.path("m0"), &[]).await;
+    let status = member.status().await;
+    let (term, index) = (status.raft_term, status.raft_index);
+    let append = peerpb::AppendRequest {
+        vote: Some(peerpb::Vote {
+            term: term + 1,
+            voted_for: 0xabc,
+            committed: true,
+        }),
+        previous: Some(peerpb::LogPosition { term, index }),
+        entries: vec![peerpb::Entry {
+            term: term + 1,
+            index: index + 1,
+            kind: KIND_REQUEST.into(),
+            payload: field(AUTH_ENABLE, &[]).into(),
+        }],
+        ..Default::default()
+    };
+    let _open = member.peer().append(from_peer(&member, append).await).await;
+    member.fails_saying(&[NEWER]).await;
 }
