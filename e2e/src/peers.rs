@@ -55,8 +55,11 @@ pub enum Suite {
     EtcdCommon,
     /// etcd's `tests/e2e`: those that need processes.
     EtcdE2e,
-    /// The tests of `k8s.io/apiserver/pkg/storage/etcd3`.
+    /// The tests of `k8s.io/apiserver/pkg/storage/etcd3`, of Kubernetes 1.36.
     K8sStorage,
+    /// The same of Kubernetes 1.38.
+    #[value(name = "k8s-storage-138")]
+    K8sStorage138,
 }
 
 /// Everything in which the suites differ.
@@ -69,6 +72,8 @@ struct Definition {
     module: &'static str,
     /// Of the test, inside the module.
     package: &'static str,
+    /// `GOTOOLCHAIN`, when the module needs a newer Go than the other tools. Go fetches it as a module.
+    toolchain: Option<&'static str>,
     unit: Unit,
     budget: Duration,
     /// Of everything, when that takes longer.
@@ -105,9 +110,17 @@ impl Suite {
                 expected: "k8s-storage.txt",
                 module: "k8s.io/apiserver",
                 package: "pkg/storage/etcd3",
+                toolchain: None,
                 unit: Unit::Functions,
                 budget: Duration::from_mins(10),
                 long_budget: Duration::from_mins(10),
+            },
+            Suite::K8sStorage138 => Definition {
+                name: "k8sstorage138",
+                module_folder: "k8sstorage138",
+                expected: "k8s-storage-138.txt",
+                toolchain: Some("go1.27.0"),
+                ..Suite::K8sStorage.definition()
             },
         }
     }
@@ -124,6 +137,7 @@ const ETCD: Definition = Definition {
     expected: "",
     module: "go.etcd.io/etcd/tests/v3",
     package: "",
+    toolchain: None,
     unit: Unit::Leaves,
     budget: Duration::from_mins(7),
     long_budget: Duration::from_mins(40),
@@ -157,7 +171,7 @@ pub fn run(args: &Args) -> Result<()> {
         Extent::Long | Extent::Some => definition.long_budget,
     };
     let budget = args.budget_secs.map_or(default, Duration::from_secs);
-    let mut command = Command::new("go");
+    let mut command = go_command(&definition);
     command
         .args(["tool", "test2json", "-t", "-p", definition.package])
         .arg(&built.binary)
@@ -235,7 +249,9 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
         .join("e2e/go")
         .join(definition.module_folder);
     let cache = paths::cache()?.join("peers");
-    let work = cache.join(format!("{}-{}", definition.name, hash(&source)?));
+    let go = |folder: &Path, arguments: &[&str]| run_go(definition, folder, arguments);
+    let hash = hash(&source, &go(&source, &["env", "GOVERSION"])?)?;
+    let work = cache.join(format!("{}-{hash}", definition.name));
     let copy = work.join("module");
     let built = Built {
         binary: work.join("suite.test"),
@@ -277,7 +293,7 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
                 ],
             )?;
         }
-        Suite::K8sStorage => {
+        Suite::K8sStorage | Suite::K8sStorage138 => {
             let testserver = built.folder.join("testserver");
             std::fs::remove_dir_all(&testserver)?;
             copy_tree(&source.join("testserver"), &testserver)?;
@@ -315,12 +331,12 @@ fn forget_data(folder: &Path) -> Result<()> {
 }
 
 /// Over all files of the folder and the compiler's version.
-fn hash(folder: &Path) -> Result<String> {
+fn hash(folder: &Path, go_version: &str) -> Result<String> {
     let mut files = Vec::new();
     list_files(folder, &mut files)?;
     files.sort();
     let mut hash = Sha256::new();
-    hash.update(go(folder, &["env", "GOVERSION"])?);
+    hash.update(go_version);
     for file in files {
         hash.update(file.strip_prefix(folder)?.to_string_lossy().as_bytes());
         hash.update(std::fs::read(&file)?);
@@ -352,8 +368,14 @@ fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-fn go(folder: &Path, arguments: &[&str]) -> Result<String> {
-    let output = Command::new("go")
+fn go_command(definition: &Definition) -> Command {
+    let mut command = Command::new("go");
+    command.envs(definition.toolchain.map(|name| ("GOTOOLCHAIN", name)));
+    command
+}
+
+fn run_go(definition: &Definition, folder: &Path, arguments: &[&str]) -> Result<String> {
+    let output = go_command(definition)
         .args(arguments)
         .current_dir(folder)
         .env("CGO_ENABLED", "0")

@@ -193,6 +193,12 @@ const SUITES: &[Suite] = &[
         1_500,
         &["peers", "k8s-storage"],
     ),
+    own(
+        "k8s-storage-138",
+        Group::Peers,
+        1_500,
+        &["peers", "k8s-storage-138"],
+    ),
     // Two builds that are optimised, then about a quarter of an hour.
     Suite {
         full_only: true,
@@ -337,19 +343,21 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
     ));
     let mut command = match suite.run {
         Run::Test | Run::Long(_) => {
-            let mut command = Command::new("cargo");
+            let test = match suite.run {
+                Run::Long(test) => test,
+                _ => suite.name,
+            };
             // The whole workspace, so that features resolve as in `make check` and nothing is compiled twice.
-            command.args([
-                "test",
-                "--workspace",
-                "--locked",
-                "--test",
-                match suite.run {
-                    Run::Long(test) => test,
-                    _ => suite.name,
-                },
-                "--",
-            ]);
+            let arguments = ["test", "--workspace", "--locked", "--test", test];
+            // Compiling, or waiting for another build's lock, is not part of the budget. A failure shows again in the run.
+            Command::new("cargo")
+                .args(arguments)
+                .arg("--no-run")
+                .current_dir(root)
+                .status()
+                .context("start cargo")?;
+            let mut command = Command::new("cargo");
+            command.args(arguments).arg("--");
             if let Run::Long(_) = suite.run {
                 command.env(ROUNDS_VARIABLE, "long");
             }

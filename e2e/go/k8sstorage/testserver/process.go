@@ -1,8 +1,9 @@
-// Package testserver stands in for the package of the same name in Kubernetes' storage tests: the same three
-// functions, but the server is a process, the program named by BALLAST_BIN, and not an etcd linked into the test.
+// Package testserver stands in for the package of the same name in Kubernetes' storage tests. The server is a
+// process, the program named by BALLAST_BIN, and not an etcd linked into the test.
 //
-// The harness copies this file over the original in a copy of the module made when the suite runs. Every test gets
-// an empty store of its own; settings travel as flags, derived from the embed.Config the tests fill in.
+// The harness copies this folder over the original in a copy of the module made when the suite runs. Every test gets
+// an empty store of its own; settings travel as flags, derived from the embed.Config the tests fill in. This file
+// serves every release of Kubernetes; run.go has what differs between them.
 package testserver
 
 import (
@@ -27,7 +28,6 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest"
 	"google.golang.org/grpc"
-	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
 // BinaryEnv names the variable that holds the path of the server under test.
@@ -60,15 +60,9 @@ func NewTestConfig(t testing.TB) *embed.Config {
 	return cfg
 }
 
-// RunEtcd starts the program under test with cfg, or with NewTestConfig when it is nil, and returns a client whose
-// reads are recorded. The server is stopped when the test ends.
-func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
+// startAndConnect starts the program under test and returns a client. The server is stopped when the test ends.
+func startAndConnect(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
-	if cfg == nil {
-		ports.Lock()
-		defer ports.Unlock()
-		cfg = NewTestConfig(t)
-	}
 	startServer(t, cfg)
 
 	tls, err := cfg.ClientTLSInfo.ClientConfig()
@@ -91,8 +85,6 @@ func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	if _, err := client.KV.Get(ctx, "health"); err != nil {
 		t.Fatalf("no linearizable read within %v of the start: %v", startDeadline, err)
 	}
-	client.KV = storagetesting.NewKVRecorder(client.KV)
-	client.Kubernetes = storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	return client
 }
 

@@ -1,0 +1,1 @@
+../../k8sstorage/testserver/process.go
