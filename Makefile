@@ -16,6 +16,10 @@ E2E := $(CARGO_TARGET_DIR)/debug/ballast-e2e
 
 MEMBERS ?= 1
 ROUNDS ?= 3
+# Of `make bench`: only these rows, printed and not written to docs; and the store of the rows `size`.
+ROWS ?=
+SIZE_MIB ?= 8192
+SIZE_KEYS ?= 5000000
 KEYS ?= 1000000
 SEEDS ?= 5
 SIM_SEEDS ?= 200
@@ -104,8 +108,9 @@ build-measure: packages
 	cargo build --profile dist --locked -p ballast-server
 	cargo build --release --locked -p ballast-e2e
 
-bench: build-measure ## the ratio table against real etcd, ROUNDS interleaved rounds, to docs/bench.md; of clusters with MEMBERS=3, to docs/bench-members.md
-	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --write docs/bench$(if $(filter-out 1,$(MEMBERS)),-members).md
+bench: build-measure ## the ratio table against real etcd, ROUNDS interleaved rounds, to docs/bench.md; of clusters with MEMBERS=3, to docs/bench-members.md; ROWS=a,b for some
+	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
+		$(if $(ROWS),--rows $(ROWS),--write docs/bench$(if $(filter-out 1,$(MEMBERS)),-members).md)
 
 latency: build-measure ## what requests notice of compaction and defragmentation at KEYS keys, to docs/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)

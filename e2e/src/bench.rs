@@ -22,7 +22,7 @@ use crate::store_server::{Program, StoreServer};
 use crate::tools;
 use crate::up::say;
 use crate::wait;
-use crate::{bench_kube, bench_members, bench_objects};
+use crate::{bench_apiserver, bench_disk, bench_kube, bench_members, bench_objects, bench_size};
 
 /// Bytes in the table's unit of memory.
 pub const MIB: f64 = 1_048_576.0;
@@ -39,18 +39,27 @@ pub struct Args {
     /// Of each cluster; with more than one, the rows are those of etcd's tool, and `failover`.
     #[arg(long, default_value_t = 1)]
     pub members: usize,
-    /// Only these rows, by name; `kube` names the rows on a filled store, `objects` those that write as kube-apiserver does.
+    /// Only these rows, by name; `kube` names the rows on a filled store, `objects` those that write as kube-apiserver does, `size`
+    /// those on a very large store, `disk-values` those on disk use. `apiserver-list` and `disk-objects` run a kube-apiserver, as root.
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
     /// Divides the number of requests and keys, for a quick look.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub divide: u64,
+    #[command(flatten)]
+    pub size: bench_size::Size,
     /// Writes the table there, as Markdown.
     #[arg(long)]
     write: Option<PathBuf>,
     /// Further flags of the server under test.
     #[arg(long)]
     pub flag: Vec<String>,
+}
+
+impl Args {
+    fn wants(&self, name: &str) -> bool {
+        self.rows.is_empty() || self.rows.iter().any(|row| row == name)
+    }
 }
 
 /// One workload of etcd's `benchmark` tool.
@@ -193,7 +202,10 @@ const IDLE_TIME: Duration = Duration::from_secs(2);
 
 /// Runs the rows and prints the table.
 pub async fn run(args: &Args) -> Result<()> {
-    tools::ensure(&["etcd", "benchmark"], &Progress::new())?;
+    tools::ensure(&["etcd"], &Progress::new())?;
+    if args.members > 1 || args.wants(MEMORY_ROW) || ROWS.iter().any(|row| args.wants(row.name)) {
+        tools::ensure(&["benchmark"], &Progress::new())?;
+    }
     if args.members > 1 {
         let programs = [Program::etcd()?, Program::under_test()?];
         let table = bench_members::run(args, &programs).await?;
@@ -209,7 +221,15 @@ pub async fn run(args: &Args) -> Result<()> {
     let names = ROWS.iter().map(|row| row.name);
     let names: Vec<&str> = names
         .chain(OPEN_ROWS.iter().map(|(name, ..)| *name))
-        .chain([MEMORY_ROW, "objects", "kube"])
+        .chain([
+            MEMORY_ROW,
+            "objects",
+            "kube",
+            "apiserver-list",
+            "disk-values",
+            "disk-objects",
+            "size",
+        ])
         .collect();
     if let Some(unknown) = args.rows.iter().find(|row| !names.contains(&row.as_str())) {
         bail!("no row {unknown}; there are {}", names.join(", "));
@@ -220,14 +240,14 @@ pub async fn run(args: &Args) -> Result<()> {
     let mut failures = Vec::new();
     for round in 1..=args.rounds {
         for name in &names {
-            if !args.rows.is_empty() && !args.rows.iter().any(|row| row == name) {
+            if !args.wants(name) || (*name == "size" && round > args.size.rounds) {
                 continue;
             }
             for (side, program) in programs.iter().enumerate() {
                 let flags = std::iter::once(MAINTENANCE_ASKED);
                 let flags = flags.chain(args.flag.iter().map(String::as_str));
                 let flags: Vec<&str> = flags.filter(|_| side == 1).collect();
-                let rows = match twice(name, program, &flags, args.divide).await {
+                let rows = match twice(name, program, &flags, args).await {
                     Ok(rows) => rows,
                     Err(error) => {
                         failures.push(format!(
@@ -254,8 +274,15 @@ pub async fn run(args: &Args) -> Result<()> {
         begun.elapsed().as_secs()
     ));
     if let Some(path) = &args.write {
-        std::fs::write(path, table.document())
-            .with_context(|| format!("write {}", path.display()))?;
+        let mut text = table.document();
+        if args.wants("size") {
+            let bench_size::Size { mib, keys, rounds } = args.size;
+            let rounds = rounds.min(args.rounds);
+            text += &format!(
+                "\nThe rows `size-*` ran in {rounds} of the rounds, on {mib} MiB of random values in {keys} keys.\n"
+            );
+        }
+        std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
     }
     if !failures.is_empty() {
         bail!("without a result: {}", failures.join("; "));
@@ -264,12 +291,12 @@ pub async fn run(args: &Args) -> Result<()> {
 }
 
 /// Once more if it fails: a run of all rows is too long to be lost to one hiccup. Both failures are told.
-async fn twice(name: &str, program: &Program, flags: &[&str], divide: u64) -> Result<Rows> {
-    match one(name, program, flags, divide).await {
+async fn twice(name: &str, program: &Program, flags: &[&str], args: &Args) -> Result<Rows> {
+    match one(name, program, flags, args).await {
         Ok(rows) => Ok(rows),
         Err(error) => {
             say(&format!("{name}, {}: {error:#}; once more", program.name));
-            one(name, program, flags, divide).await
+            one(name, program, flags, args).await
         }
     }
 }
@@ -278,7 +305,8 @@ async fn twice(name: &str, program: &Program, flags: &[&str], divide: u64) -> Re
 pub type Rows = Vec<(&'static str, Bounds, Samples)>;
 
 /// The row of this name, or all rows of the group, on one server.
-async fn one(name: &str, program: &Program, flags: &[&str], divide: u64) -> Result<Rows> {
+async fn one(name: &str, program: &Program, flags: &[&str], args: &Args) -> Result<Rows> {
+    let divide = args.divide;
     if let Some(row) = ROWS.iter().find(|row| row.name == name) {
         let samples = tool_row(program, flags, row, divide).await?;
         return Ok(vec![(row.name, row.bounds, samples)]);
@@ -290,6 +318,10 @@ async fn one(name: &str, program: &Program, flags: &[&str], divide: u64) -> Resu
     match name {
         MEMORY_ROW => memory_row(program, flags, divide).await,
         "objects" => bench_objects::run(program, flags, divide).await,
+        "apiserver-list" => Box::pin(bench_apiserver::quiet_list(program, divide)).await,
+        "disk-values" => bench_disk::values(program, flags, divide).await,
+        "disk-objects" => bench_disk::objects(program, flags, divide).await,
+        "size" => Box::pin(bench_size::run(program, flags, args.size, divide)).await,
         _ => bench_kube::run(program, flags, divide).await,
     }
 }

@@ -15,10 +15,11 @@ use ballast_api::etcdserverpb::{
     TxnRequest, request_op,
 };
 use bytes::Bytes;
-use rand::{Rng as _, RngCore as _};
+use rand::Rng as _;
 use tokio_stream::StreamExt as _;
 
 use crate::bench::{MIB, Rows, beside};
+use crate::bench_disk::random_bytes;
 use crate::bench_objects;
 use crate::bench_process::{Cost, database_bytes};
 use crate::bench_table::{Bound, Metric, Samples};
@@ -267,7 +268,7 @@ pub async fn fill(server: &StoreServer, prefix: &'static str, keys: Range<u64>) 
         fillers.push(tokio::spawn(async move {
             while from < end {
                 let to = end.min(from + BATCH);
-                let success = (from..to).map(|n| put(key(prefix, n))).collect();
+                let success = (from..to).map(|n| put(key(prefix, n), value())).collect();
                 kv.txn(TxnRequest {
                     success,
                     ..TxnRequest::default()
@@ -284,11 +285,11 @@ pub async fn fill(server: &StoreServer, prefix: &'static str, keys: Range<u64>) 
     Ok(())
 }
 
-fn put(key: Bytes) -> RequestOp {
+pub fn put(key: Bytes, value: Bytes) -> RequestOp {
     RequestOp {
         request: Some(request_op::Request::RequestPut(PutRequest {
             key,
-            value: value(),
+            value,
             ..PutRequest::default()
         })),
     }
@@ -296,9 +297,7 @@ fn put(key: Bytes) -> RequestOp {
 
 /// Not compressible, as no two objects of Kubernetes are alike.
 pub fn value() -> Bytes {
-    let mut value = vec![0; VALUE_BYTES];
-    rand::rng().fill_bytes(&mut value);
-    value.into()
+    random_bytes(VALUE_BYTES)
 }
 
 pub async fn head(client: &Client) -> Result<i64> {
@@ -422,7 +421,7 @@ pub async fn defragment(client: Client) -> Result<()> {
 }
 
 /// Reads the whole snapshot and returns its size.
-async fn snapshot(client: &Client) -> Result<u64> {
+pub async fn snapshot(client: &Client) -> Result<u64> {
     let mut stream = client
         .maintenance
         .clone()

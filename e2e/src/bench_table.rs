@@ -6,17 +6,22 @@ use std::fmt::{self, Display, Write as _};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Metric {
     Throughput,
+    /// Beside what is measured.
+    Writes,
     P50,
+    P90,
     P99,
     P999,
     Max,
     Cpu,
     Rss,
     IdleRss,
+    PeakRss,
     Anonymous,
     Written,
     Seconds,
     File,
+    Defragmented,
     /// Of a latency under something over the quiet one.
     Rise,
 }
@@ -25,27 +30,36 @@ impl Metric {
     fn name(self) -> &'static str {
         match self {
             Metric::Throughput => "throughput",
+            Metric::Writes => "writes beside it",
             Metric::P50 => "p50",
+            Metric::P90 => "p90",
             Metric::P99 => "p99",
             Metric::P999 => "p99.9",
             Metric::Max => "max",
             Metric::Cpu => "cpu",
             Metric::Rss => "rss",
             Metric::IdleRss => "idle rss",
+            Metric::PeakRss => "peak rss",
             Metric::Anonymous => "anonymous",
             Metric::Written => "written",
             Metric::Seconds => "time",
             Metric::File => "file",
+            Metric::Defragmented => "file, defragmented",
             Metric::Rise => "p99 over quiet p99",
         }
     }
 
     fn unit(self) -> &'static str {
         match self {
-            Metric::Throughput => "/s",
-            Metric::P50 | Metric::P99 | Metric::P999 | Metric::Max => "ms",
+            Metric::Throughput | Metric::Writes => "/s",
+            Metric::P50 | Metric::P90 | Metric::P99 | Metric::P999 | Metric::Max => "ms",
             Metric::Cpu => "CPU s",
-            Metric::Rss | Metric::IdleRss | Metric::Anonymous | Metric::File => "MiB",
+            Metric::Rss
+            | Metric::IdleRss
+            | Metric::PeakRss
+            | Metric::Anonymous
+            | Metric::File
+            | Metric::Defragmented => "MiB",
             Metric::Written => "KiB/op",
             Metric::Seconds => "s",
             Metric::Rise => "x",

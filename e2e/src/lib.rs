@@ -8,12 +8,16 @@
 
 pub mod addons;
 pub mod bench;
+pub mod bench_apiserver;
+pub mod bench_disk;
 pub mod bench_kube;
 pub mod bench_learner;
 pub mod bench_members;
 pub mod bench_objects;
 pub mod bench_process;
+pub mod bench_size;
 pub mod bench_table;
+pub mod bench_workload;
 pub mod cluster;
 pub mod control_plane;
 pub mod diff;
