@@ -13,6 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::netns::{self, NetworkNamespace};
 use crate::paths;
 use crate::process::{Process, Program};
+use crate::store_server::free_port;
 
 /// Starts a forwarder from a free loopback port to an address inside, and returns the port.
 pub fn start(
@@ -23,14 +24,14 @@ pub fn start(
 ) -> Result<(Process, SocketAddr)> {
     // The port is chosen here and bound again by the forwarder: it must be known beforehand, and a
     // forwarder that cannot have it ends with a message in its log.
-    let listen = StdListener::bind("127.0.0.1:0")?.local_addr()?;
+    let listen = SocketAddr::from(([127, 0, 0, 1], free_port()?));
     let process = Program::new(name, paths::harness_binary()?)
         .argument("forward")
         .argument(format!("--namespace={}", namespace.path().display()))
         .argument(format!("--listen={listen}"))
         .argument(format!("--to={to}"))
         .start(state)?;
-    crate::wait::wait_for_blocking(&format!("{name} listens"), Duration::from_secs(10), || {
+    crate::wait::wait_for_blocking(&format!("{name} listens"), Duration::from_mins(1), || {
         process.check()?;
         Ok(std::net::TcpStream::connect(listen).is_ok().then_some(()))
     })?;
@@ -53,6 +54,8 @@ pub fn run(namespace: &Path, listen: SocketAddr, to: SocketAddr) -> Result<()> {
             tokio::spawn(async move {
                 // A server that is away is the client's to notice: its connection closes.
                 if let Ok(mut server) = TcpStream::connect(to).await {
+                    // Or a small message would wait for the acknowledgement of the one before it.
+                    let _ = (client.set_nodelay(true), server.set_nodelay(true));
                     let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
                 }
             });

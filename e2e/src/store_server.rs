@@ -8,6 +8,8 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -18,7 +20,6 @@ use ballast_api::etcdserverpb::lease_client::LeaseClient;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::watch_client::WatchClient;
 use ballast_api::etcdserverpb::{RangeRequest, StatusRequest};
-use rand::Rng as _;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -489,7 +490,9 @@ impl Answer {
 
 /// Runs etcdctl on a server, with `input` on its standard input.
 pub fn etcdctl(server: &StoreServer, arguments: &[&str], input: &str) -> Result<Answer> {
-    etcdctl_at(&server.endpoint(), server.folder(), arguments, input)
+    // Its defaults, 2 and 5 seconds, are too short for a busy machine.
+    let arguments = [&["--dial-timeout=30s", "--command-timeout=60s"], arguments].concat();
+    etcdctl_at(&server.endpoint(), server.folder(), &arguments, input)
 }
 
 /// Runs etcdctl on whoever serves at this endpoint, in this folder.
@@ -523,11 +526,12 @@ pub fn etcdctl_at(
     })
 }
 
-/// A port nobody listens on now.
+/// A port nobody listens on now. Ports are handed out in turn: one that was given to a member that has not started yet looks free too.
 pub fn free_port() -> Result<u16> {
-    let mut random = rand::rng();
-    for _ in 0..1_000 {
-        let port = random.random_range(PORTS);
+    static NEXT: LazyLock<AtomicUsize> =
+        LazyLock::new(|| AtomicUsize::new(rand::random_range(0..PORTS.len())));
+    for _ in PORTS {
+        let port = PORTS.start + (NEXT.fetch_add(1, Ordering::Relaxed) % PORTS.len()) as u16;
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return Ok(port);
         }

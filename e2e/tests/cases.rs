@@ -399,8 +399,11 @@ fn segments(server: &StoreServer) -> Result<Vec<(PathBuf, u64)>> {
     for entry in std::fs::read_dir(server.data_dir().join("member/wal"))? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "wal") {
-            let allocated = std::fs::metadata(&path)?.blocks() * 512;
-            found.push((path, allocated));
+            match std::fs::metadata(&path) {
+                // Purged since the folder was listed.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                metadata => found.push((path, metadata?.blocks() * 512)),
+            }
         }
     }
     found.sort();

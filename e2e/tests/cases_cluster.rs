@@ -24,6 +24,8 @@ use tonic::{Code, Status, Streaming};
 const SOON: Duration = Duration::from_secs(20);
 /// Of a request whose answer may never come.
 const ASK: Duration = Duration::from_secs(3);
+/// For tests that count revisions and so cannot repeat a put: a stall of the machine must not cause an election.
+const STEADY_LEADER: &str = "--election-timeout=5000";
 
 fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
     pb::PutRequest {
@@ -125,7 +127,7 @@ impl Watching {
 async fn p08_a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
     const WATCHERS: usize = 20;
     const REVISIONS: i64 = 3_000;
-    let members = three(&[]).await?;
+    let members = three(&[STEADY_LEADER]).await?;
     let follower = members.follower().await?;
     let mut slow = Watching::open(&members.client(follower)?, false, ("s/", "s0")).await?;
     for _ in 1..WATCHERS {
@@ -160,7 +162,7 @@ async fn p08_a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p09_progress_agrees_with_the_events_around_it_on_every_member() -> Result<()> {
     const WRITES: usize = 600;
-    let members = three(&[]).await?;
+    let members = three(&[STEADY_LEADER]).await?;
     let mut watchers = tokio::task::JoinSet::new();
     for client in members.clients()? {
         let mut watching = Watching::open(&client, false, ("pr/", "pr0")).await?;
@@ -474,6 +476,7 @@ async fn p17_odd_times_have_etcds_answers_from_a_follower_too() -> Result<()> {
         Code::FailedPrecondition,
         "etcdserver: lease already exists",
     )?;
+    let renewed = wait::now();
     ensure!(keep_alive(&mut client, 42).await? == 100);
     ensure!(keep_alive(&mut client, 777).await? == 0);
     let unknown = pb::LeaseTimeToLiveRequest {
@@ -491,7 +494,8 @@ async fn p17_odd_times_have_etcds_answers_from_a_follower_too() -> Result<()> {
     );
     let known = pb::LeaseTimeToLiveRequest { id: 42, keys: true };
     let told = client.lease.lease_time_to_live(known).await?.into_inner();
-    ensure!(told.granted_ttl == 100 && told.ttl >= 98, "{told:?}");
+    let least = 99 - renewed.elapsed().as_secs() as i64;
+    ensure!(told.granted_ttl == 100 && told.ttl >= least, "{told:?}");
     refused(
         client
             .lease

@@ -53,6 +53,7 @@ async fn a_clock_that_jumps_leaves_leases_alone() -> Result<()> {
         id: 1,
     };
     client.lease.clone().lease_grant(request).await?;
+    let answered = wait::now();
     let put = PutRequest {
         key: "leased".into(),
         lease: 1,
@@ -62,9 +63,10 @@ async fn a_clock_that_jumps_leaves_leases_alone() -> Result<()> {
     for (after_secs, offset) in [(2, "-3600"), (5, "+3600"), (8, "+86400")] {
         let until = granted + Duration::from_secs(after_secs);
         while wait::now() < until {
+            // The lease began between `granted` and `answered`, and is read between these two looks at the clock.
+            let most = TTL_SECS - answered.elapsed().as_secs() as i64 + 1;
             let left = remaining(&client, 1).await?;
-            let most = TTL_SECS - granted.elapsed().as_secs() as i64 + 1;
-            let least = most - 3;
+            let least = TTL_SECS - granted.elapsed().as_secs() as i64 - 2;
             ensure!(
                 (least..=most).contains(&left),
                 "{left} s remain, {least} to {most} are right"

@@ -3,6 +3,7 @@
 //! Right is: nothing acknowledged is lost; what cannot be written or read stops the member, which says what and where; a full disk is an answer
 //! as long as it can be one (case P25).
 
+use std::io::Read as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -242,6 +243,13 @@ async fn a_slow_sync_is_waited_for() -> Result<()> {
 
 const VALUE_BYTES: usize = 128 << 10;
 
+/// Random, so that it fills the disk of a database that compresses. The kernel is faster at this than a debug build.
+fn large_value() -> Result<Vec<u8>> {
+    let mut value = vec![0; VALUE_BYTES];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut value)?;
+    Ok(value)
+}
+
 /// Puts until the disk is this full, or until a put is refused.
 async fn fill(
     (disk, client): (&Lossy, &Client),
@@ -250,7 +258,7 @@ async fn fill(
 ) -> Result<Option<tonic::Status>> {
     while disk.stats()?.used_bytes < used_bytes {
         let number = acknowledged.len();
-        let (key, value) = (format!("k{number}"), vec![number as u8; VALUE_BYTES]);
+        let (key, value) = (format!("k{number}"), large_value()?);
         if let Err(refusal) = put(client, &key, &value).await {
             return Ok(Some(refusal));
         }
@@ -319,6 +327,8 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
     /// A segment of the log, and less than the snapshot.
     const DISK_BYTES: u64 = 200 << 20;
     const LEFT_BYTES: u64 = 24 << 20;
+    /// Both sides of a snapshot give way when the cores are taken.
+    const TRANSFER_DEADLINE: Duration = Duration::from_mins(2);
     let flags = [
         "--snapshot-count=100",
         "--snapshot-catchup-entries=10",
@@ -327,7 +337,7 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
     let mut members = Members::start(Setup::new(Program::under_test()?, &flags), 1).await?;
     let client = members.client(0)?;
     for number in 0..STORED_BYTES / VALUE_BYTES {
-        let value = vec![number as u8; VALUE_BYTES];
+        let value = large_value()?;
         put(&client, &format!("k{number}"), &value).await?;
     }
     let learner = members.add_unstarted(true).await?;
@@ -337,7 +347,7 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
     server.set_data_dir(disk.path().join("data"));
     server.spawn()?;
     let mut used_most = 0;
-    wait::wait_for_blocking("the snapshot is refused", END_DEADLINE, || {
+    wait::wait_for_blocking("the snapshot is refused", TRANSFER_DEADLINE, || {
         used_most = used_most.max(disk.stats()?.used_bytes);
         let told = members.all[0].server.log();
         Ok(told.contains("bytes are free on its disk").then_some(()))

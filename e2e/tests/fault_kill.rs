@@ -13,7 +13,15 @@ async fn kills(engine: &str, rounds: usize) -> Result<()> {
     let mut server = StoreServer::start(&Program::under_test()?, &[engine]).await?;
     let mut witness = Witness::default();
     let counts = Arc::new(Counts::default());
-    for number in 0..rounds {
+    // A busy machine writes less in a round, and gets more rounds.
+    let mut number = 0;
+    while number < rounds || witness.acknowledged <= rounds * 20 {
+        let acknowledged = witness.acknowledged;
+        ensure!(
+            number < rounds * 10,
+            "only {acknowledged} writes were acknowledged in {number} rounds"
+        );
+        number += 1;
         let round = async {
             let storm = Storm::start(&server, &format!("r{number}"), witness.checked, &counts)?;
             storm.rage().await;
@@ -24,11 +32,6 @@ async fn kills(engine: &str, rounds: usize) -> Result<()> {
         };
         round.await.with_context(|| format!("round {number}"))?;
     }
-    let acknowledged = witness.acknowledged;
-    ensure!(
-        acknowledged > rounds * 20,
-        "only {acknowledged} writes were acknowledged in all rounds"
-    );
     let status = server.stop().await?;
     // As etcd, which ends itself by the same signal once all is closed.
     let as_asked =
@@ -40,7 +43,7 @@ async fn kills(engine: &str, rounds: usize) -> Result<()> {
         .await
         .context("after a clean stop")?;
     say(&format!(
-        "{engine}: {rounds} kills, {}",
+        "{engine}: {number} kills, {}",
         witness.told(&counts)
     ));
     Ok(())

@@ -9,11 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::bench_kube::head;
 use ballast_e2e::kill_history::{Attempt, Work, history, judge, write};
 use ballast_e2e::store_server::{Program, StoreServer};
 use ballast_e2e::up::say;
+use ballast_e2e::wait::wait_for;
 
 const WRITERS: usize = 6;
+/// Before the kill: the first third of the log is then long synced.
+const WRITES_MIN: i64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Spoil {
@@ -95,7 +99,11 @@ async fn write_and_kill(server: &mut StoreServer) -> Result<Vec<Attempt>> {
             write(client, &name, &name, work, &stop).await
         }));
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let client = server.client()?;
+    wait_for("the log has grown", Duration::from_mins(1), || async {
+        Ok((head(&client).await? > WRITES_MIN).then_some(()))
+    })
+    .await?;
     server.kill()?;
     stop.store(true, Ordering::Release);
     let mut attempts = Vec::new();

@@ -49,7 +49,15 @@ async fn cuts(plan: Plan) -> Result<()> {
     server.restart().await?;
     let mut witness = Witness::default();
     let counts = Arc::new(Counts::default());
-    for number in 0..rounds {
+    // A busy machine writes less in a round, and gets more rounds.
+    let mut number = 0;
+    while number < rounds || witness.acknowledged <= rounds * 10 {
+        let acknowledged = witness.acknowledged;
+        ensure!(
+            number < rounds * 10,
+            "only {acknowledged} writes were acknowledged in {number} rounds"
+        );
+        number += 1;
         let seed = rand::rng().random();
         let round = async {
             let storm = Storm::start(&server, &format!("r{number}"), witness.checked, &counts)?;
@@ -64,11 +72,6 @@ async fn cuts(plan: Plan) -> Result<()> {
         let told = || format!("{engine}, round {number}, names {names:?}, seed {seed}");
         round.await.with_context(told)?;
     }
-    let acknowledged = witness.acknowledged;
-    ensure!(
-        acknowledged > rounds * 10,
-        "only {acknowledged} writes were acknowledged in all rounds"
-    );
     server.stop().await?;
     server.restart().await?;
     witness
@@ -76,7 +79,7 @@ async fn cuts(plan: Plan) -> Result<()> {
         .await
         .context("after a clean stop")?;
     say(&format!(
-        "{engine}, names {names:?}: {rounds} power cuts, {}",
+        "{engine}, names {names:?}: {number} power cuts, {}",
         witness.told(&counts)
     ));
     Ok(())

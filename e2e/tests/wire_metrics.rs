@@ -141,6 +141,10 @@ async fn compare() -> Result<()> {
     let flags = ["--metrics=extensive"];
     let etcd = StoreServer::start(&Program::etcd()?, &flags).await?;
     let ours = StoreServer::start(&Program::under_test()?, &flags).await?;
+    for server in [&etcd, &ours] {
+        // The cluster's version has a metric only once it is decided, a moment after the start.
+        server.client()?.wait_storage_version().await?;
+    }
     let (etcd_before, before) = (scrape(&etcd)?, scrape(&ours)?);
     for server in [&etcd, &ours] {
         exercise(server)?;

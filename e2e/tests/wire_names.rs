@@ -133,11 +133,15 @@ async fn a_member_that_joins_waits_for_the_names_of_the_others() -> Result<()> {
     let joining = members.add_unstarted(true).await?;
     hosts.tell(&[])?;
     members.all[joining].server.spawn()?;
-    tokio::time::sleep(WITHOUT).await;
     let server = &mut members.all[joining].server;
-    ensure!(server.alive()?, "it ended:\n{}", server.log_tail());
     let told = "no member of the cluster to join answers yet";
-    ensure!(server.log().contains(told), "{}", server.log_tail());
+    wait_for(told, SOON, || async {
+        Ok(server.log().contains(told).then_some(()))
+    })
+    .await
+    .with_context(|| server.log_tail())?;
+    tokio::time::sleep(WITHOUT).await;
+    ensure!(server.alive()?, "it ended:\n{}", server.log_tail());
     hosts.tell(&[1, 2])?;
     members.promote(joining).await?;
     members.wait_healthy(SOON).await

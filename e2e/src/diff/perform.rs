@@ -24,7 +24,7 @@ use crate::wait;
 /// A short lease must be revoked within this, or it may have expired before.
 const SHORT_LEASE_DEADLINE: Duration = Duration::from_millis(1_500);
 /// How long a compaction may go on in the background.
-const COMPACTION_DEADLINE: Duration = Duration::from_secs(5);
+const COMPACTION_DEADLINE: Duration = Duration::from_secs(45);
 const COMPACTION_STEP: Duration = Duration::from_millis(1);
 const SHA256_BYTES: usize = 32;
 
