@@ -41,6 +41,8 @@ pub use timed::Op;
 const SLOW_LINES_PER_SECOND_MAX: u32 = 20;
 /// Client versions counted by name; more share one series, so that a client cannot make many.
 const CLIENT_VERSIONS_MAX: usize = 16;
+/// A longer version counts as unknown: metadata may take megabytes, and a label is kept for good.
+const CLIENT_VERSION_BYTES_MAX: usize = 256;
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     let registry = Registry::new();
@@ -201,7 +203,7 @@ impl Clients {
     }
 
     fn count(&self, version: Option<&[u8]>, kind: usize) {
-        let Some(version) = version else {
+        let Some(version) = version.filter(|text| text.len() <= CLIENT_VERSION_BYTES_MAX) else {
             self.unknown[kind].inc();
             return;
         };
