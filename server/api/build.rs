@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use protox::prost_reflect::prost::Message;
+
 const FILES: [&str; 13] = [
     "proto/auth.proto",
     "proto/authpb.proto",
@@ -23,12 +25,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let set = protox::compile(FILES, ["proto"])?;
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     let out: PathBuf = std::env::var("OUT_DIR")?.into();
+    let mut descriptors = set.clone();
+    for file in &mut descriptors.file {
+        file.source_code_info = None;
+    }
+    std::fs::write(out.join("descriptor.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .build_client(grpc)
         .build_server(grpc)
         // Values travel from the frame to the log and the cache without a copy.
         .bytes(".")
-        .file_descriptor_set_path(out.join("descriptor.bin"))
         .compile_fds(set)?;
     if grpc {
         for services in ["etcdserverpb.rs", "ballastpeerpb.rs"] {

@@ -10,11 +10,13 @@ mod route;
 pub mod stream;
 mod tcp;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 
@@ -162,24 +164,33 @@ async fn connection(
     let client = Client {
         remote,
         secure: stream.is_secure(),
+        upgrade: Arc::default(),
     };
+    let upgrade = Arc::clone(&client.upgrade);
     let ping_min_time = settings
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
     let service = service_fn(move |request| served.answer(request, &client));
-    let stream = Gather::new(stream);
+    let mut stream = Gather::new(stream);
     let calm = Calm::new(stream.clone(), Clock::default(), ping_min_time);
     let io = TokioIo::new(AnyAuthority::new(calm, !of_peer));
-    let connection = builder.serve_connection(io, service);
-    let outcome = gather::drive(stream, async {
+    let connection = builder.serve_connection_with_upgrades(io, service);
+    let outcome = gather::drive(stream.clone(), async {
         tokio::pin!(connection);
-        tokio::select! {
+        let outcome = tokio::select! {
             outcome = connection.as_mut() => outcome,
             () = stop.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
+        };
+        let session = upgrade.lock().take();
+        if let (Ok(()), Some(session)) = (&outcome, session) {
+            stop.run_until_cancelled(session).await;
+            // Sends what is still gathered.
+            stream.shutdown().await?;
         }
+        outcome
     })
     .await;
     if let Err(error) = outcome {

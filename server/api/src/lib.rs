@@ -16,6 +16,9 @@ pub const API_VERSION: &str = "3.7.3";
 /// The cluster version reported beside [`API_VERSION`].
 pub const CLUSTER_VERSION: &str = "3.7.0";
 
+/// The .proto files as an encoded `FileDescriptorSet`.
+pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptor.bin"));
+
 macro_rules! generated {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

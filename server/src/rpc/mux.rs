@@ -105,6 +105,10 @@ impl Mux {
         }
     }
 
+    pub fn message_bytes_max(&self) -> usize {
+        self.message_bytes_max
+    }
+
     pub fn answer(&self, mut request: Request<RequestBody>, remote: Remote) -> Handling {
         match gzip::take_encoding(request.headers_mut()) {
             Ok(false) => self.answer_plain(request, remote),

@@ -1,4 +1,4 @@
-//! Decides what answers a request: gRPC or an HTTP endpoint, by the kind of listener and the request.
+//! Decides what answers a request: gRPC, the JSON gateway or an HTTP endpoint, by the kind of listener and the request.
 //!
 //! etcd: grpcHandlerFunc and createMux in server/embed/serve.go.
 
@@ -7,13 +7,17 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
+use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
 use crate::config::Config;
+use crate::config::urls::Url;
+use crate::gateway::{self, Gateway, websocket};
 use crate::health::{Endpoints, Http};
 use crate::rpc::Context;
 use crate::rpc::call::Handling;
@@ -39,6 +43,10 @@ pub struct Routes {
     http: Arc<Http>,
     /// HTTP has listeners of its own.
     split: bool,
+    /// None with `--enable-grpc-gateway=false`.
+    gateway: Option<Gateway>,
+    /// gRPC asks clients for a certificate, so a plain URL for HTTP alone must not lead around that. (In etcd it does.)
+    gateway_needs_tls: bool,
 }
 
 /// The other end of one connection.
@@ -46,14 +54,23 @@ pub struct Routes {
 pub(super) struct Client {
     pub(super) remote: Remote,
     pub(super) secure: bool,
+    /// Set when the connection goes on as a WebSocket.
+    pub(super) upgrade: Arc<Mutex<Option<websocket::Session>>>,
 }
 
 impl Routes {
     pub fn new(context: &Arc<Context>, http: &Arc<Http>, config: &Config) -> Arc<Self> {
+        let grpc = Arc::new(Mux::new(context));
+        let split = !config.listen_client_http_urls.is_empty();
+        let tls = &config.client_tls;
+        let asks_certificates = (tls.client_cert_auth || tls.trusted_ca_file.is_some())
+            && config.listen_client_urls.iter().any(Url::is_secure);
         Arc::new(Self {
-            grpc: Arc::new(Mux::new(context)),
+            gateway: config.grpc_gateway.then(|| Gateway::new(Arc::clone(&grpc))),
+            gateway_needs_tls: split && asks_certificates,
+            grpc,
             http: Arc::clone(http),
-            split: !config.listen_client_http_urls.is_empty(),
+            split,
         })
     }
 
@@ -67,13 +84,45 @@ impl Routes {
         Box::pin(async move {
             Ok(match endpoints {
                 Endpoints::Client => {
-                    let answer = |request| routes.http.serve(request, endpoints);
+                    let answer = |request| routes.client_http(request, &client);
                     routes.http.guard(request, client.secure, answer).await
                 }
                 Endpoints::Metrics => routes.http.answer_operator(request).await,
                 Endpoints::Peer => routes.http.serve(request, endpoints).await,
             })
         })
+    }
+
+    async fn client_http(&self, request: Request<Incoming>, client: &Client) -> Response<Body> {
+        let gateway = match &self.gateway {
+            Some(gateway) if gateway::covers(request.uri().path()) => gateway,
+            _ => return self.http.serve(request, Endpoints::Client).await,
+        };
+        if let Some(why) = self.gateway_refuses(&request, client) {
+            return gateway::refusal(&Status::permission_denied(why));
+        }
+        if !websocket::is_asked(&request) {
+            return gateway.answer(request.map(Body::new), client.remote).await;
+        }
+        match websocket::accept(gateway.clone(), request.map(drop), client.remote) {
+            Ok((response, session)) => {
+                *client.upgrade.lock() = Some(session);
+                response
+            }
+            Err(status) => gateway::refusal(&status),
+        }
+    }
+
+    fn gateway_refuses<B>(&self, request: &Request<B>, client: &Client) -> Option<&'static str> {
+        if self.gateway_needs_tls && !client.secure {
+            return Some(
+                "ballast: clients need a certificate here; use the gateway on an https URL",
+            );
+        }
+        // Browsers send a plain POST, and open a WebSocket, without asking first: leaving out the headers of CORS would stop neither.
+        let foreign =
+            request.headers().contains_key(ORIGIN) && self.http.allowed_origin(request).is_none();
+        foreign.then_some("ballast: the origin of this request is not in --cors")
     }
 }
 

@@ -1,0 +1,228 @@
+//! The JSON gateway: `POST /v3/...` becomes a gRPC call, and its answer becomes JSON.
+//!
+//!     routes.rs   path -> method          objects.rs    cuts a body into JSON objects
+//!     json.rs     JSON <-> protobuf       websocket.rs  the same calls over a WebSocket
+//!
+//! Promises: a call enters by [`Mux::answer`] like any other, so every check, limit and metric of gRPC applies to it.
+//! Not here: on which connections the gateway is served (`serve/route.rs`).
+//!
+//! etcd: grpc-gateway, as registerGateway in server/embed/serve.go sets it up.
+
+mod json;
+mod objects;
+mod routes;
+pub mod websocket;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
+use prost_reflect::MethodDescriptor;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::rpc::call::within_budget;
+use crate::rpc::deadline::{self, TIMEOUT};
+use crate::rpc::messages::{Part, Reader, recode};
+use crate::rpc::mux::{Mux, Remote, RequestBody};
+use objects::Objects;
+pub use routes::covers;
+
+/// A request in JSON may be this many times the largest message: room for base64, names and indentation.
+const JSON_EXPANSION_MAX: usize = 4;
+
+/// The gateway to a member's services. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Gateway {
+    grpc: Arc<Mux>,
+    json_bytes_max: usize,
+}
+
+impl Gateway {
+    pub fn new(grpc: Arc<Mux>) -> Self {
+        let json_bytes_max = grpc.message_bytes_max().saturating_mul(JSON_EXPANSION_MAX);
+        Self {
+            grpc,
+            json_bytes_max,
+        }
+    }
+
+    /// Answers a request whose path the gateway [`covers`].
+    pub async fn answer(&self, request: Request<Body>, remote: Remote) -> Response<Body> {
+        let answered = self.call(request, remote).await;
+        answered.unwrap_or_else(|status| refusal(&status))
+    }
+
+    async fn call(&self, request: Request<Body>, remote: Remote) -> Result<Response<Body>, Status> {
+        let (head, body) = request.into_parts();
+        let route = routes::find(head.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
+        if head.method != Method::POST {
+            return Err(Status::unimplemented("Method Not Allowed"));
+        }
+        let method = &route.method;
+        let metadata = metadata(&head.headers)?;
+        let body = requests(Objects::new(body, self.json_bytes_max), method);
+        let mut call = Request::new(RequestBody::Right(body.await?));
+        *call.method_mut() = Method::POST;
+        *call.uri_mut() = route.grpc_path.clone();
+        *call.headers_mut() = metadata;
+
+        let Ok(answer) = self.grpc.answer(call, remote).await;
+        let (head, body) = answer.into_parts();
+        let mut answers = Answers {
+            reader: Reader::new(body, usize::MAX),
+            method,
+        };
+        // The first message decides the HTTP status, of a stream too.
+        let first = match outcome(&head.headers) {
+            Ok(()) => answers.next().await,
+            Err(status) => Err(status),
+        };
+        if method.is_server_streaming() {
+            return Ok(answers.into_stream(first));
+        }
+        let json =
+            first?.ok_or_else(|| Status::internal("ballast: the call ended without an answer"))?;
+        let mut response = whole(Code::Ok, json);
+        *response.extensions_mut() = head.extensions;
+        Ok(within_budget(response))
+    }
+}
+
+/// The body of the gRPC call. A stream's requests are read as the service asks for them.
+async fn requests(mut objects: Objects, method: &'static MethodDescriptor) -> Result<Body, Status> {
+    let encode = move |object| {
+        recode(object, move |object| {
+            json::to_grpc(&object, &method.input())
+        })
+    };
+    if !method.is_client_streaming() {
+        let object = objects.next().await?.unwrap_or(Bytes::from_static(b"{}"));
+        objects.discard_rest().await;
+        return Ok(Body::new(Full::new(encode(object).await?)));
+    }
+    let frames = stream::try_unfold(objects, move |mut objects| async move {
+        match objects.next().await? {
+            Some(object) => Ok(Some((Frame::data(encode(object).await?), objects))),
+            None => Ok::<_, Status>(None),
+        }
+    });
+    Ok(Body::new(StreamBody::new(frames)))
+}
+
+/// The call's metadata: `Authorization`, `Grpc-Timeout`, and each `Grpc-Metadata-<name>` but for the names that gRPC reserves.
+fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
+    let passed = headers.iter().filter_map(|(name, value)| {
+        if name == AUTHORIZATION {
+            return Some((name.clone(), value.clone()));
+        }
+        let name = name
+            .as_str()
+            .strip_prefix("grpc-metadata-")
+            .filter(|name| !name.starts_with("grpc-"))?;
+        Some((HeaderName::try_from(name).ok()?, value.clone()))
+    });
+    let mut metadata: HeaderMap = passed.collect();
+    if let Some(value) = headers.get(&TIMEOUT).filter(|value| !value.is_empty()) {
+        let timeout = deadline::parse(value).ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "invalid grpc-timeout: {}",
+                value.as_bytes().escape_ascii()
+            ))
+        })?;
+        if !timeout.is_zero() {
+            metadata.insert(&TIMEOUT, value.clone());
+        }
+    }
+    Ok(metadata)
+}
+
+/// The error that headers or trailers carry, if any.
+fn outcome(headers: &HeaderMap) -> Result<(), Status> {
+    match Status::from_header_map(headers) {
+        Some(status) if status.code() != Code::Ok => Err(status),
+        _ => Ok(()),
+    }
+}
+
+/// The messages of a call's answer, as JSON.
+struct Answers {
+    reader: Reader,
+    method: &'static MethodDescriptor,
+}
+
+impl Answers {
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let method = self.method;
+        match self.reader.next().await? {
+            Some(Part::Message { bytes, .. }) => {
+                recode(bytes, |bytes| json::from_grpc(bytes, method))
+                    .await
+                    .map(Some)
+            }
+            Some(Part::Trailers(trailers)) => outcome(&trailers).map(|()| None),
+            None => Ok(None),
+        }
+    }
+
+    /// One line, in a chunk of its own, for each message; an error is the last line.
+    fn into_stream(self, first: Result<Option<Bytes>, Status>) -> Response<Body> {
+        let first = match first {
+            Ok(Some(line)) => line,
+            Ok(None) => return whole(Code::Ok, Bytes::new()),
+            Err(status) => return whole(status.code(), json::error_line(&status)),
+        };
+        let rest = stream::try_unfold(self, |mut answers| async {
+            Ok(answers.next().await?.map(|line| (line, answers)))
+        });
+        let rest = rest.map(|line| line.unwrap_or_else(|status: Status| json::error_line(&status)));
+        let lines = stream::iter([first]).chain(rest);
+        let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(line)));
+        respond(Code::Ok, Body::new(StreamBody::new(frames)))
+    }
+}
+
+/// An error in the gateway's form.
+pub fn refusal(status: &Status) -> Response<Body> {
+    whole(status.code(), json::error(status).into())
+}
+
+fn whole(code: Code, json: Bytes) -> Response<Body> {
+    let length = json.len().into();
+    let mut response = respond(code, Body::new(Full::new(json)));
+    response.headers_mut().insert(CONTENT_LENGTH, length);
+    response
+}
+
+fn respond(code: Code, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = http_status(code);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Cancelled => StatusCode::from_u16(499).expect("a code of three digits"),
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}

@@ -1,0 +1,141 @@
+//! Cuts a request's body into JSON objects as they arrive.
+//!
+//! serde_json cannot resume in the middle of a value, so this finds where an object ends, looking at each byte once. Whether the object
+//! is valid is left to `json.rs`.
+
+use bytes::{Buf, Bytes};
+use http_body_util::BodyExt;
+use tonic::Status;
+use tonic::body::Body;
+
+/// Editors on Windows put it at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// The objects of one body, each of at most `bytes_max`.
+pub(super) struct Objects {
+    body: Body,
+    unread: Bytes,
+    bytes_max: usize,
+}
+
+impl Objects {
+    pub(super) fn new(body: Body, bytes_max: usize) -> Self {
+        Self {
+            body,
+            unread: Bytes::new(),
+            bytes_max,
+        }
+    }
+
+    /// None at the end of the body.
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        if !self.skip_to_object().await? {
+            return Ok(None);
+        }
+        let (mut object, mut nesting) = (Vec::new(), Nesting::default());
+        while self.fill().await? {
+            let last = self.unread.iter().position(|&byte| nesting.ends_with(byte));
+            let length = last.map_or(self.unread.len(), |last| last + 1);
+            if object.len() + length > self.bytes_max {
+                let why = format!(
+                    "ballast: the JSON of a request is larger than {} bytes",
+                    self.bytes_max
+                );
+                return Err(Status::resource_exhausted(why));
+            }
+            object.extend_from_slice(&self.unread.split_to(length));
+            if last.is_some() {
+                return Ok(Some(object.into()));
+            }
+        }
+        Err(Status::invalid_argument("unexpected EOF"))
+    }
+
+    /// Reads the body to its end, within the limit, so that an HTTP/1 connection can take the next request.
+    pub(super) async fn discard_rest(mut self) {
+        let mut discarded = 0;
+        while discarded <= self.bytes_max && matches!(self.fill().await, Ok(true)) {
+            discarded += std::mem::take(&mut self.unread).len();
+        }
+    }
+
+    /// False at the end of the body.
+    async fn skip_to_object(&mut self) -> Result<bool, Status> {
+        while self.fill().await? {
+            match self.unread[0] {
+                b'{' => return Ok(true),
+                byte if byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(&byte) => {
+                    self.unread.advance(1);
+                }
+                byte => {
+                    return Err(Status::invalid_argument(format!(
+                        "invalid character '{}' looking for beginning of a JSON object in UTF-8",
+                        byte.escape_ascii()
+                    )));
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Waits until there are unread bytes. False at the end of the body.
+    async fn fill(&mut self) -> Result<bool, Status> {
+        while self.unread.is_empty() {
+            let Some(frame) = self.body.frame().await else {
+                return Ok(false);
+            };
+            self.unread = frame?.into_data().unwrap_or_default();
+        }
+        Ok(true)
+    }
+}
+
+/// The position inside an object, from its opening brace on.
+#[derive(Default)]
+struct Nesting {
+    depth: usize,
+    in_text: bool,
+    escaped: bool,
+}
+
+impl Nesting {
+    fn ends_with(&mut self, byte: u8) -> bool {
+        match (self.in_text, byte) {
+            _ if self.escaped => self.escaped = false,
+            (true, b'\\') => self.escaped = true,
+            (_, b'"') => self.in_text = !self.in_text,
+            (false, b'{') => self.depth += 1,
+            (false, b'}') => self.depth -= 1,
+            _ => {}
+        }
+        self.depth == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn objects_are_found_however_the_body_is_cut_and_limited_one_by_one() {
+        let expected = [r#"{"a":{"b":[{}]}}"#, "{}", r#"{"}\"{":"\\"}"#];
+        let [a, b, c] = expected;
+        let sent = format!("\u{feff} {a}{b}\r\n{c}\n{{\"long\":12345678}}");
+        for cut in 1..=sent.len() {
+            let frame = |piece| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(piece)));
+            let frames: Vec<_> = sent.as_bytes().chunks(cut).map(frame).collect();
+            let body = Body::new(StreamBody::new(futures::stream::iter(frames)));
+            let mut objects = Objects::new(body, a.len());
+            for object in expected {
+                assert_eq!(objects.next().await.unwrap().unwrap(), object);
+            }
+            assert_eq!(
+                objects.next().await.unwrap_err().code(),
+                tonic::Code::ResourceExhausted
+            );
+        }
+    }
+}
