@@ -3,18 +3,25 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::etcdserverpb::kv_client::KvClient;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tonic::transport::Channel;
 
+use crate::authority::Authority;
 use crate::harness::{Running, Server, eventually, free_port, put, spawn_ready};
 
 const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const ACK: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const ENHANCE_YOUR_CALM: u32 = 0xb;
 
@@ -28,12 +35,22 @@ struct Frame {
 }
 
 /// A client's side of a connection, after the preface.
-struct Connection(TcpStream);
+struct Connection<S = TcpStream>(S);
+
+fn connect(server: &Server) -> TcpStream {
+    let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream
+}
 
 impl Connection {
     fn open(server: &Server) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self::over(connect(server))
+    }
+}
+
+impl<S: Read + Write> Connection<S> {
+    fn over(stream: S) -> Self {
         let mut connection = Self(stream);
         connection
             .0
@@ -44,8 +61,32 @@ impl Connection {
     }
 
     fn send(&mut self, kind: u8, flags: u8, payload: &[u8]) {
+        self.send_on(0, kind, flags, payload);
+    }
+
+    /// Sends the HEADERS of a call. Every field is a literal that is added to the dynamic table.
+    fn begin_call(&mut self, stream: u8, authority: &str, path: &str) {
+        let mut block = Vec::new();
+        for field in [
+            [":method", "POST"],
+            [":scheme", "http"],
+            [":path", path],
+            [":authority", authority],
+            ["content-type", "application/grpc"],
+            ["te", "trailers"],
+        ] {
+            block.push(0x40);
+            for text in field {
+                block.push(text.len() as u8);
+                block.extend(text.bytes());
+            }
+        }
+        self.send_on(stream, HEADERS, END_HEADERS, &block);
+    }
+
+    fn send_on(&mut self, stream: u8, kind: u8, flags: u8, payload: &[u8]) {
         let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
-        frame.extend([kind, flags, 0, 0, 0, 0]);
+        frame.extend([kind, flags, 0, 0, 0, stream]);
         frame.extend(payload);
         self.0.write_all(&frame).unwrap();
     }
@@ -131,32 +172,12 @@ fn a_flood_of_pings_is_ended_with_enhance_your_calm() {
 /// The flag itself: with a call open, pings may come as often as it says and not more often.
 #[test]
 fn with_a_call_open_the_flag_says_how_often_a_client_may_ping() {
-    // A watch that is opened and told nothing: HEADERS of a request, every field a literal.
-    let field = |name: &str, value: &str| {
-        let mut field = vec![0, name.len() as u8];
-        field.extend(name.bytes());
-        field.push(value.len() as u8);
-        field.extend(value.bytes());
-        field
-    };
-    let headers = [
-        field(":method", "POST"),
-        field(":scheme", "http"),
-        field(":path", "/etcdserverpb.Watch/Watch"),
-        field(":authority", "localhost"),
-        field("content-type", "application/grpc"),
-        field("te", "trailers"),
-    ]
-    .concat();
     for (min_time, calm) in [("1h", false), ("1ns", true)] {
         let server = Server::start_with(&["--grpc-keepalive-min-time", min_time]);
         let mut connection = Connection::open(&server);
-        let mut request = (headers.len() as u32).to_be_bytes()[1..].to_vec();
-        request.extend([1, 4, 0, 0, 0, 1]);
-        request.extend(&headers);
-        connection.0.write_all(&request).unwrap();
+        connection.begin_call(1, "localhost", "/etcdserverpb.Watch/Watch");
         // The answer's HEADERS forgive the first ping, two more are borne, the fourth is one too many.
-        connection.find(|frame| frame.kind == 1).unwrap();
+        connection.find(|frame| frame.kind == HEADERS).unwrap();
         for i in 0..8 {
             let mark = [i; 8];
             if connection
@@ -171,6 +192,78 @@ fn with_a_call_open_the_flag_says_how_often_a_client_may_ping() {
             .find(|frame| frame.kind == GOAWAY || (frame.kind == PING && frame.payload == [7; 8]))
             .unwrap();
         assert_eq!(last.kind == PING, calm, "{min_time}");
+    }
+}
+
+#[test]
+fn pings_are_free_on_a_tls_port_that_is_shared_with_http() {
+    let authority = Authority::new();
+    authority.issue("server", "server", &["127.0.0.1"]);
+    let mut roots = rustls::RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(authority.file("ca.crt")).unwrap())
+        .unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = Arc::new(
+        builder
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
+    );
+    let flags = [
+        "--listen-client-urls=https://127.0.0.1:{port}",
+        &format!("--cert-file={}", authority.file("server.crt").display()),
+        &format!("--key-file={}", authority.file("server.key").display()),
+        &format!(
+            "--listen-client-http-urls=https://127.0.0.1:{}",
+            free_port()
+        ),
+    ];
+    for (flags, expected) in [(&flags[..3], PING), (&flags[..], GOAWAY)] {
+        let server = Server::start_with(flags);
+        let tls =
+            rustls::ClientConnection::new(Arc::clone(&config), "127.0.0.1".try_into().unwrap());
+        let mut connection =
+            Connection::over(rustls::StreamOwned::new(tls.unwrap(), connect(&server)));
+        for mark in 1..=4 {
+            connection.send(PING, 0, &[mark; 8]);
+        }
+        let last = connection.find(|frame| frame.kind == GOAWAY || frame.payload == [4; 8]);
+        assert_eq!(last.unwrap().kind, expected, "{flags:?}");
+    }
+}
+
+#[test]
+fn a_call_is_served_whatever_its_authority() {
+    let server = Server::start();
+    let mut connection = Connection::open(&server);
+    let authorities = [
+        "localhost:2379",
+        "/run/etcd.sock",
+        "run%2Fetcd.sock",
+        "unix:///run/etcd.sock",
+        "a:2379,b:2379",
+        "#initially=[a:2379;b:2379]",
+        "::1:2379",
+        "caf\u{e9} au lait",
+        "",
+    ];
+    for (stream, authority) in (1..).step_by(4).zip(authorities) {
+        connection.begin_call(stream, authority, "/etcdserverpb.Maintenance/Status");
+        // The same six fields, by their places in the table.
+        connection.send_on(
+            stream + 2,
+            HEADERS,
+            END_HEADERS,
+            &[67, 66, 65, 64, 63, 62].map(|index| 0x80 | index),
+        );
+        for stream in [stream, stream + 2] {
+            connection.send_on(stream, DATA, END_STREAM, &[0; 5]);
+            let answer = connection.find(|frame| matches!(frame.kind, DATA | RST_STREAM | GOAWAY));
+            assert_eq!(answer.unwrap().kind, DATA, "{authority:?}");
+        }
     }
 }
 

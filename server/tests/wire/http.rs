@@ -1,7 +1,10 @@
 //! The HTTP endpoints on the client port.
 
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+
 use crate::get;
-use crate::harness::{Server, put};
+use crate::harness::{Running, Server, ballast, eventually, free_port, put};
 
 /// Status and body.
 pub(crate) async fn http_get(server: &Server, path: &str) -> (u16, String) {
@@ -23,6 +26,7 @@ async fn health_and_version_read_as_etcds() {
         ("/livez?verbose", 200, "[+]serializable_read ok\nok\n"),
         ("/readyz/data_corruption", 200, "ok\n"),
         ("/readyz/nothing", 404, "404 page not found\n"),
+        ("/debug/requests", 404, "404 page not found\n"),
         ("/nothing", 404, "404 page not found\n"),
     ] {
         let answer = http_get(&server, path).await;
@@ -62,4 +66,67 @@ async fn metrics_count_what_was_done() {
             "no {line} in\n{text}"
         );
     }
+}
+
+#[tokio::test]
+async fn metrics_answer_any_method_and_health_only_get() {
+    let server = Server::start();
+    let client = Client::builder(TokioExecutor::new()).build_http();
+    for method in ["HEAD", "POST"] {
+        for (path, status) in [("/metrics", 200), ("/health", 405)] {
+            let request = http::Request::builder()
+                .method(method)
+                .uri(server.url() + path);
+            let answer = client.request(request.body(String::new()).unwrap()).await;
+            assert_eq!(answer.unwrap().status(), status, "{method} {path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn at_the_debug_level_a_page_sums_up_the_calls() {
+    let server = Server::start_with(&["--log-level=debug"]);
+    let mut kv = server.kv().await;
+    kv.put(put("a", "v")).await.unwrap();
+    kv.put(put("", "v")).await.unwrap_err();
+    let (_, page) = http_get(&server, "/debug/requests").await;
+    assert!(
+        page.contains("/etcdserverpb.KV/Put active=0 OK=1 InvalidArgument=1\n"),
+        "{page}"
+    );
+}
+
+#[tokio::test]
+async fn before_the_first_leader_the_storage_version_is_unknown() {
+    let dir = tempfile::tempdir().unwrap();
+    let [client, peer, absent] = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
+    let mut command = ballast();
+    command
+        .arg(format!("--data-dir={}", dir.path().display()))
+        .args([
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+        ])
+        .args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ])
+        .arg(format!("--initial-cluster=default={peer},absent={absent}"))
+        .stderr(std::process::Stdio::null());
+    let _running = Running(command.spawn().unwrap());
+    let url = format!("{peer}/version");
+    let client = Client::builder(TokioExecutor::new()).build_http::<String>();
+    eventually("it answers peers", || async {
+        client.get(url.parse().unwrap()).await.ok()
+    })
+    .await;
+    let (_, version) = get::get(&url).await;
+    assert!(
+        version.contains(r#""etcdcluster":"not_decided","storage":"unknown""#),
+        "{version}"
+    );
 }

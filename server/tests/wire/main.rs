@@ -8,10 +8,12 @@ mod authority;
 mod cases_config;
 mod cases_maintenance;
 mod cases_watch;
+mod clients;
 mod compaction;
 mod connection;
 mod defrag;
 mod effects;
+mod gateway;
 #[path = "../common/get.rs"]
 mod get;
 mod harness;

@@ -1,0 +1,250 @@
+//! The JSON gateway: streams, limits, and which clients it lets in. `e2e/tests/wire_gateway.rs` compares its answers with etcd's.
+
+use base64::prelude::*;
+use futures::{SinkExt, StreamExt};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use tokio::net::TcpStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+
+use crate::authority::Authority;
+use crate::harness::{Server, eventually, free_port, put};
+use crate::http::http_get;
+
+/// The key "k".
+const KEY: &str = r#"{"key":"aw=="}"#;
+const WATCH_KEY: &str = r#"{"create_request":{"key":"aw=="}}"#;
+
+async fn open(
+    port: u16,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> http::Response<Incoming> {
+    let mut request = http::Request::post(format!("http://127.0.0.1:{port}/v3/{path}"));
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    let client = Client::builder(TokioExecutor::new()).build_http();
+    client
+        .request(request.body(body.to_owned()).unwrap())
+        .await
+        .unwrap()
+}
+
+/// The status, and the objects of the body.
+async fn post(server: &Server, path: &str, body: &str) -> (u16, Vec<Value>) {
+    let (head, body) = open(server.port, path, &[], body).await.into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    let objects = serde_json::Deserializer::from_slice(&body).into_iter();
+    (head.status.as_u16(), objects.map(Result::unwrap).collect())
+}
+
+async fn next_line(body: &mut Incoming) -> Value {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\n") {
+        line.extend(body.frame().await.unwrap().unwrap().into_data().unwrap());
+    }
+    serde_json::from_slice(&line).unwrap()
+}
+
+async fn no_watch_is_left(server: &Server) {
+    eventually("the watch ends with its client", || async {
+        let (_, metrics) = http_get(server, "/metrics").await;
+        metrics
+            .contains("\netcd_debugging_mvcc_watch_stream_total 0\n")
+            .then_some(())
+    })
+    .await;
+}
+
+/// patroni/patroni#3382.
+#[tokio::test]
+async fn one_client_takes_a_leader_key_and_keeps_its_lease() {
+    let server = Server::start();
+    let (_, granted) = post(&server, "lease/grant", r#"{"TTL":600}"#).await;
+    let id = granted[0]["ID"].as_str().unwrap();
+    let take = json!({
+        "compare": [{"target": "CREATE", "key": "aw==", "create_revision": "0"}],
+        "success": [{"request_put": {"key": "aw==", "lease": id}}],
+    });
+    for succeeded in [Some(&json!(true)), None] {
+        let (status, answer) = post(&server, "kv/txn", &take.to_string()).await;
+        assert_eq!((status, answer[0].get("succeeded")), (200, succeeded));
+    }
+    let (_, kept) = post(&server, "lease/keepalive", &json!({"ID": id}).to_string()).await;
+    assert_eq!(kept[0]["result"]["TTL"], "600");
+    let error = json!({"code": 5, "message": "etcdserver: requested lease not found"});
+    assert_eq!(
+        post(&server, "kv/put", r#"{"key":"aw==","lease":77}"#).await,
+        (404, vec![error])
+    );
+}
+
+#[tokio::test]
+async fn a_watch_sends_a_line_for_each_response_until_either_side_ends() {
+    let mut server = Server::start();
+    let mut lines = open(server.port, "watch", &[], WATCH_KEY).await.into_body();
+    assert_eq!(next_line(&mut lines).await["result"]["created"], true);
+    server.kv().await.put(put("k", "v")).await.unwrap();
+    assert_eq!(
+        next_line(&mut lines).await["result"]["events"][0]["kv"]["value"],
+        "dg=="
+    );
+    drop(lines);
+    no_watch_is_left(&server).await;
+
+    let late = open(server.port, "watch", &[("Grpc-Timeout", "50m")], "").await;
+    assert_eq!(late.status(), 504);
+    let (status, broken) = post(&server, "watch", r#"{"create_request":7}"#).await;
+    assert_eq!((status, &broken[0]["error"]["code"]), (400, &json!(3)));
+
+    let mut lines = open(server.port, "watch", &[], WATCH_KEY).await.into_body();
+    next_line(&mut lines).await;
+    server.stop();
+    assert_eq!(next_line(&mut lines).await["error"]["code"], 14);
+}
+
+#[tokio::test]
+async fn a_websocket_carries_requests_and_answers_in_turn() {
+    async fn connect(server: &Server, path: &str) -> WebSocketStream<TcpStream> {
+        let stream = TcpStream::connect(("127.0.0.1", server.port))
+            .await
+            .unwrap();
+        let url = format!("ws://127.0.0.1/v3/{path}");
+        tokio_tungstenite::client_async(url, stream)
+            .await
+            .unwrap()
+            .0
+    }
+    async fn next(socket: &mut WebSocketStream<TcpStream>) -> Value {
+        serde_json::from_slice(&socket.next().await.unwrap().unwrap().into_data()).unwrap()
+    }
+    let server = Server::start();
+    let mut watch = connect(&server, "watch").await;
+    watch.send(WATCH_KEY.into()).await.unwrap();
+    assert_eq!(next(&mut watch).await["result"]["created"], true);
+
+    let mut unary = connect(&server, "kv/put").await;
+    unary.send(KEY.into()).await.unwrap();
+    assert_eq!(next(&mut unary).await["header"]["revision"], "2");
+    assert!(unary.next().await.unwrap().unwrap().is_close());
+
+    assert_eq!(
+        next(&mut watch).await["result"]["events"][0]["kv"]["mod_revision"],
+        "2"
+    );
+    watch.send(r#"{"cancel_request":{}}"#.into()).await.unwrap();
+    assert_eq!(next(&mut watch).await["result"]["canceled"], true);
+    watch.send(Message::Ping("there?".into())).await.unwrap();
+    assert!(watch.next().await.unwrap().unwrap().is_pong());
+    watch.close(None).await.unwrap();
+    assert!(watch.next().await.unwrap().unwrap().is_close());
+    no_watch_is_left(&server).await;
+}
+
+#[tokio::test]
+async fn large_answers_come_whole_and_give_their_budget_back() {
+    let server = Server::start_with(&["--response-memory-bytes=2097152"]);
+    let value = BASE64_STANDARD.encode(vec![7; 1_200_000]);
+    post(
+        &server,
+        "kv/put",
+        &json!({"key": "aw==", "value": value}).to_string(),
+    )
+    .await;
+    for _ in 0..2 {
+        assert!(post(&server, "kv/range", KEY).await.1[0]["kvs"][0]["value"] == value);
+    }
+    let (_, pieces) = post(&server, "maintenance/snapshot", "").await;
+    let blob = |piece: &Value| {
+        BASE64_STANDARD
+            .decode(piece["result"]["blob"].as_str().unwrap())
+            .unwrap()
+    };
+    let mut blobs: Vec<_> = pieces.iter().map(blob).collect();
+    assert_eq!(
+        blobs.pop().unwrap(),
+        Sha256::digest(blobs.concat()).to_vec()
+    );
+}
+
+#[tokio::test]
+async fn bad_json_is_refused_with_its_cause_and_changes_nothing() {
+    let server = Server::start();
+    let deep = format!("{}1{}", r#"{"a":"#.repeat(10_000), "}".repeat(10_000));
+    for (body, cause) in [
+        ("key=k", "invalid character 'k'"),
+        (r#"{"key":"aw==""#, "unexpected EOF"),
+        (r#"{"key":"aw==","key":"bA=="}"#, r#"duplicate field "key""#),
+        (r#"{"key":"not base64!"}"#, "invalid base64"),
+        ("{\"key\":\"aw==\",\n\"lease\":true}", "at line 2"),
+        (&deep, "recursion limit"),
+    ] {
+        let (status, answer) = post(&server, "kv/put", body).await;
+        assert!(
+            status == 400 && answer[0]["message"].as_str().unwrap().contains(cause),
+            "{answer:?}"
+        );
+    }
+    assert_eq!(
+        post(&server, "kv/range", KEY).await.1[0]["header"]["revision"],
+        "1"
+    );
+}
+
+#[tokio::test]
+async fn the_gateway_is_only_on_client_urls_and_for_allowed_hosts_and_pages() {
+    let (http, metrics) = (free_port(), free_port());
+    let mut server = Server::start_with(&[
+        &format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
+        &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
+        "--host-whitelist=127.0.0.1",
+        "--cors=http://page.example",
+    ]);
+    for (port, headers, status) in [
+        (http, &[][..], 200),
+        (http, &[("Origin", "http://page.example")], 200),
+        (http, &[("Origin", "http://other.example")], 403),
+        (http, &[("Host", "other.example")], 421),
+        (server.port, &[], 415),
+        (server.peer_port, &[], 404),
+        (metrics, &[], 404),
+    ] {
+        assert_eq!(
+            open(port, "kv/put", headers, KEY).await.status(),
+            status,
+            "{headers:?}"
+        );
+    }
+    server.restart_with(&["--enable-grpc-gateway=false"]);
+    assert_eq!(open(server.port, "kv/put", &[], KEY).await.status(), 404);
+}
+
+#[tokio::test]
+async fn a_plain_url_for_http_does_not_lead_around_client_certificates() {
+    let authority = Authority::new();
+    authority.issue("server", "server", &["127.0.0.1"]);
+    let http = free_port();
+    let _server = Server::start_with(&[
+        "--listen-client-urls=https://127.0.0.1:{port}",
+        &format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
+        &format!("--cert-file={}", authority.file("server.crt").display()),
+        &format!("--key-file={}", authority.file("server.key").display()),
+        &format!("--trusted-ca-file={}", authority.file("ca.crt").display()),
+    ]);
+    for headers in [&[][..], &[("Upgrade", "websocket")]] {
+        assert_eq!(open(http, "kv/range", headers, KEY).await.status(), 403);
+    }
+    assert_eq!(
+        crate::get::get(&format!("http://127.0.0.1:{http}/health"))
+            .await
+            .0,
+        200
+    );
+}
