@@ -258,13 +258,14 @@ async fn p12_a_watch_begins_at_the_compacted_revision_or_is_told_why_not() {
 #[tokio::test]
 async fn a_quiet_watcher_that_asked_is_told_progress_as_often_as_the_flag_says() {
     let server = Server::start_with(&["--watch-progress-notify-interval", "200ms"]);
+    // Before the server starts its timer: this thread may get the answer late.
+    let begin = tokio::time::Instant::now();
     let mut watching = Watching::open(&server).await;
     let notified = pb::WatchCreateRequest {
         progress_notify: true,
         ..watch("n", "", 0)
     };
     let id = watching.create(notified).await.watch_id;
-    let begin = tokio::time::Instant::now();
     for _ in 0..3 {
         let told = watching.next().await;
         assert_eq!((told.watch_id, told.events.len()), (id, 0), "{told:?}");

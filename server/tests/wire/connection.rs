@@ -4,14 +4,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ballast_api::etcdserverpb::kv_client::KvClient;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tonic::transport::Channel;
 
 use crate::authority::Authority;
-use crate::harness::{Running, Server, eventually, free_port, put, spawn_ready};
+use crate::harness::{DEADLINE, Running, Server, eventually, free_port, put, spawn_ready};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -25,9 +24,6 @@ const END_HEADERS: u8 = 4;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const ENHANCE_YOUR_CALM: u32 = 0xb;
 
-/// Longer than the server takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
-
 struct Frame {
     kind: u8,
     flags: u8,
@@ -39,7 +35,7 @@ struct Connection<S = TcpStream>(S);
 
 fn connect(server: &Server) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream
 }
 
@@ -97,7 +93,7 @@ impl<S: Read + Write> Connection<S> {
         match self.0.read_exact(&mut head) {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                panic!("nothing came for {PATIENCE:?}")
+                panic!("nothing came for {DEADLINE:?}")
             }
             Err(_) => return None,
         }
@@ -272,7 +268,7 @@ fn a_call_is_served_whatever_its_authority() {
 fn a_client_that_answers_no_ping_is_left() {
     let flags = [
         "--grpc-keepalive-interval=1s",
-        "--grpc-keepalive-timeout=1s",
+        "--grpc-keepalive-timeout=3s",
     ];
     let server = Server::start_with(&flags);
     let mut silent = Connection::open(&server);
@@ -283,7 +279,8 @@ fn a_client_that_answers_no_ping_is_left() {
     );
     assert!(silent.find(|frame| frame.kind == DATA).is_none(), "it ends");
     let mut polite = Connection::open(&server);
-    for _ in 0..3 {
+    // For longer than the silent one was borne.
+    for _ in 0..5 {
         let ping = polite
             .find(|frame| frame.kind == PING && frame.flags & ACK == 0)
             .unwrap();

@@ -12,7 +12,8 @@ use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::harness::{
-    Running, Server, ballast, eventually, free_port, get, prefix, put, refused, spawn_ready,
+    DEADLINE, Running, Server, ballast, eventually, free_port, get, prefix, put, refused,
+    spawn_ready,
 };
 use crate::http::http_get;
 
@@ -21,9 +22,7 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 /// Status line and headers, and the body, of a request written by hand.
 fn ask(port: u16, request: &str) -> (String, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream
-        .set_read_timeout(Some(Duration::from_secs(20)))
-        .unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -182,6 +181,7 @@ async fn the_least_time_of_a_lease_follows_the_election() {
 async fn history_is_compacted_a_period_after_it_was_written() {
     let server = Server::start_with(&["--auto-compaction-retention", "2s"]);
     let mut kv = server.kv().await;
+    let begin = tokio::time::Instant::now();
     for i in 0..5 {
         kv.put(put("a", i.to_string())).await.unwrap();
     }
@@ -189,7 +189,6 @@ async fn history_is_compacted_a_period_after_it_was_written() {
         revision: 3,
         ..get("a")
     };
-    kv.range(old.clone()).await.unwrap();
     let reader = kv.clone();
     eventually("the history is compacted", || {
         let (mut kv, old) = (reader.clone(), old.clone());
@@ -200,6 +199,9 @@ async fn history_is_compacted_a_period_after_it_was_written() {
         }
     })
     .await;
+    // The compactor looks ten times a period, and may be one look early.
+    let kept = begin.elapsed();
+    assert!(kept >= Duration::from_millis(1800), "kept for {kept:?}");
     let head = pb::RangeRequest {
         revision: 6,
         ..get("a")
@@ -259,6 +261,8 @@ async fn serves(port: u16) {
         stream.ok().map(drop)
     })
     .await;
+    // The port is bound long before it is served.
+    assert_eq!(status(&ask_path(port, "/version")), "200");
 }
 
 /// The program, listening to clients on `port`.

@@ -19,7 +19,8 @@ use tonic::{Code, Status};
 pub(crate) use crate::ports::free_port;
 
 const READY: &str = "ready to serve client requests";
-const DEADLINE: Duration = Duration::from_secs(30);
+/// Ends a test that hangs. No test shows anything by it, so it is long enough for a busy machine.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A server under test.
 pub(crate) struct Server {
@@ -85,6 +86,15 @@ impl Server {
     /// What it wrote to its standard error since its last start.
     pub(crate) fn log(&self) -> String {
         self.log.lock().unwrap().join("\n")
+    }
+
+    /// The same after it has ended, once the last line has been read from the pipe.
+    pub(crate) async fn whole_log(&self) -> String {
+        let reader_ended = || Arc::strong_count(&self.log) == 1;
+        eventually("the log ends", || async {
+            reader_ended().then(|| self.log())
+        })
+        .await
     }
 
     pub(crate) fn pid(&self) -> rustix::process::Pid {
@@ -190,16 +200,16 @@ pub(crate) fn spawn_ready(mut command: Command) -> (Child, Log) {
             let ready = line.contains(READY);
             kept.lock().unwrap().push(line);
             if ready {
-                let _ = told.send(Ok(()));
+                let _ = told.send(());
             }
         }
-        let _ = told.send(Err(kept.lock().unwrap().join("\n")));
     });
-    let ready = ready
-        .recv_timeout(DEADLINE)
-        .expect("the server is ready in time");
-    if let Err(log) = ready {
-        panic!("the server ended before it was ready:\n{log}");
+    if ready.recv_timeout(DEADLINE).is_err() {
+        drop(Running(child));
+        panic!(
+            "the server did not get ready:\n{}",
+            log.lock().unwrap().join("\n")
+        );
     }
     (child, log)
 }

@@ -1,11 +1,9 @@
 //! Put, range and delete: bounds, counting, sizes.
 
-use std::time::Duration;
-
 use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::harness::{Server, get, keys, prefix, put, refused};
+use crate::harness::{DEADLINE, Server, get, keys, prefix, put, refused};
 
 #[tokio::test]
 async fn what_is_put_is_read_with_etcds_numbers() {
@@ -267,7 +265,7 @@ async fn streamed_ranges_that_nobody_reads_hold_up_nobody_else() {
     }
     let mut other = server.maintenance().await;
     let hash = other.hash_kv(pb::HashKvRequest { revision: 0 });
-    let hash = tokio::time::timeout(Duration::from_secs(20), hash).await;
+    let hash = tokio::time::timeout(DEADLINE, hash).await;
     hash.expect("it waits for a thread").unwrap();
     drop(unread);
 }

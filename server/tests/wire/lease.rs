@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use futures::StreamExt;
+use tokio::time::Instant;
 use tonic::Code;
 
 use crate::harness::{Server, eventually, get, put, refused};
@@ -139,13 +140,14 @@ async fn p18_a_restart_knows_which_lease_owns_a_key() {
 
 #[tokio::test]
 async fn an_expired_lease_takes_its_keys_and_a_kept_one_does_not() {
-    let server = Server::start();
+    const TTL: i64 = 5;
+    // A busy disk must not use up a lease between its grant and its key.
+    let server = Server::start_with(&["--unsafe-no-fsync"]);
     let mut leases = server.leases().await;
     let mut kv = server.kv().await;
-    for id in [1, 2] {
-        leases.lease_grant(grant(2, id)).await.unwrap();
-    }
-    for (key, lease) in [("gone", 1), ("kept", 2)] {
+    // The kept one is the older, so without its renewals it would end first.
+    for (key, lease) in [("kept", 2), ("gone", 1)] {
+        leases.lease_grant(grant(TTL, lease)).await.unwrap();
         let request = pb::PutRequest {
             lease,
             ..put(key, "v")
@@ -161,7 +163,7 @@ async fn an_expired_lease_takes_its_keys_and_a_kept_one_does_not() {
             });
             let mut answers = leases.lease_keep_alive(beats).await.unwrap().into_inner();
             while let Some(answer) = answers.message().await.unwrap() {
-                assert_eq!(answer.ttl, 2);
+                assert_eq!(answer.ttl, TTL);
             }
         })
     };
@@ -197,31 +199,54 @@ async fn left(server: &Server, id: i64) -> i64 {
     told.ttl
 }
 
+/// Kills and restarts the server. Returns what is left of lease 1, and the whole seconds that the restart and the question took.
+async fn left_after_crash(server: &mut Server) -> (i64, i64) {
+    let begin = Instant::now();
+    server.kill_and_restart();
+    (left(server, 1).await, begin.elapsed().as_secs() as i64)
+}
+
+async fn applied_index(server: &Server) -> u64 {
+    let status = server
+        .maintenance()
+        .await
+        .status(pb::StatusRequest {})
+        .await;
+    status.unwrap().into_inner().raft_applied_index
+}
+
 /// etcd-io/etcd#9888, #13294.
 #[tokio::test]
-async fn a_restart_does_not_begin_a_long_lease_anew() {
+async fn a_restart_does_not_reset_a_long_lease() {
     let interval = "--lease-checkpoint-interval=1s";
     let mut noted = Server::start_with(&[interval]);
     let mut as_etcd = Server::start_with(&[interval, "--feature-gates=LeaseCheckpoint=false"]);
+    let granted = Instant::now();
     for server in [&noted, &as_etcd] {
         let mut leases = server.leases().await;
-        leases.lease_grant(grant(60, 1)).await.unwrap();
+        leases.lease_grant(grant(600, 1)).await.unwrap();
     }
     for server in [&noted, &as_etcd] {
         eventually("five seconds are gone", || async {
-            (left(server, 1).await <= 55).then_some(())
+            (left(server, 1).await <= 595).then_some(())
         })
         .await;
     }
-    noted.kill_and_restart();
-    as_etcd.kill_and_restart();
+    // Nothing else writes. The first of two further entries may have been under way already.
+    let index = applied_index(&noted).await;
+    eventually("a checkpoint has noted that", || async {
+        (applied_index(&noted).await >= index + 2).then_some(())
+    })
+    .await;
     // A new leader gives an election's time on top.
-    let after = left(&noted, 1).await;
-    assert!((40..=58).contains(&after), "{after}");
-    let after = left(&as_etcd, 1).await;
-    assert!(after >= 59, "{after}");
+    let (after, _) = left_after_crash(&mut noted).await;
+    let least = 598 - granted.elapsed().as_secs() as i64;
+    assert!((least..=598).contains(&after), "{after}");
+    let (after, took) = left_after_crash(&mut as_etcd).await;
+    assert!(after + took >= 599, "{after} after {took} s");
 
     // A renewal takes back what was noted, on the disk too.
+    let renewal = Instant::now();
     let mut answers = noted
         .leases()
         .await
@@ -230,10 +255,10 @@ async fn a_restart_does_not_begin_a_long_lease_anew() {
         .unwrap()
         .into_inner();
     let renewed = answers.message().await.unwrap().unwrap();
-    assert_eq!((renewed.id, renewed.ttl), (1, 60));
-    noted.kill_and_restart();
-    let after = left(&noted, 1).await;
-    assert!(after >= 58, "{after}");
+    assert_eq!((renewed.id, renewed.ttl), (1, 600));
+    let (after, _) = left_after_crash(&mut noted).await;
+    let took = renewal.elapsed().as_secs() as i64;
+    assert!(after + took >= 598, "{after} after {took} s");
 }
 
 #[tokio::test]

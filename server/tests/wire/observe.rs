@@ -144,14 +144,19 @@ async fn slow_requests_and_applies_are_told_and_values_never() {
 
 #[tokio::test]
 async fn a_flood_of_slow_requests_does_not_flood_the_log() {
-    let server = Server::start_with(&["--warning-unary-request-duration=1ns"]);
+    let mut server = Server::start_with(&["--warning-unary-request-duration=1ns"]);
     let mut kv = server.kv().await;
+    let begin = tokio::time::Instant::now();
     for _ in 0..500 {
         kv.range(get("nothing")).await.unwrap();
     }
-    let told = server.log().matches("request stats").count();
-    // Twenty a second; five hundred requests take no minute.
-    assert!((1..400).contains(&told), "{told} lines");
+    let seconds_begun = begin.elapsed().as_secs() as usize + 1;
+    server.kill();
+    let told = server.whole_log().await.matches("request stats").count();
+    assert!(
+        (20..=20 * seconds_begun).contains(&told),
+        "{told} lines in {seconds_begun} s"
+    );
 }
 
 async fn log_level(port: u16, set: Option<&str>) -> (u16, String) {
