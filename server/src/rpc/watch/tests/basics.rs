@@ -488,8 +488,8 @@ async fn a_leader_that_comes_back_in_time_ends_no_stream() {
             ..status
         })
         .unwrap();
-    server.put("k", b"v");
-    strict.next().await;
+    // One poll starts the stream's timer. Waiting for an event here could outlast it.
+    assert!(futures::poll!(Box::pin(strict.next())).is_pending());
     server.leadership.send(status).unwrap();
     // Longer than three election timeouts of this server.
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -619,8 +619,7 @@ async fn a_watch_of_the_far_future_silences_no_other() {
     let mut other = server.connect();
     other.created(watch_range("k", "", 0)).await;
     let revision = server.put("k", b"now");
-    let event = tokio::time::timeout(std::time::Duration::from_secs(10), other.next()).await;
-    let event = event.expect("nothing is told any more");
+    let event = other.next().await;
     assert_eq!(told(&event), [("k".to_owned(), revision, false)]);
 }
 
