@@ -5,7 +5,7 @@ use std::time::Duration;
 use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
-use super::harness::{Server, TICKS_NEVER, told, watch_range};
+use super::harness::{PATIENCE, Server, TICKS_NEVER, told, watch_range};
 use crate::clock::Clock;
 use crate::raft::node::RaftStatus;
 
@@ -326,10 +326,17 @@ async fn progress_notify_ticks_when_nothing_happens() {
         .await;
     client.created(watch_range("k", "", 0)).await;
     server.put("elsewhere", b"v");
-    for _ in 0..2 {
+    // Ticks may come before the dispatcher has seen the put, but none goes back.
+    let mut revisions = Vec::new();
+    let started = Clock::default().now();
+    while !revisions.ends_with(&[2, 2]) {
         let tick = client.next().await;
         assert_eq!((tick.watch_id, tick.events.len()), (0, 0));
-        assert_eq!(tick.header.unwrap().revision, 2);
+        revisions.push(tick.header.unwrap().revision);
+        assert!(
+            revisions.is_sorted() && started.elapsed() < PATIENCE,
+            "{revisions:?}"
+        );
     }
 }
 
