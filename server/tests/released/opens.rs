@@ -23,7 +23,7 @@ async fn assert_opens(fixture: &Fixture, engine: &str) {
     drop(member);
     let current = std::fs::read_to_string(dir.join("member/db/CURRENT")).unwrap();
     assert!(
-        current.contains(engine) && !current.starts_with("000001"),
+        current.contains(engine) && !current.contains("000001"),
         "{current}"
     );
     run(&["check"], &dir);
