@@ -24,7 +24,7 @@ use crate::defrag::{self, Cause, Defragmenter};
 use crate::health::{Endpoints, Http};
 use crate::lease::{Lessor, expiry};
 use crate::peer::identity::Whose;
-use crate::peer::{Dial, Peers, probe};
+use crate::peer::{Dial, Peers, Purpose, probe};
 use crate::raft::{End, PeerNode, ProposeError, RaftNode, RaftOptions, command};
 use crate::rpc::budget::Budget;
 use crate::rpc::header::Headers;
@@ -319,7 +319,8 @@ impl Node {
         let settings = Connections {
             concurrent_streams_max: config.concurrent_streams_max,
             keepalive_interval: Some(PEER_PING_INTERVAL),
-            keepalive_timeout: config.election,
+            // Any of these connections may carry a snapshot.
+            keepalive_timeout: config.election * Purpose::Snapshot.patience(),
             // Peers ping as often as they need to.
             keepalive_min_time: None,
         };

@@ -44,6 +44,18 @@ pub enum Purpose {
     Forward,
 }
 
+impl Purpose {
+    /// How many times longer than usual the answer to a ping may take. A ping queues behind its connection's own data, in routers and proxies too, and a
+    /// snapshot that is cut off begins from its start. Whether a member is there is decided on the other connections.
+    pub const fn patience(self) -> u32 {
+        match self {
+            Self::Control | Self::Forward => 1,
+            Self::Log => 5,
+            Self::Snapshot => 20,
+        }
+    }
+}
+
 const PURPOSES: [Purpose; 4] = [
     Purpose::Log,
     Purpose::Control,
@@ -138,8 +150,12 @@ impl Peers {
             .collect();
         let clients = PURPOSES
             .iter()
-            .map(|_| {
-                let channel = channel::open(&parsed, &self.dial);
+            .map(|purpose| {
+                let dial = Dial {
+                    ping_timeout: self.dial.ping_timeout * purpose.patience(),
+                    ..self.dial.clone()
+                };
+                let channel = channel::open(&parsed, &dial);
                 let introduce = Introduce::new(self.whose, id);
                 PeerClient::with_interceptor(channel, introduce)
                     .max_decoding_message_size(usize::MAX)

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -31,6 +32,8 @@ const SOCKET_FILE_HOST: &str = "localhost";
 /// Room for entries and pieces of snapshots under way.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// What the kernel holds of a connection before it can send it. A ping waits behind all of that: by default megabytes, which a thin line takes seconds for.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// What connections are made over.
 pub trait Network: std::fmt::Debug + Send + Sync {
@@ -54,6 +57,8 @@ impl Network for OperatingSystem {
                         None => TcpStream::connect(url.address.as_str()).await?,
                     };
                     stream.set_nodelay(true)?;
+                    // A kernel without the option only makes pings wait longer.
+                    let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
                     Ok(Socket::Tcp(stream))
                 }
                 Scheme::Unix | Scheme::Unixs => {

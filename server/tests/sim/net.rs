@@ -10,8 +10,8 @@ use std::time::Duration;
 use ballast_api::ballastpeerpb::peer_server::PeerServer;
 use ballast_api::etcdserverpb::kv_server::KvServer;
 use ballast_server::config::urls::Url;
-use ballast_server::peer::Dial;
 use ballast_server::peer::channel::Network;
+use ballast_server::peer::{Dial, Purpose};
 use ballast_server::rpc::Context;
 use ballast_server::rpc::kv::KvService;
 use ballast_server::rpc::peer::PeerService;
@@ -76,7 +76,7 @@ pub(crate) async fn serve(context: Arc<Context>) -> io::Result<()> {
         let connection = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(Some(PING_INTERVAL))
-            .keep_alive_timeout(ELECTION)
+            .keep_alive_timeout(ELECTION * Purpose::Snapshot.patience())
             // Of the operating system's clock.
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
