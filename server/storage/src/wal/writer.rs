@@ -143,6 +143,7 @@ impl Worker for Writer {
                         self.prepare_next();
                     } else {
                         self.next_retry_groups -= 1;
+                        self.publish_room();
                     }
                     return true;
                 }
@@ -400,6 +401,11 @@ impl Writer {
                 }
             }
         }
+        self.publish_room();
+    }
+
+    fn publish_room(&self) {
+        let options = &self.shared.options;
         let reserve = options.segment_bytes / 4;
         let room = self.next.is_some() || self.tail.offset + reserve < options.segment_bytes;
         if self.shared.room.swap(room, Ordering::AcqRel) != room {
