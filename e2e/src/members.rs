@@ -118,6 +118,14 @@ impl Member {
         Ok(())
     }
 
+    /// An empty disk takes the place of its own.
+    pub fn lose_disk(&mut self) -> Result<()> {
+        if self.disk.take().is_some() {
+            return self.make_disk();
+        }
+        Ok(std::fs::remove_dir_all(self.server.data_dir())?)
+    }
+
     /// An offset such as `+3600`.
     pub fn set_clock(&self, offset: &str) -> Result<()> {
         let clock = self.clock.as_ref().context("its clock cannot be set")?;
@@ -486,14 +494,13 @@ impl Members {
     pub async fn replace(&mut self, index: usize) -> Result<()> {
         let id = self.id(index).await?;
         self.all[index].kill()?;
+        self.replace_ended(index, id).await
+    }
+
+    /// The same for a member that does not run.
+    pub async fn replace_ended(&mut self, index: usize, id: u64) -> Result<()> {
         self.remove(index, id).await?;
-        let member = &mut self.all[index];
-        if member.disk.is_some() {
-            member.disk = None;
-            member.make_disk()?;
-        } else {
-            std::fs::remove_dir_all(member.server.data_dir())?;
-        }
+        self.all[index].lose_disk()?;
         self.join(index, true).await?;
         self.promote(index).await?;
         self.wait_healthy(START_DEADLINE).await

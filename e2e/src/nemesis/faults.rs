@@ -4,17 +4,19 @@
 //! have recovered from it. Everything chosen is chosen by the given random numbers.
 //! Not here: when (`run.rs`).
 
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb as pb;
 use rand::Rng as _;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 
 use super::traffic::Shared;
 use super::watching::Watching;
 use crate::lab::Links;
-use crate::members::Members;
+use crate::members::{Member, Members};
 use crate::store_server::Program;
 use crate::wait;
 
@@ -37,6 +39,12 @@ pub enum Fault {
     Loss,
     Delay,
     SlowDisk,
+    /// The leader's syncs take several election timeouts; another member must lead before they end.
+    HungDisk,
+    /// Syncs fail, and what they should have written is lost.
+    FailedSync,
+    /// One member lags, all go down, and another comes back with an empty disk: it must stay away until it is replaced.
+    EmptyDisk,
     FullDisk,
     PowerCut,
     PowerCutAll,
@@ -50,7 +58,7 @@ pub enum Fault {
     Upgrade,
 }
 
-pub const ALL: [Fault; 19] = [
+pub const ALL: [Fault; 22] = [
     Fault::Kill,
     Fault::PartitionMajority,
     Fault::PowerCutAll,
@@ -70,6 +78,9 @@ pub const ALL: [Fault; 19] = [
     Fault::ClockJump,
     Fault::FullDisk,
     Fault::Upgrade,
+    Fault::HungDisk,
+    Fault::FailedSync,
+    Fault::EmptyDisk,
 ];
 
 impl Fault {
@@ -86,6 +97,7 @@ const CLOCK_JUMPS: [&str; 4] = ["-3600", "+3600", "+86400", "-20"];
 const RESTART_DEADLINE: Duration = Duration::from_secs(60);
 /// A member with its disk full may have stopped itself.
 const STOPPED_DEADLINE: Duration = Duration::from_secs(2);
+const HANG: Duration = Duration::from_secs(6);
 const LOSS_PERCENT: std::ops::Range<u8> = 10..50;
 const KILOBITS: std::ops::Range<u32> = 150..1_000;
 const SLOW_SYNC_MS: std::ops::Range<u64> = 50..400;
@@ -141,6 +153,9 @@ pub async fn strike(
             disk.ask("slow-sync 0")?;
             Ok(format!("member {index}, {slow} ms a sync for {hold:?}"))
         }
+        Fault::HungDisk => hung_disk(members).await,
+        Fault::FailedSync => failed_sync(members, random).await,
+        Fault::EmptyDisk => empty_disk(members, random, hold).await,
         Fault::FullDisk => full_disk(members, random, hold).await,
         Fault::PowerCut => {
             let index = either(members, random).await?;
@@ -262,6 +277,64 @@ async fn links(fault: Fault, members: &Members, random: &mut StdRng) -> Result<L
     Ok(links)
 }
 
+async fn hung_disk(members: &Members) -> Result<String> {
+    let index = members.leader().await?;
+    let disk = members.all[index].disk.as_ref().context("no such disk")?;
+    disk.ask(&format!("slow-sync {}", HANG.as_millis()))?;
+    let began = wait::now();
+    wait::wait_for("another member leads", RESTART_DEADLINE, || async {
+        Ok((members.leader().await? != index).then_some(()))
+    })
+    .await?;
+    let took = began.elapsed();
+    disk.ask("slow-sync 0")?;
+    Ok(format!("member {index}, succeeded after {took:?}"))
+}
+
+async fn failed_sync(members: &mut Members, random: &mut StdRng) -> Result<String> {
+    let index = either(members, random).await?;
+    let file = if random.random_bool(0.5) { "wal" } else { "db" };
+    let member = &mut members.all[index];
+    let disk = member.disk.as_ref().context("no such disk")?;
+    disk.ask(&format!("fail-sync {file} 1"))?;
+    wait_ended(member, RESTART_DEADLINE).await?;
+    member.server.spawn()?;
+    Ok(format!("member {index}, its {file}"))
+}
+
+async fn empty_disk(members: &mut Members, random: &mut StdRng, hold: Duration) -> Result<String> {
+    let mut order = members.present();
+    order.shuffle(random);
+    let (lags, emptied) = (order[0], order[1]);
+    let id = members.id(emptied).await?;
+    members.all[lags].kill()?;
+    tokio::time::sleep(hold).await;
+    for &index in &order[1..] {
+        members.all[index].kill()?;
+    }
+    members.all[emptied].lose_disk()?;
+    order.shuffle(random);
+    let apart = Duration::from_secs(random.random_range(0..3));
+    for &index in &order {
+        members.all[index].server.spawn()?;
+        tokio::time::sleep(apart).await;
+    }
+    wait_ended(&mut members.all[emptied], RESTART_DEADLINE).await?;
+    let said = members.all[emptied].server.log_tail();
+    ensure!(said.contains("has already been bootstrapped"), "{said}");
+    members.replace_ended(emptied, id).await?;
+    Ok(format!(
+        "member {emptied} while {lags} lags, started as {order:?}, {apart:?} apart"
+    ))
+}
+
+async fn wait_ended(member: &mut Member, deadline: Duration) -> Result<ExitStatus> {
+    wait::wait_for("the member ends", deadline, || {
+        std::future::ready(member.server.ended())
+    })
+    .await
+}
+
 async fn full_disk(members: &mut Members, random: &mut StdRng, hold: Duration) -> Result<String> {
     let index = either(members, random).await?;
     let member = &mut members.all[index];
@@ -270,11 +343,7 @@ async fn full_disk(members: &mut Members, random: &mut StdRng, hold: Duration) -
     disk.ask(&format!("full {full}"))?;
     tokio::time::sleep(hold).await;
     disk.ask("full max")?;
-    let ended = wait::wait_for("", STOPPED_DEADLINE, || {
-        let ended = member.server.ended();
-        async move { ended }
-    })
-    .await;
+    let ended = wait_ended(member, STOPPED_DEADLINE).await;
     if ended.is_ok() {
         member.server.spawn()?;
     }

@@ -180,7 +180,8 @@ impl Nemesis {
             .into_iter()
             .filter(|fault| args.fault.is_empty() || args.fault.contains(fault))
             .filter(|fault| !args.without.contains(fault))
-            .filter(|fault| !args.etcd || *fault != Fault::ClockJump)
+            // etcd's clock cannot be set, and it lets a founder with an empty disk vote.
+            .filter(|fault| !args.etcd || !matches!(fault, Fault::ClockJump | Fault::EmptyDisk))
             .collect();
         ensure!(!faults.is_empty(), "no fault is left");
         let begun = wait::now();
