@@ -106,7 +106,11 @@ impl Certificate {
     fn has_weak_signature(&self) -> bool {
         let algorithm = self.x509.signature_algorithm().object().nid();
         let digest = algorithm.signature_algorithms().map(|parts| parts.digest);
-        matches!(digest, None | Some(Nid::MD5 | Nid::SHA1))
+        // The names of Ed25519 and RSA-PSS include no digest.
+        !matches!(
+            digest,
+            Some(Nid::SHA256 | Nid::SHA384 | Nid::SHA512 | Nid::UNDEF)
+        )
     }
 }
 

@@ -308,19 +308,17 @@ fn every_kind_of_key_serves_hosts_and_authorities() {
 }
 
 #[test]
-fn sha_1_is_refused_except_in_the_signature_of_a_root() {
-    let digest = MessageDigest::sha1();
-    let ca = Request {
-        digest,
-        ..request("ca", CA)
+fn weak_digests_are_refused_except_in_the_signature_of_a_root() {
+    for digest in [MessageDigest::sha1(), MessageDigest::sha224()] {
+        let mut requests = [request("ca", CA), host()];
+        for request in &mut requests {
+            request.digest = digest;
+        }
+        let [ca, weak] = requests;
+        let ca = ca.self_signed();
+        accepted(&[&host().by(&ca)], &[&ca]);
+        refused(&[&weak.by(&ca)], &[&ca], "insecure algorithm");
     }
-    .self_signed();
-    accepted(&[&host().by(&ca)], &[&ca]);
-    refused(
-        &[&Request { digest, ..host() }.by(&ca)],
-        &[&ca],
-        "insecure algorithm",
-    );
 }
 
 #[test]
