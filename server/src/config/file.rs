@@ -54,15 +54,37 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
                 .to_owned(),
         );
     }
-    let (root, has_more) = yaml::parse(&text).map_err(|error| error.to_string())?;
+    let (root, has_more) = yaml::parse(&text).map_err(|error| syntax_error(&text, &error))?;
     let mut values = Values::default();
     if has_more {
         values.warnings.push(
             "only the first YAML document is read; what follows its --- is ignored".to_owned(),
         );
     }
+    if root == Node::Null {
+        values.warnings.push("the file has no options".to_owned());
+    }
     read_section(&mut values, "", &root)?;
     Ok(values)
+}
+
+/// The parser's message, and the likely cause where an editor does not show it.
+fn syntax_error(text: &str, error: &serde_yaml_ng::Error) -> String {
+    let stopped_at = error.location().map_or(0, |at| at.line());
+    let suspects = text
+        .lines()
+        .zip(1..=stopped_at)
+        .filter_map(|(line, number)| {
+            let line = line.split('#').next()?.trim_start_matches(' ');
+            if line.starts_with('\t') {
+                Some(format!("; line {number} is indented with a tab"))
+            } else if line.contains('\u{a0}') {
+                Some(format!("; line {number} has a no-break space"))
+            } else {
+                None
+            }
+        });
+    format!("{error}{}", suspects.last().unwrap_or_default())
 }
 
 /// `section` is the prefix of its options' names: empty, or such as `socket-options.`.

@@ -75,7 +75,10 @@ auto-compaction-retention: ''\nself-signed-cert-validity: 0\npeer-transport-secu
     assert!(config.initial_cluster.is_new);
     assert_eq!(config.listen_client_urls[0].port(), Some(2379));
     assert_eq!(config.peer_tls.auto_validity_years, 1);
-    assert_eq!(parse(b"# nothing yet\n"), Ok(Values::default()));
+    assert_eq!(
+        values("# nothing yet\n").warnings,
+        ["the file has no options"]
+    );
 }
 
 #[test]
@@ -160,7 +163,11 @@ fn a_wrong_file_is_refused_with_the_cause() {
     for (bytes, expected) in [
         (&b"- a"[..], "not a mapping of option names"),
         (b"#[Member]\nETCD_NAME=\"m1\"", "NAME=VALUE lines"),
-        (b"name: m1\n\tdata-dir: /d", "line 2"),
+        (b"name: m1\n\tdata-dir: /d", "line 2 is indented with a tab"),
+        (
+            b"a: 1\nname:\xc2\xa0m1\nb: 2",
+            "line 2 has a no-break space",
+        ),
         (b"name: {{ host }}", "name: "),
         (b"name: caf\xe9", "name: the value is not in UTF-8"),
         (b"socket-options:\n\xc2\xa0reuse-port: on", "no-break space"),
