@@ -119,6 +119,7 @@ const fn full_only(suite: Suite) -> Suite {
 
 const SUITES: &[Suite] = &[
     test("wire_etcdctl", Group::Wire, 180),
+    test("wire_gateway", Group::Wire, 120),
     test("wire_metrics", Group::Wire, 120),
     test("wire_names", Group::Wire, 180),
     test("wire_tls", Group::Wire, 180),

@@ -1,0 +1,147 @@
+//! The JSON gateway beside a real etcd's: the same requests get the same status and the same JSON.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::store_server::{Program, StoreServer};
+use serde_json::Value;
+
+/// A path and a body on each line.
+const REQUESTS: &str = r#"
+/v3/lease/grant {"TTL":600,"ID":"9223372036854775807"}
+/v3/lease/grant {"TTL":"600","ID":9223372036854775807}
+/v3/lease/grant {"TTL":1e10}
+/v3/kv/put {"key":"YQ==","value":"MQ==","lease":"9223372036854775807"}
+/v3/kv/put {"key":"Yg","value":"-_-_","unknown":[{"a":1}],"lease":null}
+/v3/kv/put {"key":"Yg==","value":"MTIz\r\nNDU2\n","prevKv":true} and more
+/v3/kv/put {"key":"Yg==","lease":77}
+/v3/kv/put
+/v3beta/kv/range {"key":"AA==","range_end":"AA==","sort_order":"DESCEND","sortTarget":3}
+/v3/kv/range?limit=5 {"key":"AA==","rangeEnd":"AA==","limit":1.0,"sort_order":"SIDEWAYS"}
+/v3/kv/range {"key":"eg=="}
+/v3/kv/range {"key":"YQ==","revision":99}
+/v3/kv/txn {"compare":[{"key":"Yw==","target":"CREATE","createRevision":0}],"success":[{"requestPut":{"key":"Yw=="}},{"request_txn":{}}]}
+/v3/kv/txn {"compare":[{"key":"Yw==","target":"VALUE","result":"NOT_EQUAL","value":""}],"failure":[{"request_range":{"key":"Yw=="}}]}
+/v3/kv/txn {"success":[{}]}
+/v3/kv/deleterange {"key":"Yg==","prev_kv":true}
+/v3/lease/keepalive {"ID":"9223372036854775807"}{"ID":5}
+/v3/lease/keepalive
+/v3/lease/timetolive {"ID":5,"keys":true}
+/v3/kv/lease/timetolive {"ID":5}
+/v3/lease/leases
+/v3/kv/lease/revoke {"ID":"9223372036854775807"}
+/v3/lease/revoke {"ID":5}
+/v3/kv/lease/leases {}
+/v3/maintenance/hashkv {}
+/v3/kv/compaction {"revision":3,"physical":true}
+/v3/kv/compaction {"revision":3}
+/v3/maintenance/alarm {"action":"ACTIVATE","memberID":"18446744073709551615","alarm":"NOSPACE"}
+/v3/kv/put {"key":"YQ=="}
+/v3/maintenance/alarm {"action":"DEACTIVATE","memberID":18446744073709551615,"alarm":1}
+/v3/maintenance/defragment
+/v3/maintenance/transfer-leadership {"targetID":5}
+/v3/maintenance/downgrade {"version":"three"}
+/v3/cluster/member/add {"peerURLs":["none"]}
+/v3/cluster/member/remove {"ID":5}
+/v3/cluster/member/promote {"ID":5}
+/v3/auth/status
+/v3/auth/authenticate {"name":"a","password":"b"}
+/v3/kv/rangestream {}
+/v3/kv/range/ {}
+"#;
+
+/// Both refuse these, each in the words of its JSON library.
+const MALFORMED: [&str; 9] = [
+    "{",
+    "[]",
+    "null",
+    "{'key':'YQ=='}",
+    r#"{"key":"YQ==",}"#,
+    r#"{"key":"!"}"#,
+    r#"{"key":"YQ==","key":"YQ=="}"#,
+    r#"{"key":"YQ==","limit":1.5}"#,
+    r#"{"key":"YQ==","keys_only":"true"}"#,
+];
+
+/// Numbers that differ from cluster to cluster.
+const OWN: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
+
+/// The status, and each line of the body.
+fn ask(server: &StoreServer, method: &str, path: &str, body: &str) -> Result<(String, Vec<Value>)> {
+    let mut stream = TcpStream::connect(server.endpoint())?;
+    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    // HTTP/1.0 has no chunks, whose lengths would stand between the lines.
+    let request = format!(
+        "{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes())?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text)?;
+    let (head, body) = text.split_once("\r\n\r\n").context("an HTTP answer")?;
+    let lines: Result<Vec<Value>, _> = body.lines().map(serde_json::from_str).collect();
+    let mut lines = lines.with_context(|| format!("{path}: {text}"))?;
+    lines.iter_mut().for_each(blank_own_numbers);
+    Ok((
+        head.split(' ').nth(1).context("a status")?.to_owned(),
+        lines,
+    ))
+}
+
+fn blank_own_numbers(value: &mut Value) {
+    for (name, value) in value.as_object_mut().into_iter().flatten() {
+        match value {
+            Value::String(number) if OWN.contains(&name.as_str()) => number.clear(),
+            _ => blank_own_numbers(value),
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_gateway_answers_as_etcds() -> Result<()> {
+    let etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
+    let ours = StoreServer::start(&Program::under_test()?, &[]).await?;
+    let large = |bytes| {
+        format!(
+            r#"/v3/kv/put {{"key":"YQ==","value":"{}"}}"#,
+            "A".repeat(bytes)
+        )
+    };
+    let large = [large(2_400_000), large(4_000_000)];
+    let posts = REQUESTS
+        .trim()
+        .lines()
+        .chain(large.iter().map(String::as_str));
+    let others = [
+        ("GET", "/v3/kv/range"),
+        ("GET", "/v3/none"),
+        ("OPTIONS", "/v3/kv/put"),
+    ];
+    let mut differences = Vec::new();
+    for (method, line) in posts.map(|line| ("POST", line)).chain(others) {
+        let (path, body) = line.split_once(' ').unwrap_or((line, ""));
+        let (right, got) = (
+            ask(&etcd, method, path, body)?,
+            ask(&ours, method, path, body)?,
+        );
+        if got != right {
+            differences.push(format!(
+                "{method} {line:.200}\n  etcd: {right:?}\n  ours: {got:?}"
+            ));
+        }
+    }
+    ensure!(differences.is_empty(), "{}", differences.join("\n"));
+    for body in MALFORMED {
+        for server in [&etcd, &ours] {
+            let (status, lines) = ask(server, "POST", "/v3/kv/range", body)?;
+            ensure!(
+                status == "400" && lines[0]["code"] == 3,
+                "{}: {body}: {lines:?}",
+                server.program().name
+            );
+        }
+    }
+    Ok(())
+}
