@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ballast_storage::StorageError;
 use ballast_storage::backend::Kind;
-use ballast_storage::backend::current::{self, Found};
+use ballast_storage::backend::current;
 use ballast_storage::mvcc::{DefragReport, Pace, Store, StoreOptions};
 use clap::Parser;
 use tracing_subscriber::filter::LevelFilter;
@@ -77,11 +77,7 @@ fn defragment(dir: &Path, engine: Option<Kind>) -> Result<DefragReport, Failure>
         return Err(Failure::NoDatabase);
     }
     let data_dir = DataDir::open(dir, None)?;
-    let engine = match (engine, current::recover(&data_dir.db)?) {
-        (Some(engine), _) => engine,
-        (None, Found::Database(name)) => name.kind,
-        (None, Found::Nothing) => return Err(Failure::NoDatabase),
-    };
+    let engine = engine.unwrap_or(current::find(&data_dir.db)?.0);
     let store = Store::open(StoreOptions {
         dir: data_dir.db.clone(),
         engine,

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::StorageError;
+use crate::schema::{FIRST_FORMAT, FORMAT_VERSION};
 
+pub(crate) mod contents;
 mod copied;
 pub mod current;
 mod overlay;
@@ -60,6 +62,10 @@ fn batch(ops: &[(&str, Option<&[u8]>)]) -> Batch {
 pub struct EngineSize {
     /// Blocks allocated to the file or files, in bytes (their lengths run ahead), less what the engine needs for itself when it holds nothing.
     pub allocated: u64,
+    /// By how much compression has made the pairs smaller.
+    pub saved: u64,
+    /// About what a synced write puts on the disk because of the database's size, however small its batch is.
+    pub write_overhead: u64,
 }
 
 /// Key and value pairs, ascending.
@@ -154,6 +160,14 @@ impl Kind {
         }
     }
 
+    /// The format of its new databases. Format 3 is about redb's pages; sled has nothing of it.
+    pub const fn format(self) -> u64 {
+        match self {
+            Kind::Redb => FORMAT_VERSION,
+            Kind::Sled => FIRST_FORMAT,
+        }
+    }
+
     /// The engine of this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.extension() == name)
@@ -166,9 +180,19 @@ impl Kind {
             Kind::Sled => Ok(Arc::new(sled::Sled::open(path, cache_bytes)?)),
         }
     }
-}
 
-impl Kind {
+    /// Refuses the database at `path` if a newer release wrote it. Changes nothing, and reads little.
+    pub(crate) fn refuse_newer(self, path: &Path) -> Result<(), StorageError> {
+        const CACHE_BYTES: u64 = 1 << 20;
+        match self {
+            Kind::Redb => contents::refuse_unknown(&redb::Redb::peek(path, CACHE_BYTES)?, path),
+            Kind::Sled if contents::List::names_unknown(path) => {
+                contents::refuse_unknown(&*self.open_unchanged(path, CACHE_BYTES)?, path)
+            }
+            Kind::Sled => Ok(()),
+        }
+    }
+
     /// Makes a database at `path`, where there is none, to be filled with [`Engine::write_unpublished`] for the most part.
     pub fn create_to_fill(
         self,

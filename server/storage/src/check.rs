@@ -15,12 +15,11 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::LogPosition;
-use crate::backend::{Engine, OWN_PREFIX, Tally, current};
+use crate::backend::{Engine, Tally, contents, current};
 use crate::committer::decode_position;
 use crate::error::StorageError;
-use crate::mvcc::FORMAT_VERSION;
 use crate::mvcc::history::History;
-use crate::schema::{Table, meta};
+use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::wal::Identity;
 
 /// What is wrong, told once each; after so many they are counted only.
@@ -77,6 +76,7 @@ pub struct DatabaseFacts {
 pub fn database(dir: &Path, problems: &mut Problems) -> Result<DatabaseFacts, StorageError> {
     let (kind, path) = current::find(dir)?;
     let engine = kind.open_unchanged(&path, CACHE_BYTES)?;
+    contents::refuse_unknown(&*engine, &path)?;
     let mut check = Check {
         engine: &*engine,
         facts: DatabaseFacts {
@@ -102,7 +102,6 @@ pub fn database(dir: &Path, problems: &mut Problems) -> Result<DatabaseFacts, St
     for table in [Table::Auth, Table::AuthUser, Table::AuthRole] {
         check.each(table, &mut |_, _, _| Ok(()))?;
     }
-    check.unknown()?;
     check.tally()?;
     Ok(check.facts)
 }
@@ -172,10 +171,8 @@ impl Check<'_> {
         match key {
             meta::FORMAT => {
                 let format = u64::from_le_bytes(eight(value)?);
-                if format != FORMAT_VERSION {
-                    return Err(format!(
-                        "it is {format}, this release knows {FORMAT_VERSION}"
-                    ));
+                if format < FIRST_FORMAT {
+                    return Err(format!("it is {format}, which no release wrote"));
                 }
             }
             meta::APPLIED => {
@@ -196,8 +193,7 @@ impl Check<'_> {
             meta::INSTALLED => {
                 decode_position(value).ok_or("its value is no position".to_owned())?;
             }
-            meta::RAFT_MEMBERSHIP => {}
-            _ => return Err("this release does not know it".to_owned()),
+            _ => {}
         }
         Ok(())
     }
@@ -284,24 +280,6 @@ impl Check<'_> {
                 "{} pairs of {} bytes were written and {} of {} bytes can be read, or their contents differ",
                 written.pairs, written.bytes, read.pairs, read.bytes
             ));
-        }
-        Ok(())
-    }
-
-    /// Whatever lies between the tables.
-    fn unknown(&mut self) -> Result<(), StorageError> {
-        let mut prefixes: Vec<u8> = Table::SMALL.iter().map(|table| table.prefix()).collect();
-        prefixes.push(Table::Key.prefix());
-        prefixes.push(OWN_PREFIX);
-        prefixes.sort_unstable();
-        let mut from = 0;
-        for prefix in prefixes {
-            if from < prefix {
-                self.range(&[from], &[prefix], &mut |check, key, _| {
-                    check.problem(&format!("{}: it belongs to no table", key.escape_ascii()));
-                })?;
-            }
-            from = prefix.saturating_add(1);
         }
         Ok(())
     }

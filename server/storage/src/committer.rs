@@ -15,17 +15,17 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use ballast_api::mvccpb::KeyValue;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::{Condvar, Mutex, RwLock};
 use prost::Message;
 
 use crate::LogPosition;
-use crate::backend::{Batch, Engine};
+use crate::backend::{Batch, Engine, EngineSize};
 use crate::clock;
 use crate::error::StorageError;
 use crate::mvcc::revision::Revision;
@@ -95,8 +95,8 @@ pub struct Committer {
     work: Condvar,
     /// Something was written, or will never be.
     progress: Condvar,
-    /// The engine's allocated bytes after the last write: each put asks for them.
-    allocated: AtomicU64,
+    /// The engine's size after the last write: each put asks for it.
+    size: ArcSwap<EngineSize>,
     /// Held over each write of the engine: whoever takes it sees the engine between two batches.
     writing: Mutex<Option<Follow>>,
     observer: OnceLock<Arc<dyn StoreObserver>>,
@@ -181,7 +181,7 @@ impl std::fmt::Debug for Committer {
 
 impl Committer {
     pub fn new(engine: Arc<dyn Engine>, durable: LogPosition, limits: Limits) -> Self {
-        let allocated = engine.size().map_or(0, |size| size.allocated);
+        let size = engine.size().unwrap_or_default();
         Self {
             limits,
             engine: RwLock::new(engine),
@@ -191,7 +191,7 @@ impl Committer {
             }),
             work: Condvar::new(),
             progress: Condvar::new(),
-            allocated: AtomicU64::new(allocated),
+            size: ArcSwap::from_pointee(size),
             writing: Mutex::new(None),
             observer: OnceLock::new(),
             dir: None,
@@ -223,8 +223,8 @@ impl Committer {
     }
 
     /// Bytes on disk as of the last write.
-    pub fn allocated(&self) -> u64 {
-        self.allocated.load(Ordering::Relaxed)
+    pub fn size(&self) -> EngineSize {
+        **self.size.load()
     }
 
     /// Whether [`Self::wait_for_room`] would return at once.
@@ -447,7 +447,7 @@ impl Committer {
         let mut follow = self.writing.lock();
         work(&mut follow, &mut |engine| {
             if let Ok(size) = engine.size() {
-                self.allocated.store(size.allocated, Ordering::Relaxed);
+                self.size.store(Arc::new(size));
             }
             *self.engine.write() = engine;
         })
@@ -493,8 +493,7 @@ impl Committer {
         }
         written?;
         self.observer().committed(started.elapsed());
-        self.allocated
-            .store(engine.size()?.allocated, Ordering::Relaxed);
+        self.size.store(Arc::new(engine.size()?));
         if let Some(follow) = follow {
             follow.note(batch);
         }

@@ -57,6 +57,16 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// The refusal of a file that has `what`, which this release does not know.
+    pub(crate) fn newer(path: &Path, what: &str) -> Self {
+        Self::Refused {
+            path: path.to_owned(),
+            why: format!(
+                "it has {what}, which this release does not know: a newer release wrote it; start that release"
+            ),
+        }
+    }
+
     pub fn io(op: &'static str, path: &Path, source: std::io::Error) -> Self {
         Self::Io {
             op,

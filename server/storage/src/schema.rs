@@ -12,6 +12,11 @@
 
 use crate::mvcc::revision::Revision;
 
+/// The newest format of a database that this release reads and writes.
+pub const FORMAT_VERSION: u64 = 3;
+/// The format of the first release. It and all later ones open.
+pub const FIRST_FORMAT: u64 = 2;
+
 /// A table of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Table {
@@ -54,6 +59,11 @@ impl Table {
         }
     }
 
+    /// Whether an engine key is of this table.
+    pub fn has(self, key: &[u8]) -> bool {
+        key.first() == Some(&self.prefix())
+    }
+
     /// The engine's key for `key` of this table.
     pub fn key(self, key: &[u8]) -> Vec<u8> {
         let mut full = Vec::with_capacity(key.len() + 1);
@@ -78,6 +88,22 @@ pub fn name_of(key: &[u8]) -> String {
 
 /// Names in [`Table::Meta`].
 pub mod meta {
+    /// A database with any other name is refused.
+    pub const ALL: &[&[u8]] = &[
+        FORMAT,
+        APPLIED,
+        CURRENT_REVISION,
+        SCHEDULED_COMPACT,
+        FINISHED_COMPACT,
+        RAFT_MEMBERSHIP,
+        CLUSTER_ID,
+        MEMBER_ID,
+        LIVE_BYTES,
+        INSTALLED,
+        CLUSTER_VERSION,
+        DOWNGRADE,
+    ];
+
     /// u64 little-endian: the layout of everything in the engine. A greater one than ours is refused.
     pub const FORMAT: &[u8] = b"format";
     /// Index and term of the last entry in the engine, two u64 big-endian. In every batch.

@@ -79,6 +79,19 @@ fn empty_values_are_values_and_the_last_write_of_a_batch_counts(kind: Kind) {
     }
 }
 
+/// The table of records, which an engine may keep apart, or one on either side of it.
+fn some_table(rng: &mut StdRng) -> char {
+    *['a', 'k', 'k', 'k', 'l'].choose(rng).unwrap()
+}
+
+/// Of one byte, of a few, or of any: not all of them are compressed.
+fn some_value(rng: &mut StdRng, longest: usize) -> Bytes {
+    let mask = *[0, 0x0f, 0xff].choose(rng).unwrap();
+    let part: Vec<u8> = (0..251).map(|_| rng.random::<u8>() & mask).collect();
+    let len = rng.random_range(0..longest);
+    Bytes::from(part.repeat(len / part.len() + 1)).slice(..len)
+}
+
 /// Batches of all sizes against a map, with the database opened anew now and then.
 fn random_batches_match_a_map(kind: Kind) {
     let seed = rand::rng().random();
@@ -93,28 +106,33 @@ fn random_batches_match_a_map(kind: Kind) {
         if rng.random_ratio(1, 3) {
             let first = rng.random_range(0..400);
             let step = rng.random_range(1..4);
+            let table = some_table(&mut rng);
             for key in (first..first + rng.random_range(1..200)).step_by(step) {
-                let key = Bytes::from(format!("k{key:03}"));
+                let key = Bytes::from(format!("{table}{key:03}"));
                 if rng.random_ratio(1, 20) || (model.contains_key(&key) && rng.random_ratio(9, 10))
                 {
                     continue;
                 }
-                let value = Bytes::from(vec![round as u8; rng.random_range(0..2_000)]);
+                let value = some_value(&mut rng, 2_000);
                 batch.put(key.clone(), value.clone());
                 model.insert(key, value);
             }
         }
         for _ in 0..rng.random_range(0..30) {
-            let key = Bytes::from(format!("k{:03}", rng.random_range(0..400)));
+            let key = Bytes::from(format!(
+                "{}{:03}",
+                some_table(&mut rng),
+                rng.random_range(0..400)
+            ));
             if rng.random_ratio(1, 3) {
                 batch.delete(key.clone());
                 model.remove(&key);
             } else {
                 let longest = [10, 3_000, 400_000]
                     [usize::from(rng.random_ratio(1, 5)) + usize::from(rng.random_ratio(1, 20))];
-                let value = vec![round as u8; rng.random_range(0..longest)];
+                let value = some_value(&mut rng, longest);
                 batch.put(key.clone(), value.clone());
-                model.insert(key, value.into());
+                model.insert(key, value);
             }
         }
         match rng.random_range(0..3) {
@@ -141,6 +159,9 @@ fn random_batches_match_a_map(kind: Kind) {
                 found.iter().map(|(key, value)| (key, value)).eq(&model),
                 "round {round}"
             );
+            let keys: Vec<Bytes> = (0..600).map(|key| format!("k{key:03}").into()).collect();
+            let expected: Vec<_> = keys.iter().map(|key| model.get(key).cloned()).collect();
+            assert!(engine.get_many(&keys).unwrap() == expected, "round {round}");
             let mut sum = Tally::default();
             sum.add_all(&found);
             assert!(engine.tally().unwrap().is_none_or(|tally| tally == sum));

@@ -68,8 +68,10 @@ fn metric(text: &str, name: &str) -> u64 {
 async fn a_large_empty_database_shrinks_by_itself_while_it_is_used() {
     let server = Server::start_with(&["--auto-defrag", "size=8MiB,free=70%,interval=1s"]);
     fill(&server, "fill", 150).await;
-    let before = status(&server).await.db_size;
-    assert!(before > 14 * MIB, "{before}");
+    eventually("the values are in the file", || async {
+        (status(&server).await.db_size > 14 * MIB).then_some(())
+    })
+    .await;
 
     let stop = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicU64::new(0));
@@ -122,13 +124,13 @@ async fn a_large_empty_database_shrinks_by_itself_while_it_is_used() {
 async fn a_member_returns_space_rather_than_raise_nospace() {
     let mut server =
         Server::start_with(&["--quota-backend-bytes", "16777216", "--auto-defrag", "off"]);
-    // A value takes 128 KiB of the file: all but a tenth of the quota, of which nearly all is given up.
-    fill(&server, "first", 122).await;
-    delete_but_five(&server, "first", 122).await;
+    // All but a fifteenth of the quota, of which nearly all is given up.
+    fill(&server, "first", 154).await;
+    delete_but_five(&server, "first", 154).await;
     compact(&server).await;
     // More than is left between the file and the quota.
     let mut kv = server.kv().await;
-    let large = put("large", vec![b'x'; 1_000_000]);
+    let large = put("large", vec![b'x'; 1_500_000]);
     kv.put(large).await.unwrap();
     // More than the quota in all.
     for round in 0..3 {

@@ -229,6 +229,8 @@ async fn defrag_returns_the_space_of_a_member_that_does_not_run() {
     for i in 0..100 {
         kv.put(put("k", vec![i; 100_000])).await.unwrap();
     }
+    // Stays at the end of the file, which keeps the engine from cutting off what is free there.
+    kv.put(put("last", vec![0; 500_000])).await.unwrap();
     let request = pb::CompactionRequest {
         revision: 101,
         physical: true,

@@ -1,6 +1,6 @@
 //! Which database of the directory is the live one, and how another takes its place, of the same engine or another.
 //!
-//!     db/CURRENT            the name of the live database, "000001.redb\n"; the ending names the engine
+//!     db/CURRENT            "format 3\n000001.redb\n": the live database, whose ending names the engine. Format 2 has no first line
 //!     db/000001.redb        the live database: a file, or a directory (sled)
 //!     db/000002.sled.new    one being made: by the first open, or by a defragmentation
 //!     db/000001.index       what its first open saves time by (mvcc/index_file.rs), or nothing
@@ -27,6 +27,7 @@ use std::time::Duration;
 use super::Kind;
 use crate::error::StorageError;
 use crate::files;
+use crate::schema::{FIRST_FORMAT, FORMAT_VERSION};
 
 const CURRENT: &str = "CURRENT";
 const CURRENT_ASIDE: &str = "CURRENT.new";
@@ -97,15 +98,33 @@ pub enum Found {
     Nothing,
 }
 
+/// The database that the text of CURRENT names, unless its format is newer than this release.
+fn named_in(text: &str, current: &Path) -> Result<Name, StorageError> {
+    // It may have been written by hand.
+    let text = text.trim_start_matches('\u{feff}').trim();
+    let with_format = text.strip_prefix("format ").and_then(|rest| {
+        let (format, name) = rest.split_once('\n')?;
+        Some((format.trim().parse().ok()?, name))
+    });
+    let (format, name) = with_format.unwrap_or((FIRST_FORMAT, text));
+    if format > FORMAT_VERSION {
+        return Err(StorageError::newer(current, &format!("format {format}")));
+    }
+    Name::parse(name).ok_or_else(|| StorageError::Refused {
+        path: current.to_owned(),
+        why: format!("it names {name:?}, which is no database of an engine of ours: a newer release wrote it, or it is damaged"),
+    })
+}
+
 /// Finds the live database and clears what a crash left.
 pub fn recover(dir: &Path) -> Result<Found, StorageError> {
     let current = dir.join(CURRENT);
     let named = match fs::read_to_string(&current) {
-        Ok(text) => Some(text.trim_end().to_owned()),
+        Ok(text) => Some(named_in(&text, &current)?),
         Err(e) if e.kind() == ErrorKind::NotFound => None,
         Err(e) => return Err(StorageError::io("read", &current, e)),
     };
-    let Some(named) = named else {
+    let Some(name) = named else {
         for file in names(dir)? {
             if file.ends_with(UNPUBLISHED) || is_index(&file) {
                 remove(&dir.join(&file))?;
@@ -120,10 +139,7 @@ pub fn recover(dir: &Path) -> Result<Found, StorageError> {
         }
         return Ok(Found::Nothing);
     };
-    let name = Name::parse(&named).ok_or_else(|| StorageError::Refused {
-        path: current.clone(),
-        why: format!("it names {named:?}, which is no database of an engine of ours"),
-    })?;
+    let named = name.to_string();
     if name.unpublished_path(dir).exists() {
         Published::new(dir, name)?.finish()?;
     }
@@ -158,9 +174,7 @@ pub fn find(dir: &Path) -> Result<(Kind, PathBuf), StorageError> {
         why,
     };
     let text = fs::read_to_string(&current).map_err(|e| StorageError::io("read", &current, e))?;
-    let text = text.trim_end();
-    let name = Name::parse(text)
-        .ok_or_else(|| refused(format!("it names {text:?}, which is no database")))?;
+    let name = named_in(&text, &current)?;
     // The first: a crash came between the two steps of publishing.
     let path = [name.unpublished_path(dir), name.path(dir)]
         .into_iter()
@@ -176,7 +190,11 @@ pub fn publish(dir: &Path, name: Name) -> Result<Published<'_>, StorageError> {
     let published = Published::new(dir, name)?;
     published.sync()?; // the new database's name must outlive CURRENT's pointing to it
     let mut file = File::create(&aside).map_err(|e| StorageError::io("create", &aside, e))?;
-    file.write_all(format!("{name}\n").as_bytes())
+    let text = match name.kind.format() {
+        FIRST_FORMAT => format!("{name}\n"),
+        format => format!("format {format}\n{name}\n"),
+    };
+    file.write_all(text.as_bytes())
         .and_then(|()| file.sync_all())
         .map_err(|e| StorageError::io("write", &aside, e))?;
     fs::rename(&aside, &current).map_err(|e| StorageError::io("rename", &current, e))?;

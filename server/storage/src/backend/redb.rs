@@ -1,8 +1,11 @@
-//! redb as the engine: the only file that names it.
+//! redb as the engine: only this file and its folder name it.
 //!
 //!     key          the engine key, whose first byte is below 0xff
 //!       -> value   and four bytes more: CRC32C over key and value, little-endian
 //!     0xff 't'     the tally of all pairs: in every batch
+//!     0xff 's'     the bytes that compression saved, u64 big-endian; absent until it has saved some
+//!
+//! In format 2 that is all. In format 3, which new files have, the revisioned records lie in tables of their own (redb/records.rs).
 //!
 //! Promises: each batch is one transaction, with immediate durability unless it is written lazily, the tally inside; `quick_repair` keeps the open after a crash
 //! short (its allocator state is saved with each commit) and makes the commit two-phase, so that a torn
@@ -23,29 +26,35 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 use parking_lot::Mutex;
-use redb::{CursorError, Database, Durability, ReadableDatabase, Table as Tree, TableDefinition};
+use redb::{
+    CursorError, Database, Durability, ReadTransaction, ReadableDatabase, Table as Tree,
+    TableDefinition, TableHandle,
+};
 
+use self::blocks::Fault;
 use self::filling::Filling;
+use self::records::Records;
 use super::overlay::Overlay;
 use super::tally::Digest;
 use super::{Batch, Engine, EngineSize, LongRead, OWN_PREFIX, Pairs, Tally};
 use crate::error::StorageError;
-use crate::schema;
+use crate::schema::{self, Table};
 
-/// Everything lies in one table, since our own prefix byte tells tables apart.
+/// One table for all of ours, which their prefix byte tells apart.
 const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("ballast");
 
 const TALLY_KEY: [u8; 2] = [OWN_PREFIX, b't'];
+const SAVED_KEY: [u8; 2] = [OWN_PREFIX, b's'];
 /// Of the sum behind each value.
 const SEAL_BYTES: usize = 4;
 
@@ -72,6 +81,17 @@ const OWN_BYTES: u64 = 96 * 1024;
 /// A database never has no size: etcdctl divides by it.
 const PAGE_BYTES: u64 = 4096;
 
+/// A synced commit saves the allocator's state, which takes a byte for about so many of the file.
+const FILE_BYTES_PER_STATE_BYTE: u64 = 8 << 10;
+
+/// What the batches so far come to.
+#[derive(Clone, Copy)]
+struct Written {
+    tally: Tally,
+    /// Bytes, by compression.
+    saved: u64,
+}
+
 pub(super) struct Redb {
     path: PathBuf,
     file: File,
@@ -81,6 +101,9 @@ pub(super) struct Redb {
     relies: Option<Arc<AtomicBool>>,
     /// As of the last batch.
     tally: Mutex<Tally>,
+    saved: AtomicU64,
+    /// None in format 2.
+    records: Option<Records>,
     /// Why nothing is answered any more.
     broken: OnceLock<String>,
 }
@@ -95,90 +118,119 @@ impl std::fmt::Debug for Redb {
 
 impl Redb {
     pub(super) fn open(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
-        let fail = |detail: &dyn Display| StorageError::Engine {
-            op: "open",
-            path: path.to_owned(),
-            detail: detail.to_string(),
-        };
         let is_new = !path.exists();
-        let opened = caught(|| {
-            Database::builder()
-                .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-                .create(path)
-        });
-        let database = opened
-            .map_err(|reason| fail(&reason))?
-            .map_err(|e| fail(&e))?;
-        // A second handle for the size alone: it goes on to name our file after a rename.
-        let file = File::open(path).map_err(|e| StorageError::io("open", path, e))?;
-        let mut engine = Self {
-            path: path.to_owned(),
-            file,
-            database: Some(database),
-            relies: None,
-            tally: Mutex::default(),
-            broken: OnceLock::new(),
-        };
-        if !is_new {
-            engine.tally = Mutex::new(engine.read_tally()?);
-        }
+        let engine = Self::new("open", path, cache_bytes, |builder| builder.create(path))?;
+        let engine = if is_new {
+            engine.with_new_tables()
+        } else {
+            engine.loaded()
+        }?;
         engine.write(&Batch::default())?; // the table, and the tally, so that no database is without
         Ok(engine)
     }
 
     /// Makes a database that counts for nothing before the last write.
     pub(super) fn create_to_fill(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
-        let io = |e| StorageError::io("create", path, e);
         let relies = Arc::new(AtomicBool::new(true));
-        let filling = Filling::create(path, Arc::clone(&relies)).map_err(io)?;
-        let created = Database::builder()
-            .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-            .create_with_backend(filling);
-        Ok(Self {
-            path: path.to_owned(),
-            file: File::open(path).map_err(io)?,
-            database: Some(created.map_err(|e| StorageError::Engine {
-                op: "create",
-                path: path.to_owned(),
-                detail: e.to_string(),
-            })?),
-            relies: Some(relies),
-            tally: Mutex::default(),
-            broken: OnceLock::new(),
-        })
+        let filling = Filling::create(path, Arc::clone(&relies))
+            .map_err(|e| StorageError::io("create", path, e))?;
+        let mut engine = Self::new("create", path, cache_bytes, |builder| {
+            builder.create_with_backend(filling)
+        })?;
+        engine.relies = Some(relies);
+        engine.with_new_tables()
     }
 
     /// Checks every page's checksum, and repairs in memory what an unclean end left.
     pub(super) fn open_unchanged(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
-        let fail = |detail: &dyn Display| StorageError::Engine {
-            op: "check",
-            path: path.to_owned(),
-            detail: detail.to_string(),
-        };
-        let io = |e| StorageError::io("open", path, e);
-        let overlay = Overlay::open(path).map_err(io)?;
-        if overlay.bytes() == 0 {
-            return Err(fail(&"the file is empty"));
-        }
-        let opened = caught(|| {
-            Database::builder()
-                .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
+        let overlay = overlay_of("check", path)?;
+        Self::new("check", path, cache_bytes, |builder| {
+            builder
                 .set_check_integrity_on_open(true)
                 .create_with_backend(overlay)
-        });
-        let database = opened
-            .map_err(|reason| fail(&reason))?
-            .map_err(|e| fail(&e))?;
-        let mut engine = Self {
+        })?
+        .loaded()
+    }
+
+    /// Opens it without changing the file, and without reading all of it.
+    pub(super) fn peek(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
+        let overlay = overlay_of("open", path)?;
+        Self::new("open", path, cache_bytes, |builder| {
+            builder.create_with_backend(overlay)
+        })?
+        .loaded()
+    }
+
+    fn new(
+        op: &'static str,
+        path: &Path,
+        cache_bytes: u64,
+        open: impl FnOnce(&mut redb::Builder) -> Result<Database, redb::DatabaseError>,
+    ) -> Result<Self, StorageError> {
+        let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
+        let database = caught(|| open(Database::builder().set_cache_size(cache_bytes)))
+            .and_then(|opened| opened.map_err(|e| e.to_string()))
+            .map_err(|detail| StorageError::Engine {
+                op,
+                path: path.to_owned(),
+                detail,
+            })?;
+        Ok(Self {
             path: path.to_owned(),
-            file: File::open(path).map_err(io)?,
+            // A second handle for the size alone: it goes on to name our file after a rename.
+            file: File::open(path).map_err(|e| StorageError::io("open", path, e))?,
             database: Some(database),
             relies: None,
             tally: Mutex::default(),
+            saved: AtomicU64::default(),
+            records: None,
             broken: OnceLock::new(),
+        })
+    }
+
+    /// Gives a new file the tables of format 3. They are on the disk with its first batch.
+    fn with_new_tables(mut self) -> Result<Self, StorageError> {
+        let create = || {
+            let mut txn = self.database().begin_write()?;
+            txn.set_durability(Durability::None)?;
+            let records = Records::create(&txn)?;
+            txn.commit()?;
+            Ok(records)
         };
-        engine.tally = Mutex::new(engine.read_tally()?);
-        Ok(engine)
+        self.records = Some(self.run("create", create)?);
+        Ok(self)
+    }
+
+    /// Reads what the engine keeps in memory of a file.
+    fn loaded(mut self) -> Result<Self, StorageError> {
+        let tables: Vec<String> = self.run("open", || {
+            let txn = self.database().begin_read()?;
+            Ok(txn
+                .list_tables()?
+                .map(|table| table.name().to_owned())
+                .collect())
+        })?;
+        let known = [
+            TABLE.name(),
+            blocks::TABLE.name(),
+            records::DICTIONARIES.name(),
+        ];
+        if let Some(name) = tables.iter().find(|name| !known.contains(&name.as_str())) {
+            return Err(StorageError::newer(
+                &self.path,
+                &format!("the table {name:?}"),
+            ));
+        }
+        self.tally = Mutex::new(self.read_tally()?);
+        let saved = self
+            .get(&SAVED_KEY)?
+            .and_then(|bytes| bytes[..].try_into().ok());
+        self.saved = saved.map_or(0, u64::from_be_bytes).into();
+        if tables.iter().any(|name| name == blocks::TABLE.name()) {
+            let load = || Records::load(&self.database().begin_read()?);
+            self.records = Some(self.run("open", load)?);
+        }
+        Ok(self)
     }
 
     fn database(&self) -> &Database {
@@ -208,127 +260,109 @@ impl Redb {
     fn run<T>(
         &self,
         op: &'static str,
-        work: impl FnOnce() -> Result<T, StorageError>,
+        work: impl FnOnce() -> Result<T, Fault>,
     ) -> Result<T, StorageError> {
         if let Some(first) = self.broken.get() {
             return Err(self.error(op, &format!("stopped after: {first}")));
         }
         match caught(work) {
-            Ok(result) => result,
+            Ok(Ok(done)) => Ok(done),
+            Ok(Err(Fault::Engine(error))) => Err(self.error(op, &error)),
+            Ok(Err(Fault::Damaged { key, what })) => Err(StorageError::DamagedRecord {
+                path: self.path.clone(),
+                record: schema::name_of(&key),
+                what: what.to_owned(),
+            }),
             Err(reason) => Err(self.error(op, self.broken.get_or_init(|| reason))),
         }
     }
 
-    /// The value in what is stored under `key`.
-    fn open_seal<'a>(&self, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], StorageError> {
-        let opened = stored
-            .split_last_chunk::<SEAL_BYTES>()
-            .filter(|(value, seal)| seal_of(key, value) == **seal);
-        opened.map(|(value, _)| value).ok_or_else(|| {
-            let record = schema::name_of(key);
-            let what = "its checksum does not match".to_owned();
-            let path = self.path.clone();
-            StorageError::DamagedRecord { path, record, what }
-        })
+    /// Whether the pair of this key lies in a block.
+    fn is_packed(&self, key: &[u8]) -> bool {
+        self.records.is_some() && Table::Key.has(key)
     }
 
-    fn out_of_order(&self, key: &[u8]) -> StorageError {
-        StorageError::DamagedRecord {
-            path: self.path.clone(),
-            record: schema::name_of(key),
-            what: "it is out of order".to_owned(),
-        }
-    }
-
-    fn write_batch(
+    /// The transaction of a batch, ready for its commit.
+    fn prepare(
         &self,
         batch: &Batch,
         commit: Commit,
-        tally: &mut Tally,
-    ) -> Result<(), StorageError> {
-        let fail = |error: &dyn Display| self.error("write", error);
-        if batch.ops.iter().any(|(key, _)| !is_of_store(key)) {
-            return Err(fail(&"a key lies outside of what is the store's"));
-        }
-        let mut txn = self.database().begin_write().map_err(|e| fail(&e))?;
+        written: &mut Written,
+    ) -> Result<redb::WriteTransaction, Fault> {
+        let mut txn = self.database().begin_write()?;
         txn.set_durability(match commit {
             Commit::Synced | Commit::Unpublished => Durability::Immediate,
             Commit::Lazy => Durability::None,
-        })
-        .map_err(|e| fail(&e))?;
+        })?;
         txn.set_quick_repair(commit != Commit::Unpublished);
-        {
-            let mut tree = txn.open_table(TABLE).map_err(|e| fail(&e))?;
-            let mut left = &batch.ops[..];
-            while !left.is_empty() {
-                let (run, after) = left.split_at(run_len(left));
-                let appended = if run.len() < RUN_MIN {
-                    0
-                } else {
-                    append(&mut tree, run, tally).map_err(|e| fail(&e))?
-                };
-                self.change(&mut tree, &run[appended..], tally)?;
-                left = after;
-            }
-            let mut sealed = Vec::new();
-            seal(&TALLY_KEY, &tally.to_bytes(), &mut sealed);
-            let put = tree.insert(&TALLY_KEY[..], &sealed[..]);
-            put.map(drop).map_err(|e| fail(&e))?;
+        let saved_before = written.saved;
+        let ops = batch
+            .ops
+            .iter()
+            .map(|(key, value)| (&key[..], value.as_ref()));
+        let (packed, plain): (Vec<_>, Vec<_>) = ops.partition(|(key, _)| self.is_packed(key));
+        if let Some(records) = &self.records {
+            records.write(&txn, packed, written)?;
         }
-        txn.commit().map_err(|e| self.error("commit", &e))
-    }
-
-    /// One by one, whatever is there.
-    fn change(
-        &self,
-        tree: &mut Tree<'_, &[u8], &[u8]>,
-        ops: &[(Bytes, Option<Bytes>)],
-        tally: &mut Tally,
-    ) -> Result<(), StorageError> {
-        let mut sealed = Vec::new();
-        for (key, value) in ops {
-            let old = match value {
-                Some(value) => {
-                    seal(key, value, &mut sealed);
-                    tally.add(key, Digest::of(value));
-                    tree.insert(&key[..], &sealed[..])
-                }
-                None => tree.remove(&key[..]),
+        let mut tree = txn.open_table(TABLE)?;
+        for run in plain.chunk_by(|a, b| a.1.is_some() && b.1.is_some() && a.0 < b.0) {
+            let appended = if run.len() < RUN_MIN {
+                0
+            } else {
+                append(&mut tree, run, &mut written.tally)?
             };
-            if let Some(old) = old.map_err(|e| self.error("write", &e))? {
-                tally.remove(key, Digest::of(self.open_seal(key, old.value())?));
-            }
+            change(&mut tree, &run[appended..], &mut written.tally)?;
         }
-        Ok(())
+        let mut sealed = Vec::new();
+        seal(&TALLY_KEY, &written.tally.to_bytes(), &mut sealed);
+        tree.insert(&TALLY_KEY[..], &sealed[..])?;
+        if written.saved != saved_before {
+            seal(&SAVED_KEY, &written.saved.to_be_bytes(), &mut sealed);
+            tree.insert(&SAVED_KEY[..], &sealed[..])?;
+        }
+        drop(tree);
+        Ok(txn)
     }
 
     fn write_with(&self, batch: &Batch, commit: Commit) -> Result<(), StorageError> {
+        if batch.ops.iter().any(|(key, _)| !is_of_store(key)) {
+            return Err(self.error("write", &"a key lies outside of what is the store's"));
+        }
         let mut tally = self.tally.lock();
-        let mut after = *tally;
+        let mut after = Written {
+            tally: *tally,
+            saved: self.saved.load(Ordering::Relaxed),
+        };
         if let Some(relies) = &self.relies {
             relies.store(commit != Commit::Unpublished, Ordering::Release);
         }
-        self.run("write", || self.write_batch(batch, commit, &mut after))?;
-        *tally = after;
+        let committed = self.run("write", || {
+            Ok(self.prepare(batch, commit, &mut after)?.commit())
+        })?;
+        committed.map_err(|e| self.error("commit", &e))?;
+        *tally = after.tally;
+        self.saved.store(after.saved, Ordering::Relaxed);
         Ok(())
     }
 
-    fn values(
-        &self,
-        keys: &mut dyn Iterator<Item = &[u8]>,
-    ) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let fail = |error: &dyn Display| self.error("get", error);
-        let txn = self.database().begin_read().map_err(|e| fail(&e))?;
-        let table = txn.open_table(TABLE).map_err(|e| fail(&e))?;
-        let mut out = Vec::with_capacity(keys.size_hint().0);
-        for key in keys {
-            out.push(match table.get(key).map_err(|e| fail(&e))? {
-                Some(stored) => {
-                    let value = self.open_seal(key, stored.value())?;
-                    Some(Bytes::copy_from_slice(value))
-                }
-                None => None,
-            });
+    fn values(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Bytes>>, Fault> {
+        let txn = self.database().begin_read()?;
+        let mut out = Vec::with_capacity(keys.len());
+        for run in keys.chunk_by(|a, b| a.as_ref().first() == b.as_ref().first()) {
+            let keys = run.iter().map(AsRef::as_ref);
+            if let Some(records) = &self.records
+                && Table::Key.has(run[0].as_ref())
+            {
+                out.extend(records.get_many(&txn, keys)?);
+                continue;
+            }
+            let table = txn.open_table(TABLE)?;
+            for key in keys {
+                out.push(match table.get(key)? {
+                    Some(stored) => Some(Bytes::copy_from_slice(open_seal(key, stored.value())?)),
+                    None => None,
+                });
+            }
         }
         Ok(out)
     }
@@ -339,25 +373,35 @@ impl Redb {
         end: &[u8],
         bytes_max: usize,
         each: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), StorageError> {
-        let fail = |error: &dyn Display| self.error("scan", error);
-        let txn = self.database().begin_read().map_err(|e| fail(&e))?;
-        let table = txn.open_table(TABLE).map_err(|e| fail(&e))?;
+    ) -> Result<(), Fault> {
+        let txn = self.database().begin_read()?;
         let mut bytes = 0;
-        let mut last = Vec::new();
-        for pair in table.range::<&[u8]>(start..end).map_err(|e| fail(&e))? {
-            let (key, stored) = pair.map_err(|e| fail(&e))?;
-            let key = key.value();
-            let follows = last.is_empty() || &last[..] < key;
-            if !follows || key < start || key >= end {
-                return Err(self.out_of_order(key));
-            }
-            last.clear();
-            last.extend_from_slice(key);
-            let value = self.open_seal(key, stored.value())?;
-            bytes += key.len() + value.len();
+        let mut each = |key: &[u8], value: &[u8]| {
             each(key, value);
-            if bytes >= bytes_max {
+            bytes += key.len() + value.len();
+            if bytes < bytes_max {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        // Before the records, the records, behind them.
+        let borders: [&[u8]; 4] = [
+            &[],
+            &[Table::Key.prefix()],
+            &[Table::Key.prefix() + 1],
+            &[OWN_PREFIX],
+        ];
+        for part in borders.windows(2) {
+            let range = (start.max(part[0]), end.min(part[1]));
+            let flow = match &self.records {
+                _ if range.0 >= range.1 => continue,
+                Some(records) if Table::Key.has(part[0]) => {
+                    records.visit(&txn, range, &mut each)?
+                }
+                _ => visit_plain(&txn, range, &mut each)?,
+            };
+            if flow.is_break() {
                 break;
             }
         }
@@ -408,12 +452,12 @@ impl Engine for Redb {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let found = self.run("get", || self.values(&mut std::iter::once(key)))?;
+        let found = self.run("get", || self.values(&[key]))?;
         Ok(found.into_iter().next().flatten())
     }
 
     fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        self.run("get", || self.values(&mut keys.iter().map(|key| &key[..])))
+        self.run("get", || self.values(keys))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError> {
@@ -431,10 +475,6 @@ impl Engine for Redb {
         bytes_max: usize,
         each: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<(), StorageError> {
-        let end = end.min(&[OWN_PREFIX][..]);
-        if start >= end {
-            return Ok(());
-        }
         self.run("scan", || self.pairs(start, end, bytes_max, each))
     }
 
@@ -442,9 +482,7 @@ impl Engine for Redb {
     /// at all parts of that buffer, empty or not: a third of what it takes to read all records. Beside a reader there is nothing to reclaim.
     fn begin_long_read(&self) -> Result<LongRead, StorageError> {
         self.run("scan", || {
-            let begun = self.database().begin_read();
-            let begun = begun.map_err(|e| self.error("scan", &e))?;
-            Ok(Box::new(begun) as LongRead)
+            Ok(Box::new(self.database().begin_read()?) as LongRead)
         })
     }
 
@@ -453,10 +491,11 @@ impl Engine for Redb {
             .file
             .metadata()
             .map_err(|e| StorageError::io("stat", &self.path, e))?;
+        let bytes = meta.blocks() * STAT_BLOCK_BYTES;
         Ok(EngineSize {
-            allocated: (meta.blocks() * STAT_BLOCK_BYTES)
-                .saturating_sub(OWN_BYTES)
-                .max(PAGE_BYTES),
+            allocated: bytes.saturating_sub(OWN_BYTES).max(PAGE_BYTES),
+            saved: self.saved.load(Ordering::Relaxed),
+            write_overhead: bytes / FILE_BYTES_PER_STATE_BYTE,
         })
     }
 
@@ -469,19 +508,63 @@ fn is_of_store(key: &[u8]) -> bool {
     key.first().is_some_and(|first| *first != OWN_PREFIX)
 }
 
-/// How many of the first ones are puts whose keys ascend; 1 for anything else.
-fn run_len(ops: &[(Bytes, Option<Bytes>)]) -> usize {
-    let follows = |pair: &&[(Bytes, Option<Bytes>)]| match pair {
-        [(before, Some(_)), (key, Some(_))] => before < key,
-        _ => false,
-    };
-    1 + ops.windows(2).take_while(follows).count()
+fn overlay_of(op: &'static str, path: &Path) -> Result<Overlay, StorageError> {
+    let overlay = Overlay::open(path).map_err(|e| StorageError::io("open", path, e))?;
+    if overlay.bytes() == 0 {
+        let (path, detail) = (path.to_owned(), "the file is empty".to_owned());
+        return Err(StorageError::Engine { op, path, detail });
+    }
+    Ok(overlay)
+}
+
+/// Gives `each` the pairs of [`TABLE`] with `start <= key < end` until it breaks, and says whether it did.
+fn visit_plain(
+    txn: &ReadTransaction,
+    (start, end): (&[u8], &[u8]),
+    mut each: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, Fault> {
+    let mut last = Vec::new();
+    for pair in txn.open_table(TABLE)?.range::<&[u8]>(start..end)? {
+        let (key, stored) = pair?;
+        let key = key.value();
+        if key <= &last[..] || key < start || key >= end {
+            return Err(Fault::damaged(key, "it is out of order"));
+        }
+        key.clone_into(&mut last);
+        if each(key, open_seal(key, stored.value())?).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// One by one, whatever is there.
+fn change(
+    tree: &mut Tree<'_, &[u8], &[u8]>,
+    ops: &[(&[u8], Option<&Bytes>)],
+    tally: &mut Tally,
+) -> Result<(), Fault> {
+    let mut sealed = Vec::new();
+    for &(key, value) in ops {
+        let old = match value {
+            Some(value) => {
+                seal(key, value, &mut sealed);
+                tally.add(key, Digest::of(value));
+                tree.insert(key, &sealed[..])?
+            }
+            None => tree.remove(key)?,
+        };
+        if let Some(old) = old {
+            tally.remove(key, Digest::of(open_seal(key, old.value())?));
+        }
+    }
+    Ok(())
 }
 
 /// Puts a run between two keys of the tree. Answers how many had room there: where one is there already, it ends.
 fn append(
     tree: &mut Tree<'_, &[u8], &[u8]>,
-    run: &[(Bytes, Option<Bytes>)],
+    run: &[(&[u8], Option<&Bytes>)],
     tally: &mut Tally,
 ) -> Result<usize, redb::Error> {
     let first = run.first().map_or(&[][..], |(key, _)| key);
@@ -506,6 +589,14 @@ fn seal_of(key: &[u8], value: &[u8]) -> [u8; SEAL_BYTES] {
     crc32c_append(crc32c(key), value).to_le_bytes()
 }
 
+/// The value in what is stored under `key`.
+fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Fault> {
+    match stored.split_last_chunk() {
+        Some((value, seal)) if *seal == seal_of(key, value) => Ok(value),
+        _ => Err(Fault::damaged(key, "its checksum does not match")),
+    }
+}
+
 /// What is stored for a value, in `out`.
 fn seal(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.clear();
@@ -525,6 +616,9 @@ fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
+mod blocks;
+mod compress;
 mod filling;
+mod records;
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@
 //! - Records above a quarter of a segment go to files of their own, which it never syncs. A leaf holds about 16 values, so segments are
 //!   16 MiB and values are cut at 100 KiB.
 //! - Its recovery skips what it cannot read and may call the rest a database. Whoever reads all pairs compares them with the tally.
+//! - It writes as it opens: a list beside its files says what kinds of pairs it holds (contents.rs).
 //! - It panics over damage: a panic becomes an error, and the engine answers nothing from then on.
 //! - A flush that waits while a background write fails may never be told: the failure is looked for while it waits.
 //!
@@ -39,6 +40,7 @@ use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 use sled::Db;
 
+use super::contents::List;
 use super::tally::Digest;
 use super::{Batch, Engine, EngineSize, OWN_PREFIX, Pairs, Tally};
 use crate::error::StorageError;
@@ -81,6 +83,7 @@ pub(super) struct Sled {
     /// Bytes of the small files, which change at an open only.
     small_files: u64,
     written: Mutex<Written>,
+    contents: Mutex<List>,
     /// Why nothing is answered any more.
     broken: OnceLock<String>,
 }
@@ -147,6 +150,10 @@ impl Sled {
             file,
             small_files: 0,
             written: Mutex::default(),
+            contents: Mutex::new(
+                List::open(path)
+                    .map_err(|e| StorageError::io("open the list of contents in", path, e))?,
+            ),
             broken: OnceLock::new(),
         };
         if !is_new {
@@ -378,6 +385,8 @@ impl Engine for Sled {
             self.put(&mut ops, &mut after, key, value)?;
         }
         ops.insert(&TALLY_KEY, after.to_bytes());
+        let listed = self.contents.lock().add(batch);
+        listed.map_err(|e| StorageError::io("write the list of contents in", &self.path, e))?;
         self.run("write", || self.db.apply_batch(ops))?;
         self.run("flush", || self.flush())?;
         *written = after;
@@ -426,6 +435,7 @@ impl Engine for Sled {
         let pairs = self.written.lock().tally.bytes;
         Ok(EngineSize {
             allocated: allocated.saturating_sub(OWN_BYTES).max(pairs).max(SIZE_MIN),
+            ..EngineSize::default()
         })
     }
 

@@ -1,5 +1,5 @@
 //! Defragmentation without a pause: the live records are copied into a fresh database, which then takes the old one's place. It is of
-//! the engine that the options name, so this is also how one engine is converted into the other.
+//! the engine that the options name, in its newest format, so this is also how engines and formats are converted.
 //!
 //!     1 follow   from here on the committer notes which keys it writes to the old database
 //!     2 copy     all pairs that the old database had then, in order, in chunks; when many keys are noted, step 3 in between
@@ -30,7 +30,7 @@ use crate::error::StorageError;
 use crate::mvcc::read::record_key;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Shared, Sizes, Store};
-use crate::schema::Table;
+use crate::schema::{Table, meta};
 use crate::space;
 
 /// Bytes copied per batch of the new database: what the disk takes in a millisecond or two, since the log's syncs wait behind it (and
@@ -126,7 +126,11 @@ impl Shared {
     fn rewrite(&self, name: Name, pace: Pace) -> Result<bool, StorageError> {
         let dir = &self.options.dir;
         current::remove_database(dir, name)?; // of an earlier attempt in this run
-        space::check(dir, self.sizes().copy_bytes())?;
+        let decompressed = match name.kind {
+            Kind::Redb => 0,
+            Kind::Sled => self.committer.size().saved,
+        };
+        space::check(dir, self.sizes().copy_bytes() + decompressed)?;
         let path = name.unpublished_path(dir);
         let fresh = name.kind.open(&path, self.options.engine_cache_bytes)?;
         let old = self.committer.between_batches(|follow, _| {
@@ -175,7 +179,13 @@ impl Shared {
             // Syncs whatever was copied lazily.
             self.catch_up(&*old, &*fresh, &take(follow, dir)?, Pace::Urgent)?;
             self.check_copy(&*old, &*fresh)?;
+            let key = Bytes::from(Table::Meta.key(meta::FORMAT));
+            let format = Bytes::copy_from_slice(&name.kind.format().to_le_bytes());
+            let mut last = Batch::default();
+            last.put(key.clone(), format.clone());
+            fresh.write(&last)?;
             self.publish(name)?;
+            self.small.lock().insert(key, format);
             swap(Arc::clone(&fresh));
             Ok::<_, StorageError>(())
         })?;

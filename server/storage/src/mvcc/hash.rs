@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
-use crate::schema::{Table, meta};
+use crate::schema::{FIRST_FORMAT, Table, meta};
 
 /// etcd's name of the bucket.
 const TABLE_NAME: &[u8] = b"key";
@@ -132,10 +132,13 @@ impl Store {
     pub fn hash(&self) -> Result<(u32, i64), StorageError> {
         let shared = &self.shared;
         let _hold = shared.holds.hold();
-        let (picture, small) = {
+        let (picture, mut small) = {
             let _writer = shared.writer.lock();
             (shared.newest.load_full(), shared.small.lock().clone())
         };
+        // The hash is of what is stored, in whichever format.
+        let format = FIRST_FORMAT.to_le_bytes().to_vec();
+        small.insert(Table::Meta.key(meta::FORMAT).into(), format.into());
         let hidden = NOT_HASHED.map(|name| Table::Meta.key(name));
         let mut crc = 0;
         for (key, value) in small

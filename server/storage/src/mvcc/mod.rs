@@ -27,8 +27,8 @@ pub mod tree;
 mod values;
 mod write;
 
+pub use crate::schema::FORMAT_VERSION;
 pub use pages::{PageStream, Pages};
-pub use recover::FORMAT_VERSION;
 pub use restore::{RestoreOptions, RestoreReport, restore};
 pub use snapshot::SnapshotStream;
 pub use store::{

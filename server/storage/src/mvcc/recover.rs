@@ -1,6 +1,6 @@
 //! Opening a store: the live file, the index from its records, the threads.
 //!
-//! Promises: a record that cannot be read stops the open and is named; a layout we do not know is refused.
+//! Promises: a record that cannot be read stops the open and is named; what a newer release wrote is refused and left as it is.
 //! Not here: which file is live (backend/current.rs).
 //!
 //! etcd: `restore` in server/storage/mvcc/kvstore.go.
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::LogPosition;
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, Pairs, Tally};
+use crate::backend::{Batch, Engine, Pairs, Tally, contents};
 use crate::background::{self, Priority, Rests};
 use crate::committer::{Committer, Limits, decode_position};
 use crate::error::StorageError;
@@ -31,11 +31,9 @@ use crate::mvcc::store::{Picture, Shared, Store, StoreOptions};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::runner::{Runner, Threads, Wait, Worker};
-use crate::schema::{self, Table, meta};
+use crate::schema::{self, FIRST_FORMAT, Table, meta};
 use crate::unsynced;
 
-/// The layout this release writes.
-pub const FORMAT_VERSION: u64 = 2;
 /// etcd's revision before the first write.
 const FIRST_REVISION: i64 = 1;
 /// Bytes of one read of a small table.
@@ -182,6 +180,10 @@ fn spawn(
 fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), StorageError> {
     let dir = &options.dir;
     crate::dirs::make(dir, 0o700)?;
+    // A directory without a live database is dealt with next.
+    if let Ok((kind, path)) = current::find(dir) {
+        kind.refuse_newer(&path)?;
+    }
     let name = match current::recover(dir)? {
         current::Found::Database(name) => {
             unsynced::settle(dir, &name.path(dir))?;
@@ -194,7 +196,7 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
             let mut batch = Batch::default();
             batch.put(
                 Table::Meta.key(meta::FORMAT),
-                FORMAT_VERSION.to_le_bytes().to_vec(),
+                name.kind.format().to_le_bytes().to_vec(),
             );
             engine.write(&batch)?;
             drop(engine);
@@ -205,6 +207,8 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
     let engine = name.kind.open(&name.path(dir), options.engine_cache_bytes);
     // An engine writes as it opens, and the committer, which leaves word of what failed, is not there yet.
     let engine = engine.inspect_err(|_| unsynced::leave_word(dir))?;
+    // For a sled database whose list of contents was lost.
+    contents::refuse_unknown(&*engine, &name.path(dir))?;
     Ok((name, engine))
 }
 
@@ -274,22 +278,12 @@ impl Recovered {
         };
         let get = |name: &[u8]| small.get(&Table::Meta.key(name)[..]);
         let format = get(meta::FORMAT).and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok());
-        match format.map(u64::from_le_bytes) {
-            Some(FORMAT_VERSION) => {}
-            Some(other) => {
-                return Err(StorageError::Refused {
-                    path: dir.to_owned(),
-                    why: format!(
-                        "its format is {other} and this release knows {FORMAT_VERSION}; start the release that wrote it"
-                    ),
-                });
-            }
-            None => {
-                return Err(StorageError::Refused {
-                    path: dir.to_owned(),
-                    why: "it names no format, so it is no database of this store".to_owned(),
-                });
-            }
+        if format.is_none_or(|format| u64::from_le_bytes(format) < FIRST_FORMAT) {
+            return Err(StorageError::Refused {
+                path: dir.to_owned(),
+                why: "it names no format of any release, so it is no database of this store"
+                    .to_owned(),
+            });
         }
         Ok(Self {
             applied,

@@ -25,7 +25,6 @@ use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, Handed, Value, check};
 use crate::error::StorageError;
 use crate::mvcc::index_file::{self, Entry, IndexWriter};
-use crate::mvcc::recover::FORMAT_VERSION;
 use crate::mvcc::revision::Revision;
 use crate::schema::{Table, meta};
 
@@ -95,6 +94,7 @@ pub fn restore(
 #[derive(Debug)]
 pub(super) struct Filler {
     engine: Arc<dyn Engine>,
+    format: u64,
     batch: Batch,
     batch_bytes: usize,
     batch_bytes_max: usize,
@@ -114,6 +114,7 @@ impl Filler {
     ) -> Result<Self, StorageError> {
         Ok(Self {
             engine: kind.create_to_fill(path, CACHE_BYTES)?,
+            format: kind.format(),
             batch: Batch::default(),
             batch_bytes: 0,
             batch_bytes_max,
@@ -186,6 +187,13 @@ pub(super) fn take_over(
     restore.keeps_members = true;
     restore.handed = Some(handed).filter(|handed| handed.count > 0);
     restore.buckets()?;
+    // The member would claim the snapshot's log position without all of its state.
+    if let Some(unknown) = restore.report.unknown.first() {
+        return Err(StorageError::newer(
+            file.path(),
+            &format!("the bucket or entry {unknown}"),
+        ));
+    }
     restore.finish(more)
 }
 
@@ -249,6 +257,11 @@ impl<'a> Restore<'a> {
             };
         }
         let table = etcd::table_of(name);
+        if self.keeps_members && table.is_none() && name != etcd::META && name != etcd::CLUSTER {
+            // Between members an empty bucket counts too.
+            self.report.unknown.push(name.escape_ascii().to_string());
+            return Ok(());
+        }
         if table == Some(Table::Key)
             && let Some(handed) = self.handed
             && let Some(has_all) = self.file.has_leaves(bucket, handed)?
@@ -314,6 +327,8 @@ impl<'a> Restore<'a> {
         let mut entries = self.file.cursor(bucket);
         while let Some((key, value)) = entries.next()? {
             let Value::Bytes(value) = value else {
+                let unknown = format!("{}/{}", name.escape_ascii(), key.escape_ascii());
+                self.report.unknown.push(unknown);
                 continue;
             };
             if name == etcd::MEMBERS {
@@ -390,7 +405,7 @@ impl<'a> Restore<'a> {
             let bytes = member.encode_to_vec().into();
             self.put(Table::Member, &member.id.to_be_bytes(), bytes)?;
         }
-        let format = Bytes::copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let format = Bytes::copy_from_slice(&self.filler.format.to_le_bytes());
         self.put(Table::Meta, meta::FORMAT, format)?;
         self.filler.finish()?;
         self.report.revision = revision;

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use crate::LogPosition;
 use crate::backend::current::Name;
-use crate::backend::{Closed, Kind};
+use crate::backend::{Closed, EngineSize, Kind};
 use crate::committer::{Committer, FlushCall};
 use crate::error::StorageError;
 use crate::mvcc::compact::CompactQueue;
@@ -79,7 +79,7 @@ pub struct Event {
     pub prev: Option<Revision>,
 }
 
-/// Bytes. `allocated` is what etcd calls dbSize, `in_use` dbSizeInUse.
+/// Bytes on disk, after compression. `allocated` is what etcd calls dbSize, `in_use` dbSizeInUse.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sizes {
     pub allocated: u64,
@@ -313,11 +313,13 @@ impl Shared {
     }
 
     pub(super) fn sizes(&self) -> Sizes {
-        let allocated = self.committer.allocated();
+        let EngineSize {
+            allocated, saved, ..
+        } = self.committer.size();
         // What is still on its way to the file counts as live before it is allocated.
         Sizes {
             allocated,
-            in_use: self.live_bytes().min(allocated),
+            in_use: self.live_bytes().saturating_sub(saved).min(allocated),
         }
     }
 }

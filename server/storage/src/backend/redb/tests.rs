@@ -122,34 +122,41 @@ fn a_file_without_a_tally_is_refused() {
 
 /// Each pair of it is as it was written, and so is their sum.
 #[test]
-fn pages_that_changed_places_are_found_by_whoever_scans() {
+fn pages_that_changed_places_are_found_by_a_scan() {
+    pages_change_places('l', 4096);
+    pages_change_places('k', 8192);
+}
+
+fn pages_change_places(table: char, page_bytes: usize) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x.redb");
     let engine = Redb::open(&path, CACHE).unwrap();
     let mut all = Batch::default();
     for number in 0..64 {
-        all.put(format!("k{number:03}"), vec![b'v'; 900]);
+        all.put(format!("{table}{number:03}"), vec![b'v'; 900]);
     }
     engine.write(&all).unwrap();
-    assert_eq!(engine.scan(b"k", b"l", usize::MAX).unwrap().len(), 64);
+    assert_eq!(engine.scan(b"k", b"m", usize::MAX).unwrap().len(), 64);
     drop(engine);
     let mut bytes = fs::read(&path).unwrap();
     let leaf_of = |bytes: &[u8], key: &[u8]| {
         let holds = |page: &[u8], words: &[u8]| page.windows(words.len()).any(|it| it == words);
         let is_it = |page: &&[u8]| holds(page, key) && holds(page, &[b'v'; 900]);
-        let pages = bytes.chunks(4096).enumerate();
-        let found = pages.filter(|(_, page)| is_it(page)).map(|(at, _)| at);
+        let pages = bytes[4096..].chunks(page_bytes).enumerate();
+        let found = pages
+            .filter(|(_, page)| is_it(page))
+            .map(|(at, _)| 4096 + at * page_bytes);
         found.collect::<Vec<_>>()
     };
-    let (low, high) = (leaf_of(&bytes, b"k005"), leaf_of(&bytes, b"k045"));
+    let [low, high] = [5, 47].map(|n| leaf_of(&bytes, format!("{table}{n:03}").as_bytes()));
     let (&[low], &[high]) = (&low[..], &high[..]) else {
         panic!("{low:?} {high:?}");
     };
-    let (front, back) = bytes.split_at_mut(high * 4096);
-    front[low * 4096..][..4096].swap_with_slice(&mut back[..4096]);
+    let (front, back) = bytes.split_at_mut(high);
+    front[low..][..page_bytes].swap_with_slice(&mut back[..page_bytes]);
     fs::write(&path, &bytes).unwrap();
     let engine = Redb::open(&path, CACHE).unwrap();
-    let scanned = engine.scan(b"k", b"l", usize::MAX);
+    let scanned = engine.scan(b"k", b"m", usize::MAX);
     let error = scanned.map(|pairs| pairs.len()).unwrap_err();
     assert!(error.to_string().contains("out of order"), "{error}");
     assert!(error.to_string().contains("x.redb"), "{error}");

@@ -1,0 +1,114 @@
+//! What kinds of things a database holds, so that a database of a newer release is refused before anything is written to it.
+//!
+//! A kind has a label: "format 3", "the table k", "the meta entry applied".
+//!
+//! Not here: the format that CURRENT names (current.rs), which is looked at first.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use super::{Batch, Engine, OWN_PREFIX};
+use crate::error::StorageError;
+use crate::schema::{FORMAT_VERSION, Table, meta};
+
+/// The label of a pair's kind.
+fn label(key: &[u8], value: &[u8]) -> String {
+    match key.split_first() {
+        Some((table, name)) if *table == Table::Meta.prefix() => match value.try_into() {
+            Ok(number) if name == meta::FORMAT => format!("format {}", u64::from_le_bytes(number)),
+            _ => format!("the meta entry {}", name.escape_ascii()),
+        },
+        _ => format!("the table {}", key[..key.len().min(1)].escape_ascii()),
+    }
+}
+
+/// The labels of all that this release and those before it write.
+fn known() -> BTreeSet<String> {
+    let tables = Table::SMALL.into_iter().chain([Table::Key]);
+    let keys = tables.map(|table| table.key(b""));
+    let keys = keys.chain(meta::ALL.iter().map(|name| Table::Meta.key(name)));
+    let format = Table::Meta.key(meta::FORMAT);
+    let formats = (0..=FORMAT_VERSION).map(|number| label(&format, &number.to_le_bytes()));
+    keys.map(|key| label(&key, b"")).chain(formats).collect()
+}
+
+/// Refuses a database with a format, table or meta entry that this release does not know. Reads the meta entries and one pair of each other table.
+pub(crate) fn refuse_unknown(engine: &dyn Engine, path: &Path) -> Result<(), StorageError> {
+    let known = known();
+    let check = |key: &[u8], value: &[u8]| match label(key, value) {
+        label if known.contains(&label) => Ok(()),
+        label => Err(StorageError::newer(path, &label)),
+    };
+    // First, since it says how to read the rest.
+    let format = Table::Meta.key(meta::FORMAT);
+    if let Some(value) = engine.get(&format)? {
+        check(&format, &value)?;
+    }
+    let mut next = Vec::new();
+    while let Some((key, value)) = engine.scan(&next, &[OWN_PREFIX], 0)?.pop() {
+        check(&key, &value)?;
+        next = if key[0] == Table::Meta.prefix() {
+            [&key[..], &[0]].concat()
+        } else {
+            vec![key[0] + 1]
+        };
+    }
+    Ok(())
+}
+
+const LIST: &str = "contents";
+
+/// A file with the label of each kind that was ever written, a line each, in the directory of an engine that cannot be opened without writing.
+/// It is a hint: an unknown line is a reason to look at a copy of the database, which decides.
+#[derive(Debug)]
+pub(super) struct List {
+    file: File,
+    labels: BTreeSet<String>,
+}
+
+impl List {
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let mut options = File::options();
+        let mut file = options
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(dir.join(LIST))?;
+        let labels = lines(&mut file)?;
+        Ok(Self { file, labels })
+    }
+
+    pub(super) fn names_unknown(dir: &Path) -> bool {
+        let labels = File::open(dir.join(LIST)).and_then(|mut file| lines(&mut file));
+        labels.is_ok_and(|labels| !labels.is_subset(&known()))
+    }
+
+    /// Before the batch is written.
+    pub(super) fn add(&mut self, batch: &Batch) -> io::Result<()> {
+        let mut new = String::new();
+        for (key, value) in batch.ops.iter().filter(|(key, _)| !Table::Key.has(key)) {
+            let Some(value) = value else { continue };
+            let label = label(key, value);
+            if !self.labels.contains(&label) {
+                new.extend([&label, "\n"]);
+                self.labels.insert(label);
+            }
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+        self.file.write_all(new.as_bytes())?;
+        self.file.sync_data()
+    }
+}
+
+fn lines(file: &mut File) -> io::Result<BTreeSet<String>> {
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes)
+        .lines()
+        .map(str::to_owned)
+        .collect())
+}

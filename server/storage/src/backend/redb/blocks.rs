@@ -1,0 +1,350 @@
+//! Pairs packed into blocks that fill redb's pages, whose sizes are powers of two.
+//!
+//!     block   piece | piece | ...        ascending; a value that does not fit goes on in the next block
+//!     piece   key length u8 | key | offset in the value * 2 + whether more follows, varint | length u16 LE | bytes
+//!
+//! A block is stored under the key and offset of its last piece, so a value begins in the first block at or after `(key, 0)`.
+//!
+//! Promises: a change rewrites only the blocks that hold its keys, and of neighbours that are rewritten together all but the last are full.
+//! Not here: checksums and compression (records.rs).
+//!
+//! etcd: bbolt gives a leaf as many pages as it needs.
+
+use std::borrow::Cow;
+use std::ops::{Bound, ControlFlow};
+
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+use redb::{AccessGuard, CursorMut, ReadOnlyTable, ReadableTable, Table, TableDefinition};
+
+type Id = (&'static [u8], u32);
+type Block = &'static [u8];
+
+pub(super) const TABLE: TableDefinition<'static, Id, Block> = TableDefinition::new("records");
+
+/// A block is read whole for one value, and costs about 120 bytes: so small values get small pages and large values large ones.
+const PAGE_BYTES_MIN: usize = 8 << 10;
+const PAGE_BYTES_MAX: usize = 64 << 10;
+const VALUES_PER_PAGE: usize = 4;
+/// What redb needs of a page beside the block and the key in its id: header, two lengths, the rest of the id.
+const LEAF_BYTES: usize = 4 + 8 + 5;
+
+/// Why records cannot be read or written.
+#[derive(Debug)]
+pub(super) enum Fault {
+    Engine(redb::Error),
+    Damaged { key: Vec<u8>, what: &'static str },
+}
+
+impl Fault {
+    pub(super) fn damaged(key: &[u8], what: &'static str) -> Self {
+        let key = key.to_vec();
+        Self::Damaged { key, what }
+    }
+
+    fn incomplete(key: &[u8]) -> Self {
+        Self::damaged(key, "a piece of it is missing or out of order")
+    }
+}
+
+impl<E: Into<redb::Error>> From<E> for Fault {
+    fn from(error: E) -> Self {
+        Self::Engine(error.into())
+    }
+}
+
+/// A value, or a part of one.
+struct Piece<'a> {
+    key: &'a [u8],
+    offset: usize,
+    continues: bool,
+    bytes: Cow<'a, [u8]>,
+}
+
+impl<'a> Piece<'a> {
+    fn take(block: &mut &'a [u8]) -> Option<Self> {
+        let key_len = usize::from(*block.split_off_first()?);
+        let key = block.split_off(..key_len)?;
+        let place = decode_varint(block).ok()?;
+        let len = u16::from_le_bytes(block.split_off(..2)?.try_into().ok()?);
+        Some(Self {
+            key,
+            offset: u32::try_from(place >> 1).ok()? as usize,
+            continues: place & 1 == 1,
+            bytes: Cow::Borrowed(block.split_off(..usize::from(len))?),
+        })
+    }
+
+    fn is_whole(&self) -> bool {
+        self.offset == 0 && !self.continues
+    }
+}
+
+/// The pieces of a block, up to the first error. `near` names it in the error.
+fn pieces<'a>(
+    mut block: &'a [u8],
+    near: &'a [u8],
+) -> impl Iterator<Item = Result<Piece<'a>, Fault>> {
+    let damaged = move || Fault::damaged(near, "its block cannot be read");
+    std::iter::from_fn(move || {
+        (!block.is_empty()).then(|| Piece::take(&mut block).ok_or_else(damaged))
+    })
+}
+
+/// Reads the pairs of one transaction.
+pub(super) struct Reader {
+    table: ReadOnlyTable<Id, Block>,
+    /// The block in which the last visit ended: keys that are read together were often written together.
+    last: Option<(AccessGuard<'static, Id>, AccessGuard<'static, Block>)>,
+}
+
+impl Reader {
+    pub(super) fn new(table: ReadOnlyTable<Id, Block>) -> Self {
+        Self { table, last: None }
+    }
+
+    /// What `read` makes of the value under `key`.
+    pub(super) fn get<T>(
+        &mut self,
+        key: &[u8],
+        mut read: impl FnMut(&[u8]) -> Result<T, Fault>,
+    ) -> Result<Option<T>, Fault> {
+        if let Some((_, block)) = self.last.as_ref().filter(|(id, _)| key <= id.value().0) {
+            for piece in pieces(block.value(), key) {
+                let piece = piece?;
+                if piece.key == key && piece.is_whole() {
+                    return read(&piece.bytes).map(Some);
+                }
+                if piece.key >= key {
+                    break;
+                }
+            }
+        }
+        let mut found = None;
+        self.visit(key, |first, value| {
+            if first == key {
+                found = Some(read(value)?);
+            }
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(found)
+    }
+
+    /// Gives `each` the pairs from `start` on, ascending, until it breaks.
+    pub(super) fn visit(
+        &mut self,
+        start: &[u8],
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fault>,
+    ) -> Result<(), Fault> {
+        // The last key, and the pieces so far of its value while that continues.
+        let (mut key, mut gathered) = (Vec::new(), Vec::new());
+        for entry in self.table.range((start, 0)..)? {
+            let (id, block) = &*self.last.insert(entry?);
+            for piece in pieces(block.value(), id.value().0) {
+                let piece = piece?;
+                if key.is_empty() && piece.key < start {
+                    continue;
+                }
+                let follows = if gathered.is_empty() {
+                    piece.key > &key[..]
+                } else {
+                    piece.key == key
+                };
+                if !follows || piece.offset != gathered.len() {
+                    return Err(Fault::incomplete(piece.key));
+                }
+                piece.key.clone_into(&mut key);
+                let value = if piece.is_whole() {
+                    &piece.bytes[..]
+                } else {
+                    gathered.extend_from_slice(&piece.bytes);
+                    &gathered[..]
+                };
+                if piece.continues {
+                    continue;
+                }
+                if each(&key, value)?.is_break() {
+                    return Ok(());
+                }
+                gathered.clear();
+            }
+        }
+        if gathered.is_empty() {
+            Ok(())
+        } else {
+            Err(Fault::incomplete(&key))
+        }
+    }
+}
+
+/// Changes the values under keys that ascend. `change` gets an item, the value that its key has, and an empty buffer for the new value; a
+/// buffer that stays empty deletes the key.
+pub(super) fn change<T>(
+    table: &mut Table<'_, Id, Block>,
+    mut items: &[(&[u8], T)],
+    mut change: impl FnMut(&(&[u8], T), Option<&[u8]>, &mut Vec<u8>) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let mut value = Vec::new();
+    while let Some((first, _)) = items.first() {
+        let (blocks, covered) = take_neighbours(table, items)?;
+        let mut old = joined(&blocks)?.into_iter().peekable();
+        let gap = blocks.first().map_or((*first, 0), Taken::id);
+        let mut packer = Packer::new(table.lower_bound_mut(Bound::Included(gap))?);
+        for item in &items[..covered] {
+            let key = item.0;
+            while let Some(piece) = old.next_if(|piece| piece.key < key) {
+                packer.push(&piece)?;
+            }
+            let replaced = old.next_if(|piece| piece.key == key);
+            if replaced.as_ref().is_some_and(|piece| !piece.is_whole()) {
+                return Err(Fault::incomplete(key));
+            }
+            value.clear();
+            change(item, replaced.as_ref().map(|old| &*old.bytes), &mut value)?;
+            packer.push(&Piece {
+                key,
+                offset: 0,
+                continues: false,
+                bytes: Cow::Borrowed(&value),
+            })?;
+        }
+        old.try_for_each(|piece| packer.push(&piece))?;
+        packer.finish()?;
+        items = &items[covered..];
+    }
+    Ok(())
+}
+
+/// A copy of a block, and its id.
+#[derive(Default)]
+struct Taken {
+    key: Vec<u8>,
+    offset: u32,
+    bytes: Vec<u8>,
+}
+
+impl Taken {
+    fn new((key, offset): (&[u8], u32), bytes: &[u8]) -> Self {
+        let (key, bytes) = (key.to_vec(), bytes.to_vec());
+        Self { key, offset, bytes }
+    }
+
+    fn id(&self) -> (&[u8], u32) {
+        (&self.key, self.offset)
+    }
+}
+
+/// Removes the block of the first item, and the blocks behind it as long as each has an item. Also says how many items they cover.
+fn take_neighbours<T>(
+    table: &mut Table<'_, Id, Block>,
+    items: &[(&[u8], T)],
+) -> Result<(Vec<Taken>, usize), Fault> {
+    let mut blocks = Vec::new();
+    let mut covered = 0;
+    let mut following = table.range((items[0].0, 0)..)?;
+    while let Some((next, _)) = items.get(covered) {
+        let Some((id, block)) = following.next().transpose()? else {
+            covered = items.len();
+            break;
+        };
+        let last = id.value().0;
+        if last < *next {
+            break;
+        }
+        let continues =
+            pieces(block.value(), last).try_fold(false, |_, piece| piece.map(|it| it.continues))?;
+        covered = items.partition_point(|(key, _)| *key < last || (*key == last && !continues));
+        blocks.push(Taken::new(id.value(), block.value()));
+    }
+    drop(following);
+    if covered == 0 {
+        return Err(Fault::incomplete(items[0].0));
+    }
+    // Keys behind all others fill up the last block.
+    if blocks.is_empty()
+        && let Some((id, block)) = table.last()?
+    {
+        blocks.push(Taken::new(id.value(), block.value()));
+    }
+    for block in &blocks {
+        table.remove(block.id())?;
+    }
+    Ok((blocks, covered))
+}
+
+/// The pieces of neighbouring blocks, those of one value joined.
+fn joined(blocks: &[Taken]) -> Result<Vec<Piece<'_>>, Fault> {
+    let mut all: Vec<Piece<'_>> = Vec::new();
+    for piece in blocks.iter().flat_map(|it| pieces(&it.bytes, &it.key)) {
+        let piece = piece?;
+        match all.last_mut() {
+            Some(last) if last.continues || last.key >= piece.key => {
+                if (last.key, last.offset + last.bytes.len()) != (piece.key, piece.offset) {
+                    return Err(Fault::incomplete(last.key));
+                }
+                last.bytes.to_mut().extend_from_slice(&piece.bytes);
+                last.continues = piece.continues;
+            }
+            _ => all.push(piece),
+        }
+    }
+    Ok(all)
+}
+
+/// Fills blocks and puts them into a gap of the table.
+struct Packer<'a> {
+    cursor: CursorMut<'a, Id, Block>,
+    block: Taken,
+}
+
+impl<'a> Packer<'a> {
+    fn new(cursor: CursorMut<'a, Id, Block>) -> Self {
+        let block = Taken::default();
+        Self { cursor, block }
+    }
+
+    fn push(&mut self, piece: &Piece<'_>) -> Result<(), Fault> {
+        let (key, mut offset, mut left) = (piece.key, piece.offset, &piece.bytes[..]);
+        let key_len =
+            u8::try_from(key.len()).map_err(|_| Fault::damaged(key, "its key is too long"))?;
+        let wanted =
+            ((offset + left.len()) * VALUES_PER_PAGE).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
+        while !left.is_empty() {
+            let block = &mut self.block;
+            let filled = LEAF_BYTES + block.bytes.len();
+            let page = wanted.max(filled + block.key.len()).next_power_of_two();
+            let place = (offset as u64) << 1;
+            let header = 1 + key.len() + encoded_len_varint(place) + 2;
+            let room = page.saturating_sub(filled + key.len() + header);
+            let (part, rest) = left.split_at(room.min(left.len()));
+            if !part.is_empty() {
+                let continues = piece.continues || !rest.is_empty();
+                block.bytes.push(key_len);
+                block.bytes.extend_from_slice(key);
+                encode_varint(place | u64::from(continues), &mut block.bytes);
+                block.bytes.extend((part.len() as u16).to_le_bytes());
+                block.bytes.extend_from_slice(part);
+                key.clone_into(&mut block.key);
+                block.offset = offset as u32;
+            }
+            if !rest.is_empty() {
+                self.end_block()?;
+            }
+            (offset, left) = (offset + part.len(), rest);
+        }
+        Ok(())
+    }
+
+    fn end_block(&mut self) -> Result<(), Fault> {
+        if !self.block.bytes.is_empty() {
+            self.cursor
+                .insert_before(self.block.id(), &self.block.bytes[..])?;
+            self.block.bytes.clear();
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<(), Fault> {
+        self.end_block()?;
+        Ok(self.cursor.close()?)
+    }
+}

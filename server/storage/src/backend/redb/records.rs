@@ -1,0 +1,185 @@
+//! The revisioned records of a database in format 3: compressed, sealed, and packed into blocks.
+//!
+//!     stored   body | form u8 | CRC32C over body, form and key, little-endian
+//!     form     255: the body is the record; else it is a zstd frame, made with the dictionary of this number
+//!
+//! Promises: a dictionary is written in the transaction of its first use and never changes. Only what passed its checksum reaches zstd. The
+//! tally is over the records as they were given, so it is equal in all formats.
+//! Not here: blocks (blocks.rs), what is worth compressing (compress.rs), the other tables (redb.rs).
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use crc32c::{crc32c, crc32c_append};
+use parking_lot::Mutex;
+use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+
+use super::blocks::{self, Fault, Reader};
+use super::compress::{Compressor, Dictionaries};
+use super::{SEAL_BYTES, Written};
+use crate::backend::tally::Digest;
+use crate::schema::Table;
+
+/// By number; sealed like a record with the key [`DICTIONARY`] and its number for a form.
+pub(super) const DICTIONARIES: TableDefinition<'static, u8, &[u8]> =
+    TableDefinition::new("dictionaries");
+const DICTIONARY: &[u8] = b"dictionary";
+
+const UNCOMPRESSED: u8 = u8::MAX;
+
+#[derive(Default)]
+pub(super) struct Records {
+    dictionaries: Dictionaries,
+    compressor: Mutex<Compressor>,
+}
+
+impl Records {
+    /// Makes the tables.
+    pub(super) fn create(txn: &WriteTransaction) -> Result<Self, Fault> {
+        txn.open_table(blocks::TABLE)?;
+        txn.open_table(DICTIONARIES)?;
+        Ok(Self::default())
+    }
+
+    pub(super) fn load(txn: &ReadTransaction) -> Result<Self, Fault> {
+        let records = Self::default();
+        for entry in txn.open_table(DICTIONARIES)?.iter()? {
+            let (_, stored) = entry?;
+            let (dictionary, number) = open_seal(DICTIONARY, stored.value())?;
+            records.adopt(&mut records.compressor.lock(), number, dictionary)?;
+        }
+        Ok(records)
+    }
+
+    fn adopt(&self, compressor: &mut Compressor, number: u8, bytes: &[u8]) -> Result<(), Fault> {
+        self.dictionaries
+            .add(number, bytes)
+            .and_then(|()| compressor.adopt(number, bytes))
+            .ok_or_else(|| Fault::damaged(DICTIONARY, "zstd cannot use it"))
+    }
+
+    /// Of writes to one key the last counts.
+    pub(super) fn write(
+        &self,
+        txn: &WriteTransaction,
+        mut ops: Vec<(&[u8], Option<&Bytes>)>,
+        written: &mut Written,
+    ) -> Result<(), Fault> {
+        if ops.is_empty() {
+            return Ok(());
+        }
+        if !ops.is_sorted_by(|a, b| a.0 < b.0) {
+            ops.reverse();
+            ops.sort_by_key(|(key, _)| *key);
+            ops.dedup_by_key(|(key, _)| *key);
+        }
+        let mut compressor = self.compressor.lock();
+        let mut buffer = Vec::new();
+        let mut table = txn.open_table(blocks::TABLE)?;
+        blocks::change(&mut table, &ops, |&(key, record), old, stored| {
+            if let Some(old) = old {
+                let record = self.unpack(key, old, &mut buffer)?;
+                written.tally.remove(key, Digest::of(record));
+                written.saved = written.saved.saturating_sub(saved(record, old));
+            }
+            let Some(record) = record else { return Ok(()) };
+            if let Some((number, mut dictionary)) = compressor.train() {
+                self.adopt(&mut compressor, number, &dictionary)?;
+                seal(DICTIONARY, number, crc32c(&dictionary), &mut dictionary);
+                txn.open_table(DICTIONARIES)?
+                    .insert(number, &dictionary[..])?;
+            }
+            let digest = Digest::of(record);
+            if let Some(form) = compressor.compress(record, stored) {
+                seal(key, form, crc32c(stored), stored);
+            } else {
+                record[..].clone_into(stored);
+                seal(key, UNCOMPRESSED, digest.crc, stored);
+            }
+            written.tally.add(key, digest);
+            written.saved += saved(record, stored);
+            Ok(())
+        })
+    }
+
+    pub(super) fn get_many<'a>(
+        &self,
+        txn: &ReadTransaction,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Vec<Option<Bytes>>, Fault> {
+        let mut reader = Reader::new(txn.open_table(blocks::TABLE)?);
+        let mut buffer = Vec::new();
+        keys.map(|key| {
+            reader.get(key, |stored| {
+                self.unpack(key, stored, &mut buffer)
+                    .map(Bytes::copy_from_slice)
+            })
+        })
+        .collect()
+    }
+
+    /// Gives `each` the records with `start <= key < end` until it breaks, and says whether it did.
+    pub(super) fn visit(
+        &self,
+        txn: &ReadTransaction,
+        (start, end): (&[u8], &[u8]),
+        mut each: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, Fault> {
+        let mut buffer = Vec::new();
+        let mut flow = ControlFlow::Continue(());
+        // A scan of all records must also meet one whose damaged key sorts before the table.
+        let start = if start == [Table::Key.prefix()] {
+            &[]
+        } else {
+            start
+        };
+        Reader::new(txn.open_table(blocks::TABLE)?).visit(start, |key, stored| {
+            if key >= end {
+                // A damaged key must not pass for the end.
+                return open_seal(key, stored).map(|_| ControlFlow::Break(()));
+            }
+            flow = each(key, self.unpack(key, stored, &mut buffer)?);
+            Ok(flow)
+        })?;
+        Ok(flow)
+    }
+
+    /// The record in what is stored under `key`.
+    fn unpack<'a>(
+        &self,
+        key: &[u8],
+        stored: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<&'a [u8], Fault> {
+        match open_seal(key, stored)? {
+            (record, UNCOMPRESSED) => Ok(record),
+            (frame, number) => match self.dictionaries.decompress(number, frame, buffer) {
+                Some(_) => Ok(buffer),
+                None => Err(Fault::damaged(key, "it cannot be decompressed")),
+            },
+        }
+    }
+}
+
+fn saved(record: &[u8], stored: &[u8]) -> u64 {
+    record.len().saturating_sub(stored.len()) as u64
+}
+
+fn seal_of(key: &[u8], form: u8, body_crc: u32) -> [u8; SEAL_BYTES] {
+    crc32c_append(crc32c_append(body_crc, &[form]), key).to_le_bytes()
+}
+
+fn seal(key: &[u8], form: u8, body_crc: u32, body: &mut Vec<u8>) {
+    body.push(form);
+    body.extend(seal_of(key, form, body_crc));
+}
+
+/// Body and form.
+fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<(&'a [u8], u8), Fault> {
+    match stored.split_last_chunk() {
+        Some(([body @ .., form], seal)) if *seal == seal_of(key, *form, crc32c(body)) => {
+            Ok((body, *form))
+        }
+        _ => Err(Fault::damaged(key, "its checksum does not match")),
+    }
+}
