@@ -40,6 +40,9 @@ pub const PENDING_BYTES_MAX: usize = 64 << 20;
 pub const PENDING_ENTRIES_MAX: usize = 200_000;
 /// Bytes of one batch: enough to make a sync worth it, few enough to keep it short.
 const BATCH_BYTES_MAX: usize = 8 << 20;
+/// A synced write has an overhead that grows with the database. A batch smaller than that waits for more, so long that the overhead comes to
+/// this rate. Nothing is at risk meanwhile: the log has the entries.
+const OVERHEAD_BYTES_PER_SECOND: u64 = 128 << 10;
 /// What an entry costs beside its records.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
@@ -79,6 +82,17 @@ impl Pending {
 pub struct Limits {
     pub batch_interval: Duration,
     pub batch_limit: usize,
+}
+
+impl Limits {
+    /// How long a batch of so many bytes waits for more.
+    fn interval(self, bytes: usize, overhead: u64) -> Duration {
+        if bytes as u64 >= overhead {
+            return self.batch_interval;
+        }
+        let spread = Duration::from_millis(overhead * 1000 / OVERHEAD_BYTES_PER_SECOND);
+        self.batch_interval.max(spread)
+    }
 }
 
 type FailureCall = Box<dyn FnOnce(Arc<StorageError>) + Send>;
@@ -159,8 +173,8 @@ struct State {
     wanted: u64,
     /// Whom to call when so many are written; ascending.
     flushes: VecDeque<(u64, FlushCall)>,
-    /// When the oldest waiting entry is due.
-    due: Option<Instant>,
+    /// Since when the next batch is being gathered.
+    since: Option<Instant>,
     /// Something waits and none of it may go: the log has to be synced first.
     starved: bool,
     log_synced: u64,
@@ -247,14 +261,17 @@ impl Committer {
         if state.is_over() {
             return state.pushed;
         }
+        let overhead = self.size().write_overhead;
+        let was_small = (state.bytes as u64) < overhead;
         state.bytes += pending.bytes + ENTRY_OVERHEAD_BYTES;
         state.ops += pending.op_count();
         state.queue.push_back(Arc::new(pending));
-        let is_first = state.due.is_none();
+        let is_first = state.since.is_none();
         if is_first {
-            state.due = Some(clock::now() + self.limits.batch_interval);
+            state.since = Some(clock::now());
         }
-        let wake = is_first || state.is_full(self.limits.batch_limit);
+        let is_due_sooner = was_small && state.bytes as u64 >= overhead;
+        let wake = is_first || is_due_sooner || state.is_full(self.limits.batch_limit);
         let pushed = state.pushed;
         // Whoever is woken under the lock may be handed it, and wait for a core with it.
         drop(state);
@@ -542,7 +559,10 @@ impl Committer {
                 || state.closing
                 || state.wanted > state.written
                 || state.is_full(self.limits.batch_limit);
-            let due = state.due.unwrap_or_else(clock::now);
+            let due = state.since.unwrap_or_else(clock::now)
+                + self
+                    .limits
+                    .interval(state.bytes, self.size().write_overhead);
             if urgent || due <= clock::now() {
                 return Some(state.queue.range(..allowed).cloned().collect());
             }
@@ -559,7 +579,7 @@ impl Committer {
             state.durable = entry.position;
         }
         state.written += entries.len() as u64;
-        state.due = (!state.queue.is_empty()).then(|| clock::now() + self.limits.batch_interval);
+        state.since = (!state.queue.is_empty()).then(clock::now);
         let flushed = state
             .flushes
             .partition_point(|(upto, _)| *upto <= state.written);

@@ -162,6 +162,41 @@ fn many_writes_do_not_wait_for_the_interval() {
 }
 
 #[test]
+fn a_large_database_takes_a_batch_once_it_outweighs_the_overhead() {
+    let limits = Limits {
+        batch_interval: Duration::ZERO,
+        ..LAZY
+    };
+    assert_eq!(limits.interval(100, 1 << 20), Duration::from_secs(8));
+    with_committer(limits, |committer, engine| {
+        let size = EngineSize {
+            write_overhead: 7 << 20,
+            ..EngineSize::default()
+        };
+        committer.size.store(Arc::new(size));
+        committer.set_log_synced(u64::MAX);
+        for index in 1..=7 {
+            // Time for a committer that is too eager.
+            std::thread::sleep(Duration::from_millis(5));
+            committer.push(Pending {
+                bytes: 1 << 20,
+                ..entry(index)
+            });
+        }
+        let mut state = committer.state.lock();
+        while state.written < 7 {
+            assert!(
+                !committer
+                    .progress
+                    .wait_for(&mut state, Duration::from_secs(40))
+                    .timed_out()
+            );
+        }
+        assert_eq!(engine.batches.lock().len(), 1);
+    });
+}
+
+#[test]
 fn a_failed_write_is_final_and_told_to_everyone() {
     with_committer(LAZY, |committer, engine| {
         let (told, hears) = std::sync::mpsc::channel();
