@@ -32,6 +32,7 @@ use crate::mvcc::revision::Revision;
 use crate::observer::{StoreObserver, Unobserved};
 use crate::runner::Wait;
 use crate::schema::{Table, meta};
+use crate::sums::Sums;
 use crate::unsynced;
 
 /// Bytes that may wait before the apply path has to: several batches, so that it waits for a slow disk only.
@@ -113,6 +114,8 @@ pub struct Committer {
     size: ArcSwap<EngineSize>,
     /// Held over each write of the engine: whoever takes it sees the engine between two batches.
     writing: Mutex<Option<Follow>>,
+    /// Of the records written since a compaction last took them.
+    sums: Mutex<Sums>,
     observer: OnceLock<Arc<dyn StoreObserver>>,
     /// Where the next open looks for word of a write that failed.
     dir: Option<PathBuf>,
@@ -207,6 +210,7 @@ impl Committer {
             progress: Condvar::new(),
             size: ArcSwap::from_pointee(size),
             writing: Mutex::new(None),
+            sums: Mutex::default(),
             observer: OnceLock::new(),
             dir: None,
         }
@@ -529,10 +533,29 @@ impl Committer {
         let batch = batch_of(&entries);
         let written = self.write(&mut self.writing.lock(), &batch, false);
         match written {
-            Ok(()) => self.finish(&entries),
+            Ok(()) => {
+                self.sum_up(&batch);
+                self.finish(&entries);
+            }
             Err(error) => self.fail(error),
         }
         true
+    }
+
+    fn sum_up(&self, batch: &Batch) {
+        let mut sums = self.sums.lock();
+        for (key, value) in &batch.ops {
+            if let Some(value) = value
+                && Table::Key.has(key)
+            {
+                sums.add(key, value);
+            }
+        }
+    }
+
+    /// The sums of the records written since the last call.
+    pub(crate) fn take_sums(&self) -> Sums {
+        std::mem::take(&mut self.sums.lock())
     }
 
     /// Entries to write: those due, or all that may go when somebody waits for them or nobody waits here. None at the end.

@@ -25,6 +25,7 @@ pub mod observer;
 pub mod runner;
 pub mod schema;
 mod space;
+mod sums;
 mod unsynced;
 pub mod wal;
 

@@ -1,14 +1,15 @@
 //! Compaction: forgetting history.
 //!
 //!     WriteTxn::compact   readers are told at once: the view's compact revision; `scheduledCompactRev` in the entry's batch
-//!     the thread          1 the index, some keys at a time, between the writer's transactions
-//!                         2 the records, some at a time, in order of revision, as batches between the committer's
+//!     the thread          1 the index, some keys that have a history at a time, between the writer's transactions
+//!                         2 the garbage, some at a time, in order of revision, as batches between the committer's
 //!                         3 `finishedCompactRev` with the last of them
 //!
 //! Promises: the deletes reach the engine after the entry that ordered the compaction. They go in order of
 //! revision, so that a crash between two steps leaves no key with its tombstone gone and its value there. What was not finished goes
 //! on at the next open. A tombstone exactly at the revision stays (etcd#18089).
-//! Not here: what of one key goes (key_index.rs).
+//! Compactions that wait are run as one, and the work follows the garbage, not the database.
+//! Not here: what of one key goes (key_index.rs), finding and hashing the records (sweep.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore_compaction.go.
 
@@ -23,14 +24,17 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::backend::Batch;
 use crate::background::{self, Priority};
 use crate::error::StorageError;
-use crate::mvcc::hash::{Hasher, StoredHash};
-use crate::mvcc::read::RecordScan;
+use crate::mvcc::hash::STORED_MAX;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Picture, Shared};
+use crate::mvcc::sweep::{Garbage, Sweep};
 use crate::schema::{Table, meta};
+use crate::sums::Sums;
 
 /// Keys whose history is cut in one go: about a tenth of a millisecond during which no transaction begins.
 const KEYS_PER_STEP: usize = 64;
+/// Keys looked at in one step, however few of them have garbage.
+const LOOKS_PER_STEP: usize = 1024;
 /// After so many steps the walk over the index rests for as long as they took: a million keys are seconds of one core.
 const STEPS_PER_REST: usize = 16;
 /// Bytes of records read in one step, however few they are: what a core hashes and the disk takes in some milliseconds.
@@ -38,6 +42,8 @@ const STEP_BYTES_MAX: usize = 512 << 10;
 /// One step in so many is synced by itself. The others are synced with it, or sooner with a batch of the committer's: what a power cut takes
 /// back is deleted again at the next open.
 const STEPS_PER_SYNC: usize = 8;
+/// Jobs that wait. An older one would leave a hash that is dropped at once, so the one after it does its work.
+const JOBS_MAX: usize = STORED_MAX + 1;
 
 /// A compaction under way.
 #[derive(Clone, Debug)]
@@ -120,7 +126,8 @@ pub(super) struct CompactJob {
     previous: i64,
     /// The number in the committer's queue of the entry that ordered it.
     after: u64,
-    ticket: Arc<Ticket>,
+    /// Its own, and those of the jobs whose work it took over.
+    tickets: Vec<Arc<Ticket>>,
 }
 
 impl CompactJob {
@@ -134,10 +141,25 @@ impl CompactJob {
                 revision,
                 previous,
                 after: 0,
-                ticket,
+                tickets: vec![ticket],
             },
             compaction,
         )
+    }
+
+    /// Takes over the work of the job before it, and the callers that can still ask for its end.
+    fn absorb(&mut self, mut older: Self) {
+        let is_awaited = |ticket: &Arc<Ticket>| {
+            Arc::strong_count(ticket) > 1 || !ticket.state.lock().calls.is_empty()
+        };
+        self.tickets
+            .extend(older.tickets.drain(..).filter(is_awaited));
+    }
+
+    fn finish(&self, result: &Result<(), String>) {
+        for ticket in &self.tickets {
+            ticket.finish(result.clone());
+        }
     }
 
     pub(super) fn after(mut self, number: u64) -> Self {
@@ -148,7 +170,7 @@ impl CompactJob {
 
 impl Drop for CompactJob {
     fn drop(&mut self) {
-        self.ticket.finish(Err(INTERRUPTED.to_owned()));
+        self.finish(&Err(INTERRUPTED.to_owned()));
     }
 }
 
@@ -162,7 +184,7 @@ pub(super) struct CompactQueue {
 #[derive(Debug, Default)]
 struct QueueState {
     jobs: VecDeque<CompactJob>,
-    /// The thread has one.
+    /// The thread has some.
     running: bool,
     stopped: bool,
 }
@@ -172,6 +194,11 @@ impl CompactQueue {
         let mut state = self.state.lock();
         if !state.stopped {
             state.jobs.push_back(job);
+            if state.jobs.len() > JOBS_MAX
+                && let Some(oldest) = state.jobs.pop_front()
+            {
+                state.jobs[0].absorb(oldest);
+            }
             self.changed.notify_all();
         }
     }
@@ -189,13 +216,13 @@ impl CompactQueue {
         state.running || !state.jobs.is_empty()
     }
 
-    fn next(&self) -> Option<CompactJob> {
+    /// All jobs that wait, at least one. None when the thread has to end.
+    fn next(&self) -> Option<Vec<CompactJob>> {
         let mut state = self.state.lock();
-        state.running = false;
         while !state.stopped {
-            if let Some(job) = state.jobs.pop_front() {
+            if !state.jobs.is_empty() {
                 state.running = true;
-                return Some(job);
+                return Some(state.jobs.drain(..).collect());
             }
             self.changed.wait(&mut state);
         }
@@ -216,86 +243,102 @@ impl CompactQueue {
 }
 
 impl Shared {
-    /// The compaction's thread.
-    pub(super) fn run_compactions(&self) {
-        while let Some(job) = self.compact_queue.next() {
-            match self.compact(&job) {
-                Ok(true) => job.ticket.finish(Ok(())),
-                Ok(false) => return,
+    /// The compaction's thread. `sums` are those of the records that the open found.
+    pub(super) fn run_compactions(&self, mut sums: Sums) {
+        while let Some(jobs) = self.compact_queue.next() {
+            let result = self.compact(&jobs, &mut sums).map_err(|error| match error {
                 // The committer has the failure already, or the store is closing.
-                Err(error @ StorageError::Stopped { .. }) => {
-                    job.ticket.finish(Err(error.to_string()));
-                }
-                Err(error) => {
-                    job.ticket.finish(Err(error.to_string()));
+                StorageError::Stopped { first } => first,
+                error => {
+                    let first = error.to_string();
                     self.committer.fail(error);
+                    first
                 }
+            });
+            if result.is_err() {
+                self.compact_queue.stop();
+            }
+            self.compact_queue.state.lock().running = false;
+            for job in jobs {
+                job.finish(&result);
             }
         }
     }
 
-    /// One compaction. False when it was told to stop.
-    fn compact(&self, job: &CompactJob) -> Result<bool, StorageError> {
+    /// Runs compactions, oldest first, as one.
+    fn compact(&self, jobs: &[CompactJob], sums: &mut Sums) -> Result<(), StorageError> {
+        let newest = jobs.last().expect("the queue gives at least one job");
         let started = crate::clock::now();
-        self.committer.wait_written(job.after)?;
+        self.committer.wait_written(newest.after)?;
         let index_started = crate::clock::now();
-        let Some(garbage) = self.compact_index(job.revision) else {
-            return Ok(false);
-        };
+        let mut garbage = Vec::new();
+        for (number, job) in (0..).zip(jobs) {
+            self.compact_index(job.revision, |gone| {
+                garbage.push(Garbage::new(gone, number));
+            })?;
+        }
         self.committer
             .observer()
             .index_compacted(index_started.elapsed());
-        let records = background::run("compaction", Priority::Lowest, || {
-            self.compact_records(job, garbage)
-        });
-        let Some((hash, deleted)) = records? else {
-            return Ok(false);
-        };
-        self.hashes.finish(StoredHash {
-            revision: job.revision,
-            compact_revision: job.previous,
-            hash,
-        });
+        let records = garbage.len();
+        sums.0.extend(self.committer.take_sums().0);
+        let hashes: Vec<_> = background::run("compaction", Priority::Lowest, || {
+            let revisions = jobs.iter().map(|job| (job.previous, job.revision));
+            let mut sweep = Sweep::new(sums, garbage, revisions);
+            self.compact_records(newest.revision, &mut sweep)?;
+            let hashes = sweep.hashes().collect();
+            sums.tidy();
+            Ok::<_, StorageError>(hashes)
+        })?;
+        for hash in &hashes {
+            self.hashes.finish(*hash);
+        }
         self.committer
             .observer()
-            .compacted(started.elapsed(), deleted);
+            .compacted(started.elapsed(), records);
         tracing::info!(
-            revision = job.revision,
-            records = deleted,
+            revision = newest.revision,
+            records,
             took = ?started.elapsed(),
-            hash,
+            hash = hashes.last().map(|stored| stored.hash),
             "finished scheduled compaction"
         );
-        Ok(true)
+        Ok(())
     }
 
-    /// Cuts the history of every key, and says which records nobody can see any more. None when it was told to stop.
-    fn compact_index(&self, revision: i64) -> Option<Garbage> {
-        let walked = self.newest.load_full();
-        let mut garbage = Garbage::default();
-        let mut keys: Vec<&[u8]> = Vec::with_capacity(KEYS_PER_STEP);
-        let mut steps = 0;
+    fn rest_compaction(&self, pause: Duration) -> Result<(), StorageError> {
+        let goes_on = self.compact_queue.pause(pause);
+        goes_on.then_some(()).ok_or_else(|| stopped(INTERRUPTED))
+    }
+
+    /// Cuts the history of every key, and tells `gone` which records nobody can see any more.
+    fn compact_index(
+        &self,
+        revision: i64,
+        mut gone: impl FnMut(Revision),
+    ) -> Result<(), StorageError> {
+        let mut from = Vec::new();
+        let mut dropped = Vec::new();
         let mut begun = crate::clock::now();
-        for (key, index) in walked.tree.from(b"") {
-            garbage.keeps_any = garbage.keeps_any || index.keeps_any(revision);
-            if index.has_garbage(revision) {
-                keys.push(key);
-                if keys.len() == KEYS_PER_STEP {
-                    self.compact_keys(revision, &keys, &mut garbage.revisions);
-                    keys.clear();
-                    steps += 1;
-                    if steps % STEPS_PER_REST == 0 {
-                        if !self.compact_queue.pause(begun.elapsed()) {
-                            return None;
-                        }
-                        begun = crate::clock::now();
-                    }
-                }
+        for steps in 1.. {
+            // For one step only: an old picture keeps alive every node that is written meanwhile.
+            let picture = self.newest.load_full();
+            let mut walk = picture.tree.with_history_from(&from);
+            let keys: Vec<&[u8]> = (&mut walk)
+                .take(LOOKS_PER_STEP)
+                .filter_map(|(key, index)| index.has_garbage(revision).then_some(key))
+                .take(KEYS_PER_STEP)
+                .collect();
+            self.compact_keys(revision, &keys, &mut dropped);
+            dropped.drain(..).for_each(&mut gone);
+            let Some((next, _)) = walk.next() else { break };
+            next.clone_into(&mut from);
+            if steps % STEPS_PER_REST == 0 {
+                self.rest_compaction(begun.elapsed())?;
+                begun = crate::clock::now();
             }
         }
-        self.compact_keys(revision, &keys, &mut garbage.revisions);
-        garbage.revisions.sort_unstable();
-        Some(garbage)
+        Ok(())
     }
 
     fn compact_keys(&self, revision: i64, keys: &[&[u8]], dropped: &mut Vec<Revision>) {
@@ -318,91 +361,45 @@ impl Shared {
         MutexGuard::unlock_fair(writer);
     }
 
-    /// Deletes the garbage from the engine, step by step, and hashes all records on the way as etcd does: before they are deleted.
-    /// None when it was told to stop.
-    fn compact_records(
-        &self,
-        job: &CompactJob,
-        garbage: Garbage,
-    ) -> Result<Option<(u32, usize)>, StorageError> {
-        let mut hasher = Hasher::new(job.previous, job.revision);
-        let mut deleted = 0;
-        let mut steps = 0;
-        let mut garbage_left = garbage.revisions.into_iter().peekable();
-        let mut scan = RecordScan::new(
-            self.committer.engine(),
-            Revision::default(),
-            job.revision + 1,
-        )
-        .peekable();
-        loop {
-            let Some(step) = self.holds.step() else {
-                return Ok(None);
-            };
+    /// Deletes the garbage from the engine, step by step.
+    fn compact_records(&self, revision: i64, sweep: &mut Sweep<'_>) -> Result<(), StorageError> {
+        let limit = self.options.compaction_batch_limit.max(1);
+        let finished_key = Bytes::from(Table::Meta.key(meta::FINISHED_COMPACT));
+        let finished = Bytes::copy_from_slice(&revision.to_be_bytes());
+        for steps in 1.. {
+            let step = self.holds.step().ok_or_else(|| stopped(INTERRUPTED))?;
             let step_started = crate::clock::now();
+            sweep.advance(self, limit, STEP_BYTES_MAX)?;
             let mut batch = Batch::default();
-            let mut bytes = 0;
-            let (mut records, mut read_bytes) = (0, 0);
-            while records < self.options.compaction_batch_limit.max(1)
-                && read_bytes < STEP_BYTES_MAX
-            {
-                let Some(pair) = scan.next() else { break };
-                let (key, value) = pair?;
-                records += 1;
-                read_bytes += key.len() + value.len();
-                let record = self.stored((key.clone(), value))?;
-                while garbage_left
-                    .next_if(|garbage| *garbage < record.revision)
-                    .is_some()
-                {}
-                let is_garbage = garbage_left.next_if_eq(&record.revision).is_some();
-                let hidden =
-                    garbage.keeps_any && is_garbage && record.revision.main <= job.previous;
-                if !hidden {
-                    hasher.write(record.revision, record.tombstone, &key[1..], &record.value);
-                }
-                if is_garbage {
-                    bytes += (key.len() + record.value.len()) as i64;
-                    deleted += 1;
-                    batch.delete(key);
-                }
+            let mut freed = 0;
+            for (key, bytes) in sweep.found.drain(..limit.min(sweep.found.len())) {
+                freed += bytes as i64;
+                batch.delete(key);
             }
-            let last = scan.peek().is_none();
-            if last {
-                let finished = job.revision.to_be_bytes().to_vec();
-                batch.put(Table::Meta.key(meta::FINISHED_COMPACT), finished);
-            }
-            if !batch.ops.is_empty() {
-                self.live_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                steps += 1;
-                let lazily = !last && steps % STEPS_PER_SYNC != 0;
-                self.committer.write_now(&batch, lazily)?;
-            }
-            if last {
-                // Within the step, so that whoever holds sees it here and in the engine, or in neither.
-                let finished = Bytes::copy_from_slice(&job.revision.to_be_bytes());
-                let key = Bytes::from(Table::Meta.key(meta::FINISHED_COMPACT));
-                self.small.lock().insert(key, finished);
+            self.live_bytes.fetch_sub(freed, Ordering::Relaxed);
+            if sweep.is_done() {
+                batch.put(finished_key.clone(), finished.clone());
+                self.committer.write_now(&batch, false)?;
+                // Within the step, so that a holder sees it here and in the engine, or in neither.
+                self.small
+                    .lock()
+                    .insert(finished_key.clone(), finished.clone());
+            } else if !batch.ops.is_empty() {
+                self.committer
+                    .write_now(&batch, steps % STEPS_PER_SYNC != 0)?;
             }
             drop(step);
             self.committer
                 .observer()
                 .compaction_stepped(step_started.elapsed());
-            if last {
-                return Ok(Some((hasher.finish(), deleted)));
+            if sweep.is_done() {
+                break;
             }
-            if !self.compact_queue.pause(self.options.compaction_sleep) {
-                return Ok(None);
-            }
+            self.rest_compaction(self.options.compaction_sleep)?;
         }
+        Ok(())
     }
 }
 
-/// Records that no reader at the compact revision or later can see.
-#[derive(Debug, Default)]
-struct Garbage {
-    /// Ascending.
-    revisions: Vec<Revision>,
-    /// Whether any record at or before the compact revision stays.
-    keeps_any: bool,
-}
+#[cfg(test)]
+mod tests;

@@ -20,11 +20,12 @@ use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Store;
 use crate::schema::{FIRST_FORMAT, Table, meta};
+use crate::sums::Sum;
 
 /// etcd's name of the bucket.
 const TABLE_NAME: &[u8] = b"key";
 /// Hashes of compactions that are kept, as etcd.
-const STORED_MAX: usize = 10;
+pub(super) const STORED_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
@@ -59,6 +60,11 @@ impl Hasher {
         }
         self.crc = crc32c::crc32c_append(self.crc, key);
         self.crc = crc32c::crc32c_append(self.crc, value);
+    }
+
+    /// Takes records that are all covered, by their sum.
+    pub(super) fn append(&mut self, sum: Sum) {
+        self.crc = sum.behind(self.crc);
     }
 
     pub(super) fn finish(&self) -> u32 {

@@ -3,9 +3,9 @@
 //!     db/000002.redb     filled, and not opened since
 //!     db/000002.index    what the index keeps of each of its records, in their order
 //!
-//!     | "BLSTIDX2" | tally of the database: 24 bytes | number of entries: u64 LE | CRC32C of what is before: u32 LE |
+//!     | "BLSTIDX3" | tally of the database: 24 bytes | number of entries: u64 LE | CRC32C of what is before: u32 LE |
 //!     | bytes: u32 LE | CRC32C of all entries up to here: u32 LE | entries | ...
-//!     entry = main | sub | bytes of the value | create | version | lease | bytes of the key (varints each) | the key
+//!     entry = main | sub | bytes of the value | create | version | lease | bytes of the key (varints each) | the key | CRC32C of the record (sums.rs): u32 LE
 //!
 //! Promises: it only saves time: where it cannot be written or read, the database is opened without. It is believed when all of it is as it was written and the database's tally is the one that it was left with;
 //! otherwise it is as if there were none. The open that finds it removes it. It is never synced.
@@ -26,8 +26,9 @@ use prost::encoding::{decode_varint, encode_varint};
 use crate::backend::{Tally, current};
 use crate::mvcc::key_index::Record;
 use crate::mvcc::revision::{REVISION_BYTES, Revision};
+use crate::sums::Sum;
 
-const MAGIC: [u8; 8] = *b"BLSTIDX2";
+const MAGIC: [u8; 8] = *b"BLSTIDX3";
 const HEAD_BYTES: usize = MAGIC.len() + Tally::LEN + 8 + 4;
 /// Entries of about so many bytes have a sum of their own.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -166,8 +167,9 @@ impl IndexWriter {
     }
 
     /// None once it failed: the file is gone then.
-    pub(super) fn add(mut self, entry: &Entry) -> Option<Self> {
+    pub(super) fn add(mut self, entry: &Entry, sum: Sum) -> Option<Self> {
         entry.encode(&mut self.chunk);
+        self.chunk.put_u32_le(sum.crc);
         self.entries += 1;
         if self.chunk.len() < CHUNK_BYTES {
             return Some(self);
@@ -216,7 +218,7 @@ fn head(tally: Tally, entries: u64) -> [u8; HEAD_BYTES] {
 }
 
 /// Hands on all entries, if there is a file and it is of a database whose pairs sum up to `tally`. When it answers false, those that it handed on mean nothing.
-pub(super) fn read(path: &Path, tally: Tally, each: &mut dyn FnMut(Entry)) -> bool {
+pub(super) fn read(path: &Path, tally: Tally, each: &mut dyn FnMut(Entry, Sum)) -> bool {
     let read = File::open(path).and_then(|mut file| read_from(&mut file, tally, each));
     match read {
         Ok(()) => true,
@@ -228,7 +230,11 @@ pub(super) fn read(path: &Path, tally: Tally, each: &mut dyn FnMut(Entry)) -> bo
     }
 }
 
-fn read_from(file: &mut File, tally: Tally, each: &mut dyn FnMut(Entry)) -> std::io::Result<()> {
+fn read_from(
+    file: &mut File,
+    tally: Tally,
+    each: &mut dyn FnMut(Entry, Sum),
+) -> std::io::Result<()> {
     let invalid = |why| std::io::Error::new(ErrorKind::InvalidData, why);
     let mut first = [0; HEAD_BYTES];
     file.read_exact(&mut first)?;
@@ -253,7 +259,12 @@ fn read_from(file: &mut File, tally: Tally, each: &mut dyn FnMut(Entry)) -> std:
         let mut chunk = Bytes::from(chunk);
         while !chunk.is_empty() {
             let entry = Entry::decode(&mut chunk).ok_or_else(|| invalid("an entry is cut"))?;
-            each(entry);
+            let crc = chunk
+                .try_get_u32_le()
+                .map_err(|_| invalid("an entry is cut"))?;
+            // A sum leaves out the table's prefix.
+            let bytes = entry.live_bytes() as u32 - 1;
+            each(entry, Sum { crc, bytes });
             entries = entries
                 .checked_sub(1)
                 .ok_or_else(|| invalid("it has too many entries"))?;
@@ -284,7 +295,7 @@ mod tests {
         let mut writer = IndexWriter::new(path.to_owned()).unwrap();
         let entries: Vec<_> = (1..5_000).map(|n| entry(n, &format!("key-{n}"))).collect();
         for entry in &entries {
-            writer = writer.add(entry).unwrap();
+            writer = writer.add(entry, Sum::default()).unwrap();
         }
         writer.finish(tally);
         entries
@@ -292,7 +303,7 @@ mod tests {
 
     fn read_all(path: &Path, tally: Tally) -> Option<Vec<Entry>> {
         let mut all = Vec::new();
-        read(path, tally, &mut |entry| all.push(entry)).then_some(all)
+        read(path, tally, &mut |entry, _| all.push(entry)).then_some(all)
     }
 
     #[test]

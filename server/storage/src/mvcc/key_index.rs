@@ -67,6 +67,10 @@ impl Live for KeyIndex {
     fn is_live(&self) -> bool {
         !self.head.is_tombstone()
     }
+
+    fn has_history(&self) -> bool {
+        self.older.is_some() || self.head.is_tombstone()
+    }
 }
 
 impl KeyIndex {
@@ -207,12 +211,6 @@ impl KeyIndex {
             lease: self.lease,
             older,
         })
-    }
-
-    /// Whether a compaction at `revision` leaves a record of it or before.
-    pub fn keeps_any(&self, revision: i64) -> bool {
-        self.last_where(|record| record.main <= revision)
-            .is_some_and(|last| !last.is_tombstone() || last.main == revision)
     }
 
     /// The record at or before `revision` that a hash at it covers: a put (etcd leaves tombstones out there, so that

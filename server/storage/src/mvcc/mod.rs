@@ -21,6 +21,7 @@ pub mod restore;
 pub mod revision;
 pub mod snapshot;
 pub mod store;
+mod sweep;
 #[cfg(test)]
 mod testing;
 pub mod tree;

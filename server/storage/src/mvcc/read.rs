@@ -541,7 +541,7 @@ impl Shared {
         KeyValue::decode(value).map_err(|error| self.damaged(revision, &error.to_string()))
     }
 
-    fn damaged(&self, revision: Revision, what: &str) -> StorageError {
+    pub(super) fn damaged(&self, revision: Revision, what: &str) -> StorageError {
         StorageError::DamagedRecord {
             path: self.options.dir.clone(),
             record: format!("{}_{}", revision.main, revision.sub),

@@ -32,6 +32,7 @@ use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::runner::{Runner, Threads, Wait, Worker};
 use crate::schema::{self, FIRST_FORMAT, Table, meta};
+use crate::sums::Sums;
 use crate::unsynced;
 
 /// etcd's revision before the first write.
@@ -128,7 +129,9 @@ impl Store {
         let committer = runner
             .start("committer", Box::new(Committing(Arc::clone(&shared))))
             .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))?;
-        let mut threads = vec![spawn("compaction", &shared, Shared::run_compactions)?];
+        let mut threads = vec![spawn("compaction", &shared, |shared| {
+            shared.run_compactions(index.sums);
+        })?];
         threads.extend(committer);
         if is_new {
             match spawn("read-ahead", &shared, Shared::read_ahead) {
@@ -303,6 +306,7 @@ struct Rebuilt {
     revision: i64,
     live_bytes: i64,
     tally: Tally,
+    sums: Sums,
     /// Not yet in the tree.
     waiting: Vec<Entry>,
     rests: Rests,
@@ -325,7 +329,8 @@ fn from_file(
     // On a machine of several members the others serve meanwhile.
     let is_whole = background::run("index", Priority::Low, || {
         out.rests = Rests::of_this_thread();
-        index_file::read(path, written, &mut |entry| {
+        index_file::read(path, written, &mut |entry, sum| {
+            out.sums.reach(entry.head.revision()).append(sum);
             read.pairs += 1;
             read.bytes += entry.live_bytes().cast_unsigned();
             out.add(entry);
@@ -340,9 +345,11 @@ fn from_file(
 const READ_AHEAD_CHUNKS: usize = 4;
 
 fn rebuild(engine: &Arc<dyn Engine>, dir: &Path) -> Result<Rebuilt, StorageError> {
-    std::thread::scope(|scope| {
+    let mut sums = Sums::default();
+    let out = std::thread::scope(|scope| {
+        let sums = &mut sums;
         let (send, chunks) = std::sync::mpsc::sync_channel(READ_AHEAD_CHUNKS);
-        scope.spawn(move || read_records(&**engine, &send));
+        scope.spawn(move || read_records(&**engine, sums, &send));
         let mut out = Rebuilt::default();
         for chunk in chunks {
             let (pairs, tally) = chunk?;
@@ -360,13 +367,15 @@ fn rebuild(engine: &Arc<dyn Engine>, dir: &Path) -> Result<Rebuilt, StorageError
             }
         }
         out.take_in();
-        Ok(out)
-    })
+        Ok::<_, StorageError>(out)
+    })?;
+    Ok(Rebuilt { sums, ..out })
 }
 
 /// Sends all records in order, until nobody wants them any more.
 fn read_records(
     engine: &dyn Engine,
+    sums: &mut Sums,
     send: &std::sync::mpsc::SyncSender<Result<(Pairs, Tally), StorageError>>,
 ) {
     let mut next = vec![Table::Key.prefix()];
@@ -385,6 +394,9 @@ fn read_records(
         let chunk = chunk.map(|pairs| {
             let mut tally = Tally::default();
             tally.add_all(&pairs);
+            for (key, value) in &pairs {
+                sums.add(key, value);
+            }
             (pairs, tally)
         });
         // The receiver ends at an error; if it is gone, it has one already.

@@ -27,6 +27,7 @@ use crate::error::StorageError;
 use crate::mvcc::index_file::{self, Entry, IndexWriter};
 use crate::mvcc::revision::Revision;
 use crate::schema::{Table, meta};
+use crate::sums::Sum;
 
 /// Bytes of one batch: on sled a sync each, so not too few.
 const BATCH_BYTES: usize = 8 << 20;
@@ -154,7 +155,10 @@ impl Filler {
             return Err(damaged("it does not follow the one before it".to_owned()));
         }
         let entry = Entry::of(key, value.clone()).map_err(damaged)?;
-        self.index = self.index.take().and_then(|index| index.add(&entry));
+        self.index = self
+            .index
+            .take()
+            .and_then(|index| index.add(&entry, Sum::of(key, &value)));
         self.last = revision;
         self.records += 1;
         self.put(Table::Key, key, value)

@@ -55,7 +55,7 @@ pub struct StoreOptions {
     pub value_cache_bytes: u64,
     /// Bytes of the engine's own page cache.
     pub engine_cache_bytes: u64,
-    /// Records looked at per step of a compaction, and the pause between steps (etcd: compaction-batch-limit, -sleep-interval).
+    /// Records deleted per step of a compaction, and the pause between steps (etcd: compaction-batch-limit, -sleep-interval).
     pub compaction_batch_limit: usize,
     pub compaction_sleep: std::time::Duration,
     /// What the committer waits for more writes before it commits (etcd: backend-batch-interval), and how many writes are enough.

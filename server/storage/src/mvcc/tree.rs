@@ -11,7 +11,7 @@
 //!
 //! Promises: `clone`, `len` and `live_len` are O(1); `get`, `upsert`, `remove` and `live_before` are O(log n); a
 //! clone never changes. An entry that is not live (a deleted key, waiting for compaction) is found by
-//! `get` and skipped by `live_from`, whole subtrees at a time.
+//! `get` and skipped by `live_from`, whole subtrees at a time; `with_history_from` skips in the same way.
 //! Not here: what a value is (key_index.rs).
 //!
 //! etcd: server/storage/mvcc/index.go with k8s.io/utils' btree, behind a lock and without counts.
@@ -29,6 +29,11 @@ const KEY_BYTES_MAX: usize = 16 * 1024;
 /// Tells live entries from those that only history needs.
 pub trait Live {
     fn is_live(&self) -> bool;
+
+    /// Whether a compaction may find something to forget here.
+    fn has_history(&self) -> bool {
+        !self.is_live()
+    }
 }
 
 /// An ordered map from byte keys to `V`.
@@ -49,14 +54,34 @@ impl<V> Clone for Tree<V> {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    all: usize,
-    live: usize,
+    all: u32,
+    live: u32,
+    with_history: u32,
+}
+
+/// Which entries a walk gives.
+#[derive(Clone, Copy, Debug)]
+enum Which {
+    All,
+    Live,
+    WithHistory,
+}
+
+impl Which {
+    fn is_among(self, counts: Counts) -> bool {
+        match self {
+            Which::All => true,
+            Which::Live => counts.live > 0,
+            Which::WithHistory => counts.with_history > 0,
+        }
+    }
 }
 
 impl AddAssign for Counts {
     fn add_assign(&mut self, other: Self) {
         self.all += other.all;
         self.live += other.live;
+        self.with_history += other.with_history;
     }
 }
 
@@ -64,6 +89,7 @@ impl SubAssign for Counts {
     fn sub_assign(&mut self, other: Self) {
         self.all -= other.all;
         self.live -= other.live;
+        self.with_history -= other.with_history;
     }
 }
 
@@ -202,7 +228,7 @@ impl<V> Default for Tree<V> {
 impl<V: Live + Clone> Tree<V> {
     /// Entries, live or not.
     pub fn len(&self) -> usize {
-        self.counts.all
+        self.counts.all as usize
     }
 
     pub fn is_empty(&self) -> bool {
@@ -210,7 +236,7 @@ impl<V: Live + Clone> Tree<V> {
     }
 
     pub fn live_len(&self) -> usize {
-        self.counts.live
+        self.counts.live as usize
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&V> {
@@ -267,7 +293,10 @@ impl<V: Live + Clone> Tree<V> {
                 }
                 Node::Inner(inner) => {
                     let i = inner.child_of(key);
-                    before += inner.counts[..i].iter().map(|c| c.live).sum::<usize>();
+                    before += inner.counts[..i]
+                        .iter()
+                        .map(|c| c.live as usize)
+                        .sum::<usize>();
                     node = &inner.children[i];
                 }
             }
@@ -276,12 +305,17 @@ impl<V: Live + Clone> Tree<V> {
 
     /// Entries from `start` on, ascending.
     pub fn from<'a>(&'a self, start: &[u8]) -> Iter<'a, V> {
-        Iter::new(self, start, false)
+        Iter::new(self, start, Which::All)
     }
 
     /// Live entries from `start` on, ascending.
     pub fn live_from<'a>(&'a self, start: &[u8]) -> Iter<'a, V> {
-        Iter::new(self, start, true)
+        Iter::new(self, start, Which::Live)
+    }
+
+    /// Entries that have a history, from `start` on, ascending.
+    pub fn with_history_from<'a>(&'a self, start: &[u8]) -> Iter<'a, V> {
+        Iter::new(self, start, Which::WithHistory)
     }
 }
 
@@ -318,7 +352,8 @@ impl<V> Inner<V> {
 fn count_of<V: Live>(value: &V) -> Counts {
     Counts {
         all: 1,
-        live: usize::from(value.is_live()),
+        live: u32::from(value.is_live()),
+        with_history: u32::from(value.has_history()),
     }
 }
 
@@ -492,15 +527,15 @@ pub struct Iter<'a, V> {
     /// The inner nodes above the leaf, each with the child to visit next.
     path: Vec<(&'a Inner<V>, usize)>,
     leaf: Option<(&'a Leaf<V>, usize)>,
-    live_only: bool,
+    which: Which,
 }
 
 impl<'a, V: Live> Iter<'a, V> {
-    fn new(tree: &'a Tree<V>, start: &[u8], live_only: bool) -> Self {
+    fn new(tree: &'a Tree<V>, start: &[u8], which: Which) -> Self {
         let mut iter = Self {
             path: Vec::with_capacity(8),
             leaf: None,
-            live_only,
+            which,
         };
         let mut node = &*tree.root;
         loop {
@@ -524,7 +559,11 @@ impl<'a, V: Live> Iter<'a, V> {
         loop {
             let (inner, next) = self.path.last_mut()?;
             let inner: &'a Inner<V> = inner;
-            while self.live_only && inner.counts.get(*next).is_some_and(|c| c.live == 0) {
+            while inner
+                .counts
+                .get(*next)
+                .is_some_and(|c| !self.which.is_among(*c))
+            {
                 *next += 1;
             }
             let Some(child) = inner.children.get(*next) else {
@@ -553,7 +592,7 @@ impl<'a, V: Live> Iterator for Iter<'a, V> {
             if let Some(value) = leaf.values.get(*i) {
                 let at = *i;
                 *i += 1;
-                if self.live_only && !value.is_live() {
+                if !self.which.is_among(count_of(value)) {
                     continue;
                 }
                 return Some((leaf.keys.get(at), value));

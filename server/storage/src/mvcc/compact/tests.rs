@@ -1,0 +1,127 @@
+//! What compactions cost, how they are joined, and the hashes that they leave.
+
+use std::sync::atomic::AtomicUsize;
+
+use rand::prelude::*;
+
+use super::*;
+use crate::mvcc::read::record_key;
+use crate::mvcc::store::Store;
+use crate::mvcc::testing::{next, open, put};
+use crate::observer::StoreObserver;
+
+#[derive(Debug, Default)]
+struct Counted {
+    steps: AtomicUsize,
+    runs: AtomicUsize,
+}
+
+impl StoreObserver for Counted {
+    fn compaction_stepped(&self, _: Duration) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn compacted(&self, _: Duration, _: usize) {
+        self.runs.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+fn count(store: &Store) -> Arc<Counted> {
+    let counted = Arc::new(Counted::default());
+    store.set_observer(Arc::clone(&counted) as _);
+    counted
+}
+
+fn compact(store: &Store, revision: i64) -> Compaction {
+    let mut txn = store.begin(next(store));
+    let compaction = txn.compact(revision).unwrap();
+    txn.commit();
+    compaction
+}
+
+#[test]
+fn one_record_among_many_goes_in_one_step() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let counted = count(&store);
+    put(&store, "changed", "old");
+    let mut txn = store.begin(next(&store));
+    for key in 0..5_000 {
+        txn.put(key.to_string().into(), vec![0; 1_000].into(), 0)
+            .unwrap();
+    }
+    txn.commit();
+    put(&store, "changed", "new");
+    let before = store.hash_kv(4).unwrap();
+    compact(&store, 4).wait().unwrap();
+    assert_eq!(counted.steps.load(Ordering::Relaxed), 1);
+    assert_eq!(store.hash_kv(4).unwrap(), before);
+    assert_eq!(store.shared.records(Revision::default(), 4).count(), 5_001);
+}
+
+/// Puts and deletes, to some keys far more often than to others.
+fn churn(store: &Store, seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed);
+    for _ in 0..40 {
+        let mut txn = store.begin(next(store));
+        let keys = *[5, 3_000, 3_000].choose(&mut random).unwrap();
+        for _ in 0..random.random_range(1..4) {
+            let key = Bytes::from(random.random_range(0..keys).to_string());
+            if random.random_ratio(1, 4) {
+                txn.delete_range(&key, b"").unwrap();
+            } else {
+                txn.put(key, vec![0; random.random_range(0..8_000)].into(), 0)
+                    .unwrap();
+            }
+        }
+        txn.commit();
+    }
+}
+
+#[test]
+fn waiting_compactions_are_joined_and_leave_the_hashes_of_a_full_scan() {
+    let dir = tempfile::tempdir().unwrap();
+    let joined = open(&dir.path().join("joined"));
+    let mut alone = open(&dir.path().join("alone"));
+    let counted = count(&joined);
+    let hold = joined.shared.holds.hold();
+    let mut waiting = Vec::new();
+    for round in 0..25 {
+        churn(&joined, round);
+        churn(&alone, round);
+        if round == 7 {
+            alone.close().unwrap();
+            alone = open(&dir.path().join("alone"));
+        }
+        let revision = alone.view().revision() - (round % 5) as i64;
+        let scanned = alone.hash_kv(revision).unwrap();
+        compact(&alone, revision).wait().unwrap();
+        assert_eq!(alone.compaction_hashes()[0], scanned, "round {round}");
+        waiting.push(compact(&joined, revision));
+        assert!(joined.shared.compact_queue.state.lock().jobs.len() <= JOBS_MAX);
+    }
+    drop(hold);
+    for compaction in waiting {
+        compaction.wait().unwrap();
+    }
+    assert!(!joined.is_compacting());
+    assert!(counted.runs.load(Ordering::Relaxed) <= 2);
+    assert_eq!(joined.compaction_hashes(), alone.compaction_hashes());
+    assert_eq!(joined.hash().unwrap(), alone.hash().unwrap());
+}
+
+#[test]
+fn a_lost_record_beside_the_garbage_stops_the_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    for key in ["a", "b", "a"] {
+        put(&store, key, "value");
+    }
+    store.flush().unwrap();
+    let mut batch = Batch::default();
+    batch.delete(record_key(Revision::new(3, 0)));
+    store.shared.committer.write_now(&batch, false).unwrap();
+    let error = compact(&store, 4).wait().unwrap_err().to_string();
+    assert!(error.contains("missing or changed"), "{error}");
+    assert!(store.failure().is_some());
+}

@@ -1,0 +1,144 @@
+//! CRC32C of the revisioned records, stretch by stretch, kept in memory.
+//!
+//! A compaction leaves etcd's hash over all records up to its revision. The CRC of two byte strings follows from their CRCs and lengths, so
+//! it reads only the stretches in which it deletes, and takes the sums of the others from here.
+//!
+//! Not here: which records a hash covers (mvcc/hash.rs).
+//!
+//! etcd: none; its compaction reads every record.
+
+use crc32c::crc32c_append;
+
+use crate::mvcc::revision::Revision;
+
+/// A stretch ends with the record that brings it to so many bytes. It costs 24 bytes of memory, and is read whole to delete one record.
+const STRETCH_BYTES: u32 = 16 << 10;
+
+/// Of some records in a row, as HashKV sees them: each one's key without our table's prefix, then its value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sum {
+    pub(crate) crc: u32,
+    pub(crate) bytes: u32,
+}
+
+impl Sum {
+    pub(crate) fn of(key: &[u8], value: &[u8]) -> Self {
+        let mut sum = Self::default();
+        sum.add(key, value);
+        sum
+    }
+
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.crc = crc32c_append(crc32c_append(self.crc, key), value);
+        self.bytes += (key.len() + value.len()) as u32;
+    }
+
+    pub(crate) fn append(&mut self, next: Self) {
+        self.crc = next.behind(self.crc);
+        self.bytes += next.bytes;
+    }
+
+    /// The CRC of the bytes that gave `crc`, followed by these. `crc32c_combine` answers the same, but builds its matrices at every call.
+    pub(crate) fn behind(self, mut crc: u32) -> u32 {
+        for (powers, digit) in POWERS.iter().zip(self.bytes.to_le_bytes()) {
+            if digit != 0 {
+                crc = multiply(crc, powers[usize::from(digit)]);
+            }
+        }
+        crc ^ self.crc
+    }
+}
+
+/// Polynomials over GF(2) as CRC32C has them: the highest bit is x^0.
+const ONE: u32 = 1 << 31;
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// `POWERS[place][digit]` is x^(8 * digit * 256^place): a CRC times this is moved past so many bytes.
+static POWERS: [[u32; 256]; 4] = {
+    let mut powers = [[ONE; 256]; 4];
+    let (mut place, mut base) = (0, ONE >> 8);
+    while place < 4 {
+        let mut digit = 1;
+        while digit < 256 {
+            powers[place][digit] = multiply(powers[place][digit - 1], base);
+            digit += 1;
+        }
+        base = multiply(powers[place][255], base);
+        place += 1;
+    }
+    powers
+};
+
+/// Modulo [`POLYNOMIAL`].
+const fn multiply(a: u32, mut b: u32) -> u32 {
+    let (mut product, mut bit) = (0, u32::BITS);
+    while bit > 0 {
+        bit -= 1;
+        product ^= b & (a >> bit & 1).wrapping_neg();
+        b = (b >> 1) ^ (POLYNOMIAL & (b & 1).wrapping_neg());
+    }
+    product
+}
+
+/// The records behind the stretch before, up to and with `last`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stretch {
+    pub(crate) last: Revision,
+    pub(crate) sum: Sum,
+}
+
+/// Stretches, ascending.
+#[derive(Debug, Default)]
+pub(crate) struct Sums(pub(crate) Vec<Stretch>);
+
+impl Sums {
+    /// Takes the next pair of the table of records. A key that is no revision is left to the caller to complain of.
+    pub(crate) fn add(&mut self, engine_key: &[u8], value: &[u8]) {
+        if let Some((revision, _)) = Revision::from_bytes(&engine_key[1..]) {
+            self.reach(revision).add(&engine_key[1..], value);
+        }
+    }
+
+    /// The sum to which the next record, at `revision`, is to be added.
+    pub(crate) fn reach(&mut self, revision: Revision) -> &mut Sum {
+        let open = self.0.pop_if(|last| last.sum.bytes < STRETCH_BYTES);
+        let sum = open.map(|open| open.sum).unwrap_or_default();
+        &mut self
+            .0
+            .push_mut(Stretch {
+                last: revision,
+                sum,
+            })
+            .sum
+    }
+
+    /// Joins the neighbours that deletes have made small.
+    pub(crate) fn tidy(&mut self) {
+        self.0.retain(|stretch| stretch.sum.bytes > 0);
+        self.0.dedup_by(|next, before| {
+            let fits = before.sum.bytes.saturating_add(next.sum.bytes) <= STRETCH_BYTES;
+            if fits {
+                before.sum.append(next.sum);
+                before.last = next.last;
+            }
+            fits
+        });
+        self.0.shrink_to(2 * self.0.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sums_combine_as_their_bytes_do() {
+        let mut both = Sum::of(b"a", b"b");
+        both.append(Sum::of(b"c", b"d"));
+        assert_eq!(both, Sum::of(b"ab", b"cd"));
+        for bytes in [1, 255, 256, 257, 70_000, 20_000_000, u32::MAX] {
+            let expected = crc32c::crc32c_combine(0xdead_beef, 7, bytes as usize);
+            assert_eq!(Sum { crc: 7, bytes }.behind(0xdead_beef), expected);
+        }
+    }
+}
