@@ -40,7 +40,7 @@ pub const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Entries that may wait: the overlay is searched, and each costs memory of its own.
 pub const PENDING_ENTRIES_MAX: usize = 200_000;
 /// Bytes of one batch: enough to make a sync worth it, few enough to keep it short.
-const BATCH_BYTES_MAX: usize = 8 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// A synced write has an overhead that grows with the database. A batch smaller than that waits for more, so long that the overhead comes to
 /// this rate. Nothing is at risk meanwhile: the log has the entries.
 const OVERHEAD_BYTES_PER_SECOND: u64 = 128 << 10;

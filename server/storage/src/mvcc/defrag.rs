@@ -3,7 +3,8 @@
 //!
 //!     1 follow   from here on the committer notes which keys it writes to the old database
 //!     2 copy     all pairs that the old database had then, in order, in chunks; when many keys are noted, step 3 in between
-//!     3 catch up the noted keys: their present value in the old database, or a delete; again until few are left
+//!     3 catch up the noted keys: their present value in the old database, or a delete; again until few are left, in a higher gear
+//!                after each round that did not halve them
 //!     4 swap     between two batches of the committer: the last noted keys, then CURRENT
 //!
 //! Reads go on throughout (an old database that was removed stays readable while it is open), writes wait in the overlay for
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use crate::backend::current::{self, Name};
 use crate::backend::{Batch, Engine, Kind, OWN_PREFIX};
 use crate::background::{self, Priority};
-use crate::committer::{Follow, Noted};
+use crate::committer::{BATCH_BYTES_MAX, Follow, Noted};
 use crate::error::StorageError;
 use crate::mvcc::read::record_key;
 use crate::mvcc::revision::Revision;
@@ -46,18 +47,42 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// How long the swap waits for reads that began before it to end.
 const READERS_WAIT_MAX: Duration = Duration::from_secs(2);
 const READERS_WAIT_STEP: Duration = Duration::from_millis(5);
-/// Keys caught up per batch, and about the bytes of their values.
-const CATCH_UP_KEYS: usize = 256;
-const CATCH_UP_BYTES: usize = 1 << 20;
+/// Bytes caught up per batch, which has one sync: while it rests in between, and after that.
+const CATCH_UP_BYTES: usize = 256 << 10;
+const CATCH_UP_BYTES_URGENT: usize = 4 << 20;
+/// Bytes caught up for each batch of the committer's in the highest gear: so many more that a round halves what is left.
+const TURN_BYTES: usize = 3 * BATCH_BYTES_MAX;
+/// What a key counts for beside its value; more for a delete, whose value's size is not known.
+const PUT_BYTES: usize = 128;
+const DELETE_BYTES: usize = 1 << 10;
 /// So much is left for the swap, during which the committer waits.
-const SWAP_KEYS_MAX: usize = 256;
-const SWAP_BYTES_MAX: usize = 4 << 20;
+const SWAP_BYTES_MAX: usize = 1 << 20;
 /// Noted keys for which the copy is interrupted, and after how many of its batches it looks. Not for fewer: what is copied afterwards lies
 /// between keys that are there, in pages less full.
 const NOTED_KEYS: usize = 1 << 18;
 const BATCHES_PER_LOOK: usize = 64;
-/// Rounds of catching up before the swap is made with whatever is left: a writer that is faster than the copy must not prolong it for ever.
-const CATCH_UP_ROUNDS_MAX: usize = 20;
+
+/// How hard the copy tries to catch up with the writers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Gear {
+    Paced(Pace),
+    /// In turns with the committer, which slows down writers that are as fast as the copy.
+    InTurns,
+}
+
+impl Gear {
+    /// After a round that caught up `done` bytes while `left` were written. None when it is time for the swap. Each round halves what is
+    /// left or shifts up, so the rounds come to an end.
+    fn after(self, done: usize, left: usize) -> Option<Self> {
+        match self {
+            _ if left <= SWAP_BYTES_MAX => None,
+            _ if left <= done / 2 => Some(self),
+            Gear::Paced(Pace::Background) => Some(Gear::Paced(Pace::Urgent)),
+            Gear::Paced(Pace::Urgent) => Some(Gear::InTurns),
+            Gear::InTurns => None,
+        }
+    }
+}
 
 /// How it shares the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,11 +162,6 @@ impl Shared {
             *follow = Some(Follow::default());
             self.committer.engine()
         });
-        let chunk_bytes = if self.pauses() {
-            COPY_BYTES
-        } else {
-            COPY_BYTES_OFFLINE
-        };
         // Later records are noted. Without an end a writer that is faster would be followed for ever. A transaction is in the old database before
         // it is the newest: behind its writer both are so.
         let newest = {
@@ -150,34 +170,12 @@ impl Shared {
         };
         let upto = record_key(Revision::new(newest + 1, 0));
         let after_records = [Table::Key.prefix() + 1];
-        let copy = || {
-            self.copy(&*old, &*fresh, (b"", &upto), chunk_bytes, pace)?;
-            let rest = (&after_records[..], &[OWN_PREFIX][..]);
-            self.copy(&*old, &*fresh, rest, chunk_bytes, pace)
-        };
-        match pace {
-            Pace::Background => background::run("defragment", Priority::Lowest, copy),
-            Pace::Urgent => copy(),
-        }?;
-        // From here on with the priority of those who write, or it would never catch up with them while they have the cores.
-        let mut before = usize::MAX;
-        for _ in 0..CATCH_UP_ROUNDS_MAX {
-            let noted = self.noted()?;
-            let pace = if noted.len() < before {
-                pace
-            } else {
-                Pace::Urgent
-            };
-            before = noted.len();
-            self.catch_up(&*old, &*fresh, &noted, pace)?;
-            let bytes: usize = noted.iter().map(|one| one.value_bytes).sum();
-            if noted.len() <= SWAP_KEYS_MAX && bytes <= SWAP_BYTES_MAX {
-                break;
-            }
-        }
+        self.copy(&*old, &*fresh, (b"", &upto), pace)?;
+        self.copy(&*old, &*fresh, (&after_records, &[OWN_PREFIX]), pace)?;
+        let mut left = self.close_in(&*old, &*fresh, pace)?;
         self.committer.between_batches(|follow, swap| {
-            // Syncs whatever was copied lazily.
-            self.catch_up(&*old, &*fresh, &take(follow, dir)?, Pace::Urgent)?;
+            left.extend(take(follow, dir)?);
+            self.catch_up(&*old, &*fresh, &left, Pace::Urgent)?;
             self.check_copy(&*old, &*fresh)?;
             let key = Bytes::from(Table::Meta.key(meta::FORMAT));
             let format = Bytes::copy_from_slice(&name.kind.format().to_le_bytes());
@@ -229,14 +227,40 @@ impl Shared {
         old: &dyn Engine,
         fresh: &dyn Engine,
         (start, end): (&[u8], &[u8]),
-        chunk_bytes: usize,
         pace: Pace,
     ) -> Result<(), StorageError> {
         let mut next = start.to_vec();
+        let mut copy = || self.copy_until_behind(old, fresh, &mut next, end, pace);
+        let mut is_done = match pace {
+            Pace::Background => background::run("defragment", Priority::Lowest, &mut copy),
+            Pace::Urgent => copy(),
+        }?;
+        // From here on with the writers' priority, or it would fall ever further behind while they have the cores.
+        while !is_done {
+            self.catch_up(old, fresh, &self.noted()?, Pace::Urgent)?;
+            is_done = copy()?;
+        }
+        Ok(())
+    }
+
+    /// Copies from `next` on, and moves that. False when it stops before `end` because many keys are noted.
+    fn copy_until_behind(
+        &self,
+        old: &dyn Engine,
+        fresh: &dyn Engine,
+        next: &mut Vec<u8>,
+        end: &[u8],
+        pace: Pace,
+    ) -> Result<bool, StorageError> {
+        let chunk_bytes = if self.pauses() {
+            COPY_BYTES
+        } else {
+            COPY_BYTES_OFFLINE
+        };
         for batches in 1.. {
             self.go_on()?;
             let begun = crate::clock::now();
-            let pairs = old.scan_as_one(&next, end, chunk_bytes);
+            let pairs = old.scan_as_one(next, end, chunk_bytes);
             // The database in use cannot be read: that is no failure of the copy.
             let pairs = pairs.map_err(|error| self.committer.stop(error))?;
             let Some((last, _)) = pairs.last() else {
@@ -250,7 +274,7 @@ impl Shared {
                 .map(|(key, value)| (key, Some(value)))
                 .collect();
             if batches % BATCHES_PER_SYNC == 0 {
-                fresh.write(&Batch { ops })?;
+                fresh.write_unpublished(&Batch { ops })?;
             } else {
                 fresh.write_lazily(&Batch { ops })?;
             }
@@ -261,11 +285,39 @@ impl Shared {
                     .between_batches(|follow, _| follow.as_ref().and_then(Follow::noted));
                 // None is an error, told by the next call.
                 if noted.is_none_or(|noted| noted > NOTED_KEYS) {
-                    self.catch_up(old, fresh, &self.noted()?, Pace::Urgent)?;
+                    return Ok(false);
                 }
             }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Catches up round by round, and answers what is left for the swap.
+    fn close_in(
+        &self,
+        old: &dyn Engine,
+        fresh: &dyn Engine,
+        pace: Pace,
+    ) -> Result<Vec<Noted>, StorageError> {
+        let (mut gear, mut done) = (Gear::Paced(pace), usize::MAX);
+        loop {
+            let noted = self.noted()?;
+            let left = noted.iter().map(weight).sum();
+            let Some(next) = gear.after(done, left) else {
+                return Ok(noted);
+            };
+            (gear, done) = (next, left);
+            match gear {
+                Gear::Paced(pace) => self.catch_up(old, fresh, &noted, pace)?,
+                Gear::InTurns => {
+                    for turn in batches_of(&noted, TURN_BYTES) {
+                        self.committer.between_batches(|_, _| {
+                            self.catch_up(old, fresh, turn, Pace::Urgent)
+                        })?;
+                    }
+                }
+            }
+        }
     }
 
     fn noted(&self) -> Result<Vec<Noted>, StorageError> {
@@ -282,14 +334,18 @@ impl Shared {
         noted: &[Noted],
         pace: Pace,
     ) -> Result<(), StorageError> {
-        for noted in batches_of(noted) {
+        let bytes_max = match pace {
+            Pace::Background => CATCH_UP_BYTES,
+            Pace::Urgent => CATCH_UP_BYTES_URGENT,
+        };
+        for noted in batches_of(noted, bytes_max) {
             self.go_on()?;
             let begun = crate::clock::now();
             let keys: Vec<Bytes> = noted.iter().map(|one| one.key.clone()).collect();
             let values = old
                 .get_many(&keys)
                 .map_err(|error| self.committer.stop(error))?;
-            fresh.write(&Batch {
+            fresh.write_unpublished(&Batch {
                 ops: keys.into_iter().zip(values).collect(),
             })?;
             self.rest(begun.elapsed(), pace);
@@ -325,20 +381,24 @@ fn take(follow: &mut Option<Follow>, dir: &Path) -> Result<Vec<Noted>, StorageEr
     })
 }
 
-/// Cuts into what one batch catches up: at least one, which may be empty.
-fn batches_of(noted: &[Noted]) -> Vec<&[Noted]> {
-    let mut batches = Vec::new();
-    let (mut start, mut bytes) = (0, 0);
-    for (i, one) in noted.iter().enumerate() {
-        let full = i - start == CATCH_UP_KEYS || bytes + one.value_bytes > CATCH_UP_BYTES;
-        if full && i > start {
-            batches.push(&noted[start..i]);
-            (start, bytes) = (i, 0);
-        }
-        bytes += one.value_bytes;
+/// About the bytes that it takes to catch up a key.
+fn weight(noted: &Noted) -> usize {
+    match noted.value_bytes {
+        0 => DELETE_BYTES,
+        bytes => bytes + PUT_BYTES,
     }
-    batches.push(&noted[start..]);
-    batches
+}
+
+/// Cuts into batches of at most `bytes_max`, or of one key.
+fn batches_of(mut noted: &[Noted], bytes_max: usize) -> impl Iterator<Item = &[Noted]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fitting = noted.iter().take_while(|one| {
+            bytes += weight(one);
+            bytes <= bytes_max
+        });
+        noted.split_off(..fitting.count().max(1))
+    })
 }
 
 #[cfg(test)]
@@ -433,20 +493,61 @@ mod tests {
     }
 
     #[test]
+    fn the_gears_leave_little_for_the_swap_however_fast_the_writers_are() {
+        // Bytes written for each hundred that the copy takes without rests.
+        for percent in [1, 30, 60, 100, 300] {
+            let (mut gear, mut done, mut left) =
+                (Gear::Paced(Pace::Background), usize::MAX, 300 << 20);
+            let mut rounds = 0;
+            while let Some(next) = gear.after(done, left) {
+                (gear, done, rounds) = (next, left, rounds + 1);
+                left = match gear {
+                    Gear::Paced(Pace::Background) => 2 * done * percent / 100,
+                    Gear::Paced(Pace::Urgent) => done * percent / 100,
+                    Gear::InTurns => done.div_ceil(TURN_BYTES) * BATCH_BYTES_MAX,
+                };
+            }
+            assert!(
+                left <= TURN_BYTES && rounds < 12,
+                "{percent}: {left} after {rounds}"
+            );
+        }
+    }
+
+    #[test]
+    fn it_ends_beside_a_writer_that_never_rests() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let write = || put(&store, "key", vec![0; 2_000]);
+        (0..5_000).for_each(|_| write());
+        store.flush().unwrap();
+        std::thread::scope(|scope| {
+            let running = scope.spawn(|| store.defragment(Pace::Urgent));
+            while !running.is_finished() {
+                assert!(store.applied().index < 1_000_000, "it does not end");
+                write();
+            }
+            running.join().unwrap().unwrap();
+        });
+        store.close().unwrap();
+        // An open compares all records with the tally.
+        assert_eq!(open(dir.path()).applied(), store.applied());
+    }
+
+    #[test]
     fn what_is_caught_up_at_once_is_bounded_by_keys_and_by_bytes_and_leaves_nothing_out() {
         let noted = |value_bytes| Noted {
             key: Bytes::new(),
             value_bytes,
         };
         let cut = |noted: &[Noted]| {
-            batches_of(noted)
-                .iter()
-                .map(|b| b.len())
+            batches_of(noted, 1 << 20)
+                .map(<[_]>::len)
                 .collect::<Vec<_>>()
         };
-        assert_eq!(cut(&[]), [0]);
-        let small: Vec<_> = (0..600).map(|_| noted(10)).collect();
-        assert_eq!(cut(&small), [256, 256, 88]);
+        assert_eq!(cut(&[]), [0; 0]);
+        let deletes: Vec<_> = (0..2_100).map(|_| noted(0)).collect();
+        assert_eq!(cut(&deletes), [1_024, 1_024, 52]);
         let large = [400, 400, 400, 2_000, 10].map(|kib| noted(kib << 10));
         assert_eq!(cut(&large), [2, 1, 1, 1]);
     }
