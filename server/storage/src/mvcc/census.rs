@@ -11,6 +11,7 @@ use std::path::Path;
 use crate::error::StorageError;
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::revision::Revision;
+use crate::mvcc::sorted::{Revisions, Sorter};
 use crate::mvcc::store::Picture;
 use crate::mvcc::tree::Tree;
 
@@ -51,32 +52,30 @@ pub(super) struct Attendance {
     /// Up to here a compaction is at work.
     compacting: i64,
     /// What the index knows up to there and the reader was not given yet, ascending.
-    older: Peekable<std::vec::IntoIter<Revision>>,
+    older: Peekable<Revisions>,
     newer: Census,
 }
 
 impl Attendance {
     /// `settled`: no compaction is at work.
-    pub(super) fn new(picture: &Picture, settled: bool) -> Self {
-        let mut older = Vec::new();
-        let compacting = if settled {
-            i64::MIN
-        } else {
-            picture.compact_revision
-        };
-        if !settled {
+    pub(super) fn new(picture: &Picture, settled: bool, sorter: &Sorter) -> Self {
+        let gather = |older: &mut Vec<Revision>| {
             for (_, index) in picture.tree.from(b"") {
                 index.for_each_record(|record| {
-                    if record.main <= compacting {
+                    if record.main <= picture.compact_revision {
                         older.push(record.revision());
                     }
                 });
             }
-            older.sort_unstable();
-        }
+        };
+        let (compacting, older) = if settled {
+            (i64::MIN, Revisions::default())
+        } else {
+            (picture.compact_revision, sorter.revisions(gather))
+        };
         Self {
             compacting,
-            older: older.into_iter().peekable(),
+            older: older.peekable(),
             newer: Census::default(),
         }
     }

@@ -381,9 +381,7 @@ impl Shared {
                 batch.put(finished_key.clone(), finished.clone());
                 self.committer.write_now(&batch, false)?;
                 // Within the step, so that a holder sees it here and in the engine, or in neither.
-                self.small
-                    .lock()
-                    .insert(finished_key.clone(), finished.clone());
+                self.small.lock().insert(&finished_key, finished.clone());
             } else if !batch.ops.is_empty() {
                 self.committer
                     .write_now(&batch, steps % STEPS_PER_SYNC != 0)?;

@@ -183,7 +183,7 @@ impl Shared {
             last.put(key.clone(), format.clone());
             fresh.write(&last)?;
             self.publish(name)?;
-            self.small.lock().insert(key, format);
+            self.small.lock().insert(&key, format);
             swap(Arc::clone(&fresh));
             Ok::<_, StorageError>(())
         })?;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::revision::Revision;
-use crate::mvcc::store::Store;
+use crate::mvcc::store::{Picture, Store};
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::sums::Sum;
 
@@ -144,11 +144,11 @@ impl Store {
         };
         // The hash is of what is stored, in whichever format.
         let format = FIRST_FORMAT.to_le_bytes().to_vec();
-        small.insert(Table::Meta.key(meta::FORMAT).into(), format.into());
+        small.insert(&Table::Meta.key(meta::FORMAT), format.into());
         let hidden = NOT_HASHED.map(|name| Table::Meta.key(name));
         let mut crc = 0;
         for (key, value) in small
-            .iter()
+            .under(b"")
             .filter(|(key, _)| !hidden.contains(&key.to_vec()))
         {
             crc = crc32c::crc32c_append(crc, key);
@@ -209,28 +209,10 @@ impl Store {
             revision
         };
 
-        let mut keeps_any = false;
-        let mut kept = Vec::new();
-        let mut keep = |revision: Revision| {
-            if revision.main <= compact_revision {
-                kept.push(revision);
-            }
-        };
-        for (_, index) in picture.tree.from(b"") {
-            if let Some(revision) = index.keep(at) {
-                keeps_any = true;
-                keep(revision);
-            }
-        }
-        if !keeps_any {
-            for (_, index) in picture.tree.from(b"") {
-                if let Some(left) = index.compact(compact_revision, &mut Vec::new()) {
-                    left.for_each_record(|record| keep(record.revision()));
-                }
-            }
-        }
-        kept.sort_unstable();
-        let mut kept = kept.into_iter().peekable();
+        let mut kept = shared
+            .sorter
+            .revisions(|kept| gather_kept(&picture, at, kept))
+            .peekable();
         let mut hasher = Hasher::new(compact_revision, at);
         for record in shared.records(Revision::default(), at) {
             let record = record?;
@@ -249,5 +231,28 @@ impl Store {
             hash_revision: at,
             current_revision: picture.revision,
         })
+    }
+}
+
+/// The records at or before the compact revision that a hash at revision `at` covers.
+fn gather_kept(picture: &Picture, at: i64, kept: &mut Vec<Revision>) {
+    let mut keeps_any = false;
+    let mut keep = |revision: Revision| {
+        if revision.main <= picture.compact_revision {
+            kept.push(revision);
+        }
+    };
+    for (_, index) in picture.tree.from(b"") {
+        if let Some(revision) = index.keep(at) {
+            keeps_any = true;
+            keep(revision);
+        }
+    }
+    if !keeps_any {
+        for (_, index) in picture.tree.from(b"") {
+            if let Some(left) = index.compact(picture.compact_revision, &mut Vec::new()) {
+                left.for_each_record(|record| keep(record.revision()));
+            }
+        }
     }
 }

@@ -19,7 +19,9 @@ mod read;
 mod recover;
 pub mod restore;
 pub mod revision;
+mod small;
 pub mod snapshot;
+mod sorted;
 pub mod store;
 mod sweep;
 #[cfg(test)]

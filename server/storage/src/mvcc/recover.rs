@@ -5,7 +5,6 @@
 //!
 //! etcd: `restore` in server/storage/mvcc/kvstore.go.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +26,8 @@ use crate::mvcc::compact::{CompactJob, CompactQueue};
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::index_file::{self, Entry};
 use crate::mvcc::key_index::KeyIndex;
+use crate::mvcc::small::SmallTables;
+use crate::mvcc::sorted::Sorter;
 use crate::mvcc::store::{Picture, Shared, Store, StoreOptions};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
@@ -68,7 +69,7 @@ impl Store {
         }
         index.live_bytes += found
             .small
-            .iter()
+            .under(b"")
             .map(|(k, v)| (k.len() + v.len()) as i64)
             .sum::<i64>();
         // What the last records said may be compacted away (etcd#17780).
@@ -110,6 +111,7 @@ impl Store {
             live_bytes: AtomicI64::new(index.live_bytes),
             holds: Arc::default(),
             compact_queue: CompactQueue::default(),
+            sorter: Sorter::default(),
             hashes: StoredHashes::new(found.finished),
             defragmenting: Mutex::default(),
             superseded: AtomicBool::default(),
@@ -239,14 +241,14 @@ struct Recovered {
     revision: i64,
     scheduled: i64,
     finished: i64,
-    small: BTreeMap<Bytes, Bytes>,
+    small: SmallTables,
     /// Of all that was read.
     tally: Tally,
 }
 
 impl Recovered {
     fn read(engine: &dyn Engine, dir: &Path) -> Result<Self, StorageError> {
-        let mut small = BTreeMap::new();
+        let mut small = SmallTables::default();
         let mut tally = Tally::default();
         for table in Table::SMALL {
             let mut next = vec![table.prefix()];
@@ -256,7 +258,9 @@ impl Recovered {
                 next = last.to_vec();
                 next.push(0);
                 tally.add_all(&pairs);
-                small.extend(pairs);
+                for (key, value) in pairs {
+                    small.insert(&key, value);
+                }
             }
         }
         // The committer's own counters are not the tables' business.

@@ -5,7 +5,7 @@
 //!     pull   pages as the reader asks for them, then the SHA-256 of all before
 //!
 //! Promises: the file is the store at one log position, every record that the index knows in it, or its end does not come; memory is a chunk, and
-//! 24 bytes a record while it is planned; writes go on.
+//! 24 bytes a record while it is planned, which one snapshot is at a time; writes go on.
 //! Until the stream is dropped, records that a compaction gave up stay in the engine.
 //! Not here: the same pages in one pass, for another member (`pages.rs`); the file's form (`bolt/`), reading one (`restore.rs`), sending it
 //! (`server/src/rpc/maintenance.rs`).
@@ -97,9 +97,13 @@ fn plan(
             planner.entry(key_len, value_len).map_err(failed)
         };
         if pinned.is_settled() {
-            for record in Planned::of(&pinned.picture.tree) {
-                entry(record.tombstone, record.value_len as usize)?;
-            }
+            shared.sorter.sort(
+                |all| Planned::gather(&pinned.picture.tree, all),
+                |all| {
+                    all.iter()
+                        .try_for_each(|it| entry(it.tombstone, it.value_len as usize))
+                },
+            )?;
         } else {
             let revision = pinned.picture.revision;
             let read_all =
@@ -124,9 +128,9 @@ struct Planned {
 }
 
 impl Planned {
-    /// All that the index knows, in the order of the file.
-    fn of(tree: &Tree<KeyIndex>) -> Vec<Self> {
-        let mut all = Vec::new();
+    /// All that the index knows.
+    fn gather(tree: &Tree<KeyIndex>, all: &mut Vec<Self>) {
+        all.reserve(tree.len());
         for (_, index) in tree.from(b"") {
             index.for_each_record(|record| {
                 all.push(Self {
@@ -137,8 +141,6 @@ impl Planned {
                 });
             });
         }
-        all.sort_unstable();
-        all
     }
 }
 
@@ -175,7 +177,10 @@ impl Pinned {
             record: "of a small table".to_owned(),
             what,
         };
-        let buckets = etcd::small_buckets(&small, applied, finished).map_err(damaged)?;
+        let tables = small
+            .under(b"")
+            .map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()));
+        let buckets = etcd::small_buckets(&tables.collect(), applied, finished).map_err(damaged)?;
         let membership = small.get(&Table::Meta.key(meta::RAFT_MEMBERSHIP)[..]);
         Ok(Self {
             picture,
@@ -235,7 +240,7 @@ impl Entries {
         Self {
             shared: Arc::clone(shared),
             buckets: std::mem::take(&mut pinned.buckets).into_iter(),
-            attendance: Attendance::new(&pinned.picture, pinned.is_settled()),
+            attendance: Attendance::new(&pinned.picture, pinned.is_settled(), &shared.sorter),
             pinned,
             feed: Feed::Entries(Vec::new().into_iter()),
         }

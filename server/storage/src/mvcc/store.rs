@@ -11,7 +11,6 @@
 //!
 //! etcd: server/storage/mvcc/kvstore.go.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -32,6 +31,8 @@ use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::hold::Holds;
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::revision::Revision;
+use crate::mvcc::small::SmallTables;
+use crate::mvcc::sorted::Sorter;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::observer::StoreObserver;
@@ -120,12 +121,13 @@ pub(super) struct Shared {
     pub(super) writer: Mutex<()>,
     pub(super) applied: Mutex<LogPosition>,
     /// The small tables as of the newest view, by engine key.
-    pub(super) small: Mutex<BTreeMap<Bytes, Bytes>>,
+    pub(super) small: Mutex<SmallTables>,
     /// Bytes of keys and values that the engine holds or is about to.
     pub(super) live_bytes: AtomicI64,
     /// Of whoever needs all records up to a revision to stay.
     pub(super) holds: Arc<Holds>,
     pub(super) compact_queue: CompactQueue,
+    pub(super) sorter: Sorter,
     pub(super) hashes: StoredHashes,
     /// Held over a defragmentation.
     pub(super) defragmenting: Mutex<()>,
@@ -228,12 +230,10 @@ impl Store {
 
     /// A small table as of now (memory included), ascending: for loading lessor, alarms, members at start.
     pub fn table(&self, table: Table) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        let small = self.shared.small.lock();
-        let start = Bytes::copy_from_slice(&[table.prefix()]);
+        let small = self.shared.small.lock().clone();
         Ok(small
-            .range(start..)
-            .take_while(|(key, _)| key[0] == table.prefix())
-            .map(|(key, value)| (key.slice(1..), value.clone()))
+            .under(&[table.prefix()])
+            .map(|(key, value)| (Bytes::copy_from_slice(&key[1..]), value.clone()))
             .collect())
     }
 

@@ -357,7 +357,7 @@ impl Shared {
             let old = match value {
                 Some(value) => {
                     grown += (key.len() + value.len()) as i64;
-                    small.insert(key.clone(), value.clone())
+                    small.insert(key, value.clone())
                 }
                 None => small.remove(key),
             };
