@@ -29,7 +29,7 @@ use crate::error::StorageError;
 use crate::files;
 use crate::schema::{FIRST_FORMAT, FORMAT_VERSION};
 
-const CURRENT: &str = "CURRENT";
+pub(crate) const CURRENT: &str = "CURRENT";
 const CURRENT_ASIDE: &str = "CURRENT.new";
 /// What a database is called besides until it is published. An open removes those that a crash left.
 pub const UNPUBLISHED: &str = ".new";
