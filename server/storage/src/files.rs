@@ -4,7 +4,7 @@
 //! milliseconds in which no sync of the log comes through. In small steps each of them is short.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+use std::io::Read;
 use std::time::Duration;
 
 use crate::clock;
@@ -32,18 +32,13 @@ const AHEAD_REST: Duration = Duration::from_millis(2);
 
 /// Reads a file, so that the kernel has it in memory when it is asked for. It ends early when `rest` says so.
 pub(crate) fn read_ahead(
-    file: &File,
+    mut file: impl Read,
     mut rest: impl FnMut(Duration) -> bool,
 ) -> std::io::Result<()> {
     let mut piece = vec![0; AHEAD_BYTES];
-    let mut at = 0;
     loop {
         let begun = clock::now();
-        match file.read_at(&mut piece, at)? {
-            0 => return Ok(()),
-            read => at += read as u64,
-        }
-        if !rest(begun.elapsed().max(AHEAD_REST)) {
+        if file.read(&mut piece)? == 0 || !rest(begun.elapsed().max(AHEAD_REST)) {
             return Ok(());
         }
     }
@@ -51,9 +46,6 @@ pub(crate) fn read_ahead(
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::Advice;
-    use rustix::io::ReadWriteFlags;
-
     use super::*;
 
     #[test]
@@ -72,35 +64,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_ahead_is_in_memory() {
-        const PIECES: usize = 8;
-        // How many pieces are, of a file that was read ahead for so many. To look for one may bring it there: each is looked for once.
-        let in_memory = |pieces: usize| {
-            let file = tempfile::tempfile().unwrap();
-            file.write_all_at(&vec![1; PIECES * AHEAD_BYTES], 0)
-                .unwrap();
-            file.sync_all().unwrap();
-            rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).unwrap();
-            let mut left = pieces;
-            if left > 0 {
-                read_ahead(&file, |_| {
-                    left -= 1;
-                    left > 0
-                })
-                .unwrap();
-            }
-            let is_there = |piece: &usize| {
-                let mut byte = [0];
-                let into = &mut [std::io::IoSliceMut::new(&mut byte)];
-                let at = (piece * AHEAD_BYTES) as u64;
-                rustix::io::preadv2(&file, into, at, ReadWriteFlags::NOWAIT).is_ok()
-            };
-            (0..PIECES).filter(is_there).count()
-        };
-        // Some file systems are memory themselves.
-        if in_memory(0) < PIECES {
-            assert!(in_memory(3) < PIECES);
+    fn a_file_is_read_ahead_in_pieces_with_rests_until_told_to_stop() {
+        let file = vec![1; 8 * AHEAD_BYTES + 1];
+        for (pieces, unread) in [(3, 5 * AHEAD_BYTES + 1), (100, 0)] {
+            let (mut left, mut rests) = (&file[..], 0);
+            read_ahead(&mut left, |rest| {
+                assert!(rest >= AHEAD_REST);
+                rests += 1;
+                rests < pieces
+            })
+            .unwrap();
+            assert_eq!((left.len(), rests), (unread, pieces.min(9)));
         }
-        assert_eq!(in_memory(PIECES), PIECES);
     }
 }

@@ -58,6 +58,11 @@ fn fill(store: &Store) {
             let key = format!("key-{number:05}");
             let value = if number % 20 == round {
                 vec![b'l'; 9_000 + number]
+            } else if number % 20 == 10 {
+                // Compressed, and enough for a dictionary.
+                format!("line {number} of {round}; ")
+                    .repeat(300)
+                    .into_bytes()
             } else {
                 format!("value {round} of {number}").into_bytes()
             };
@@ -312,6 +317,8 @@ fn a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(kind: Kind) {
             }
             Err(error) => panic!("damage is no answer: {error}"),
         }
+        // redb writes as it closes, and over damage it may end the process: the other test has a process for that.
+        std::mem::forget(store);
     }
     eprintln!("{kind}: {later} of {} noticed", FLIPS / 8);
 }

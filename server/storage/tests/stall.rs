@@ -3,20 +3,30 @@
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(clippy::print_stdout, reason = "the figures are worth seeing")]
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ballast_storage::LogPosition;
 use ballast_storage::backend::Kind;
 use ballast_storage::clock;
 use ballast_storage::mvcc::{Store, StoreOptions};
+use ballast_storage::observer::StoreObserver;
 
 const KEYS: u64 = 200_000;
 /// Keys of one entry while the store is filled.
 const ENTRY_KEYS: u64 = 2_000;
-/// To compact the index of so many keys in one go takes several times as long, even optimized.
-const STALL_MAX: Duration = Duration::from_millis(400);
+/// The index is compacted in thousands of steps. Were it one, a put would wait for all of it, on a fast machine or a busy one.
+const SHARE_OF_INDEX_MAX: u32 = 2;
+
+/// How long the compaction of the index took.
+#[derive(Debug, Default)]
+struct IndexTime(OnceLock<Duration>);
+
+impl StoreObserver for IndexTime {
+    fn index_compacted(&self, took: Duration) {
+        self.0.set(took).unwrap();
+    }
+}
 
 fn key(i: u64) -> bytes::Bytes {
     format!("/registry/things/{i:08}").into()
@@ -67,6 +77,8 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
     }
     store.flush().unwrap();
 
+    let index_time = Arc::new(IndexTime::default());
+    store.set_observer(Arc::clone(&index_time) as _);
     let head = store.view().revision();
     let mut txn = store.begin(LogPosition {
         term: 1,
@@ -76,18 +88,12 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
     let compaction = txn.compact(head).unwrap();
     txn.commit();
     store.set_log_synced(writer.index);
-    let done = Arc::new(AtomicBool::new(false));
-    compaction.on_done(Box::new({
-        let done = Arc::clone(&done);
-        move |result| {
-            result.unwrap();
-            done.store(true, Ordering::Release);
-        }
-    }));
     let mut waits = Vec::new();
     let started = clock::now();
-    while !done.load(Ordering::Acquire) {
+    while index_time.0.get().is_none() {
         let at = waits.len() as u64 * 7919 % KEYS;
+        // A slow disk is not what is measured.
+        store.wait_for_room();
         let before = clock::now();
         writer.entry(at..at + 1, "third");
         waits.push(before.elapsed());
@@ -102,6 +108,11 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
         waits[waits.len() - 1 - waits.len() / 1000],
     );
     assert!(waits.len() > 100, "nothing was measured");
-    assert!(longest < STALL_MAX, "{longest:?}");
+    let whole = *index_time.0.get().unwrap();
+    assert!(
+        longest < whole / SHARE_OF_INDEX_MAX,
+        "{longest:?} of {whole:?}"
+    );
+    compaction.wait().unwrap();
     store.close().unwrap();
 }
