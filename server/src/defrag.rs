@@ -37,6 +37,8 @@ const TELLING_BYTES: u64 = 1 << 20;
 const POKED_INTERVAL: Duration = Duration::from_secs(1);
 /// While a compaction is still deleting, what it will leave is not known.
 const COMPACTION_LOOK: Duration = Duration::from_millis(20);
+/// A compaction that has not freed enough in this time is not waited for: clients get the alarm rather than timeouts.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Why one runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +97,17 @@ struct Last {
     permille: Option<u64>,
 }
 
+impl Last {
+    fn learn(&mut self, report: &DefragReport) {
+        // What a compaction deleted from the copy can be returned, and must not count as what none returns.
+        if !report.met_compaction {
+            let after = report.after;
+            self.permille = (after.in_use >= TELLING_BYTES)
+                .then(|| after.allocated.saturating_mul(1000) / after.in_use);
+        }
+    }
+}
+
 impl Defragmenter {
     pub fn new(store: Arc<Store>, clock: Clock, quota_bytes: Option<u64>) -> Self {
         Self {
@@ -150,8 +163,7 @@ impl Defragmenter {
         match &outcome {
             Ok(report) => {
                 let after = report.after;
-                last.permille = (after.in_use >= TELLING_BYTES)
-                    .then(|| after.allocated.saturating_mul(1000) / after.in_use);
+                last.learn(report);
                 tracing::info!(
                     cause = cause.name(),
                     size_bytes_before = report.before.allocated,
@@ -199,15 +211,29 @@ impl Defragmenter {
 
     /// Makes room for `cost` bytes within the quota by returning unused space, when that can be enough. The caller looks again.
     pub async fn make_room(self: &Arc<Self>, quota: u64, cost: u64) {
-        // What is being deleted right now counts as live until it is gone. A compaction that waits for a snapshot's reader may
-        // wait long; the present sizes count then.
-        while self.store.is_compacting() && !self.store.is_held() && !self.fits(quota, cost) {
-            tokio::time::sleep(COMPACTION_LOOK).await;
+        while self.store.sizes().allocated + cost >= quota {
+            // Asked before the sizes, so that a compaction which ends in between is not missed.
+            let is_freeing = self.is_freeing();
+            if self.fits(quota, cost) {
+                // It fails when the disk has no room; the alarm is raised then, and the log says why.
+                let outcome = self.run(Cause::Quota).await;
+                let may_return_more = outcome.is_ok_and(|report| report.met_compaction);
+                if !may_return_more || self.store.is_held() {
+                    return;
+                }
+            } else if is_freeing {
+                tokio::time::sleep(COMPACTION_LOOK).await;
+            } else {
+                return;
+            }
         }
-        if self.fits(quota, cost) {
-            // It fails when the disk has no room; the alarm is raised then, and the log says why.
-            let _ = self.run(Cause::Quota).await;
-        }
+    }
+
+    /// Whether a compaction is worth waiting for: what it deletes counts as live until it is gone. One that waits for a snapshot's reader
+    /// may wait long.
+    fn is_freeing(&self) -> bool {
+        let time = self.store.compacting_for();
+        time.is_some_and(|time| time < COMPACTION_WAIT_MAX) && !self.store.is_held()
     }
 
     fn fits(&self, quota: u64, cost: u64) -> bool {
@@ -257,6 +283,32 @@ pub async fn follow(
         match cause {
             Cause::Quota => quota_pause.begin(now, end),
             _ => pause.begin(now, end),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_storage::backend::Kind;
+
+    use super::*;
+
+    #[test]
+    fn what_a_compaction_freed_in_the_copy_does_not_count_as_unreturnable() {
+        let mut last = Last::default();
+        for (in_use, met_compaction) in [(10 << 20, false), (1 << 20, true)] {
+            last.learn(&DefragReport {
+                before: Sizes::default(),
+                after: Sizes {
+                    allocated: 11 << 20,
+                    in_use,
+                },
+                from: Kind::Redb,
+                to: Kind::Redb,
+                took: Duration::ZERO,
+                met_compaction,
+            });
+            assert_eq!(last.permille, Some(1_100));
         }
     }
 }

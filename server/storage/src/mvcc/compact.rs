@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -184,8 +184,8 @@ pub(super) struct CompactQueue {
 #[derive(Debug, Default)]
 struct QueueState {
     jobs: VecDeque<CompactJob>,
-    /// The thread has some.
-    running: bool,
+    /// Since when the thread works on the jobs that it has.
+    running: Option<Instant>,
     stopped: bool,
 }
 
@@ -211,9 +211,10 @@ impl CompactQueue {
         self.changed.notify_all();
     }
 
-    pub(super) fn is_busy(&self) -> bool {
+    pub(super) fn busy_for(&self) -> Option<Duration> {
         let state = self.state.lock();
-        state.running || !state.jobs.is_empty()
+        let waiting = (!state.jobs.is_empty()).then_some(Duration::ZERO);
+        state.running.map(|since| since.elapsed()).or(waiting)
     }
 
     /// All jobs that wait, at least one. None when the thread has to end.
@@ -221,7 +222,7 @@ impl CompactQueue {
         let mut state = self.state.lock();
         while !state.stopped {
             if !state.jobs.is_empty() {
-                state.running = true;
+                state.running = Some(crate::clock::now());
                 return Some(state.jobs.drain(..).collect());
             }
             self.changed.wait(&mut state);
@@ -258,7 +259,7 @@ impl Shared {
             if result.is_err() {
                 self.compact_queue.stop();
             }
-            self.compact_queue.state.lock().running = false;
+            self.compact_queue.state.lock().running = None;
             for job in jobs {
                 job.finish(&result);
             }

@@ -100,6 +100,8 @@ pub struct DefragReport {
     pub from: Kind,
     pub to: Kind,
     pub took: Duration,
+    /// A compaction was at work meanwhile: the new database may have unused space already.
+    pub met_compaction: bool,
 }
 
 impl Store {
@@ -112,6 +114,7 @@ impl Store {
         let old = *shared.database.lock();
         let next = old.next(shared.options.engine);
         let before = shared.sizes();
+        let (compacted, was_compacting) = (self.view().compact_revision(), self.is_compacting());
         shared.committer.observer().defragmenting();
         let result = shared.rewrite(next, pace);
         shared.committer.observer().defragmented(started.elapsed());
@@ -142,6 +145,7 @@ impl Store {
             from: old.kind,
             to: next.kind,
             took: started.elapsed(),
+            met_compaction: was_compacting || self.view().compact_revision() != compacted,
         })
     }
 }
@@ -404,7 +408,7 @@ fn batches_of(mut noted: &[Noted], bytes_max: usize) -> impl Iterator<Item = &[N
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::testing::{open, put};
+    use crate::mvcc::testing::{next, open, put};
 
     /// Waits until the defragmentation has begun its copy, and keeps it there while `work` is done.
     fn while_it_begins(
@@ -490,6 +494,21 @@ mod tests {
         let store = open(dir.path());
         assert_eq!(store.database_path(), at("000002.redb"));
         assert_eq!(store.applied().index, 1);
+    }
+
+    #[test]
+    fn the_report_says_whether_a_compaction_was_at_work() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        put(&store, "key", "value");
+        let hold = store.shared.holds.hold();
+        let mut txn = store.begin(next(&store));
+        let compaction = txn.compact(2).unwrap();
+        txn.commit();
+        assert!(store.defragment(Pace::Urgent).unwrap().met_compaction);
+        drop(hold);
+        compaction.wait().unwrap();
+        assert!(!store.defragment(Pace::Urgent).unwrap().met_compaction);
     }
 
     #[test]

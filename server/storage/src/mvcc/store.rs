@@ -220,7 +220,12 @@ impl Store {
 
     /// Whether a compaction's records are still being deleted.
     pub fn is_compacting(&self) -> bool {
-        self.shared.compact_queue.is_busy()
+        self.compacting_for().is_some()
+    }
+
+    /// For how long the compaction that is at work has been.
+    pub fn compacting_for(&self) -> Option<std::time::Duration> {
+        self.shared.compact_queue.busy_for()
     }
 
     /// Whether somebody needs all records to stay, so that a compaction waits.
