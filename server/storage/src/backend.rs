@@ -181,15 +181,17 @@ impl Kind {
         }
     }
 
-    /// Refuses the database at `path` if a newer release wrote it. Changes nothing, and reads little.
-    pub(crate) fn refuse_newer(self, path: &Path) -> Result<(), StorageError> {
-        const CACHE_BYTES: u64 = 1 << 20;
+    /// Opens the database at `path` without changing it, to see whether it is ours to write to. None when that takes a copy and nothing
+    /// hints at a newer release.
+    pub(crate) fn peek(self, path: &Path) -> Result<Option<Arc<dyn Engine>>, StorageError> {
+        // Each page is read once.
+        const CACHE_BYTES: u64 = 2 << 20;
         match self {
-            Kind::Redb => contents::refuse_unknown(&redb::Redb::peek(path, CACHE_BYTES)?, path),
+            Kind::Redb => Ok(Some(Arc::new(redb::Redb::peek(path, CACHE_BYTES)?))),
             Kind::Sled if contents::List::names_unknown(path) => {
-                contents::refuse_unknown(&*self.open_unchanged(path, CACHE_BYTES)?, path)
+                self.open_unchanged(path, CACHE_BYTES).map(Some)
             }
-            Kind::Sled => Ok(()),
+            Kind::Sled => Ok(None),
         }
     }
 

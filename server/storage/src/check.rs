@@ -151,6 +151,7 @@ impl Check<'_> {
             next.push(0);
             self.tally.add_all(&pairs);
             for (key, value) in pairs {
+                contents::refuse_unknown_field(&key, &value, &self.facts.path)?;
                 each(self, &key, value);
             }
         }

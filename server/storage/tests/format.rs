@@ -9,7 +9,7 @@
 mod engines;
 mod stores;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use ballast_storage::backend::{Batch, Kind, Tally, current};
 use ballast_storage::bolt::Writer;
 use ballast_storage::mvcc::{FORMAT_VERSION, InstallOptions, Pace, Store};
 use ballast_storage::schema::{Table, meta};
-use ballast_storage::{LogPosition, check};
+use ballast_storage::{LogPosition, Revision, check};
 use bytes::Bytes;
 use stores::{compact, open, pod, put};
 
@@ -93,6 +93,21 @@ fn a_newer_database_is_refused_and_unchanged(kind: Kind) {
     }
 }
 
+fn a_newer_field_is_refused_and_unchanged(kind: Kind) {
+    // Field 1 is an id or a key; no release has field 15.
+    let (with_id, with_key) = (b"\x08\x07\x78\x01", b"\x0a\x01a\x78\x01");
+    let id = 7_u64.to_be_bytes();
+    for (key, value) in [
+        (Table::Lease.key(&id), &with_id[..]),
+        (Table::Member.key(&id), with_id),
+        (Table::Alarm.key(with_id), b""),
+        (Table::Key.key(&Revision::new(3, 0).to_bytes()), with_key),
+    ] {
+        let named = format!("a field in the table {}", char::from(key[0]));
+        refused_after(kind, &named, |dir| put_into_engine(dir, &key, value));
+    }
+}
+
 #[test]
 fn an_unknown_table_of_redb_is_refused_and_unchanged() {
     refused_after(Kind::Redb, "table \"more\"", |dir| {
@@ -106,17 +121,23 @@ fn a_newer_snapshot_is_refused_and_the_database_stays(kind: Kind) {
     put(&store, 0, pod(0));
     store.flush().unwrap();
     let before = files(dir.path());
-    for (buckets, entry, named) in [
-        (&["key", "meta", "tenants"][..], Some("a"), "tenants"),
-        (&["key", "meta", "tenants"], None, "tenants"),
-        (&["key", "meta"], Some("colour"), "meta/colour"),
+    for (bucket, entry, named) in [
+        ("tenants", Some(("a", "b")), "tenants"),
+        ("tenants", None, "tenants"),
+        ("meta", Some(("colour", "red")), "meta/colour"),
+        (
+            "members",
+            Some(("7", r#"{"id":7,"zone":"a"}"#)),
+            "members/7/zone",
+        ),
+        ("alarm", Some(("\x08\x07\x78\x01", "")), "a field"),
     ] {
         let mut writer = Writer::without_plan();
-        for bucket in buckets {
-            writer.begin_bucket(Bytes::from(*bucket)).unwrap();
-        }
-        if let Some(key) = entry {
-            writer.entry(key.into(), "value".into()).unwrap();
+        for name in BTreeSet::from(["key", "meta", bucket]) {
+            writer.begin_bucket(name.into()).unwrap();
+            if let Some((key, value)) = entry.filter(|_| name == bucket) {
+                writer.entry(key.into(), value.into()).unwrap();
+            }
         }
         let (pages, metas) = writer.finish_with_metas().unwrap();
         let mut receiving = store.receive(&dir.path().join("received")).unwrap();
@@ -182,5 +203,6 @@ fn format_2_goes_on_until_a_defragmentation_brings_format_3() {
 
 on_each_engine!(
     a_newer_database_is_refused_and_unchanged,
+    a_newer_field_is_refused_and_unchanged,
     a_newer_snapshot_is_refused_and_the_database_stays,
 );

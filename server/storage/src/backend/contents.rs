@@ -1,6 +1,6 @@
 //! What kinds of things a database holds, so that a database of a newer release is refused before anything is written to it.
 //!
-//! A kind has a label: "format 3", "the table k", "the meta entry applied".
+//! A kind has a label: "format 3", "the table k", "the meta entry applied", "a field in the table l".
 //!
 //! Not here: the format that CURRENT names (current.rs), which is looked at first.
 
@@ -9,9 +9,44 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use ballast_api::etcdserverpb::{AlarmMember, Member};
+use ballast_api::leasepb::Lease;
+use ballast_api::mvccpb::KeyValue;
+use prost::Message;
+
 use super::{Batch, Engine, OWN_PREFIX};
 use crate::error::StorageError;
 use crate::schema::{FORMAT_VERSION, Table, meta};
+
+/// Whether a pair is the message of its table and has more than this release decodes. Anything else that is wrong with it is damage.
+fn has_unknown_field(key: &[u8], value: &[u8]) -> bool {
+    fn shortened<M: Message + Default>(bytes: &[u8]) -> Option<M> {
+        M::decode(bytes)
+            .ok()
+            .filter(|known| known.encoded_len() < bytes.len())
+    }
+    if Table::Key.has(key) {
+        shortened::<KeyValue>(value).is_some_and(|kv| !kv.key.is_empty())
+    } else if Table::Lease.has(key) {
+        shortened::<Lease>(value).is_some_and(|lease| lease.id.to_be_bytes() == key[1..])
+    } else if Table::Member.has(key) {
+        shortened::<Member>(value).is_some_and(|member| member.id.to_be_bytes() == key[1..])
+    } else {
+        Table::Alarm.has(key) && shortened::<AlarmMember>(&key[1..]).is_some()
+    }
+}
+
+/// Refuses the file at `path` if this pair of it has a field that this release does not know.
+pub(crate) fn refuse_unknown_field(
+    key: &[u8],
+    value: &[u8],
+    path: &Path,
+) -> Result<(), StorageError> {
+    if has_unknown_field(key, value) {
+        return Err(StorageError::newer(path, &label(key, value)));
+    }
+    Ok(())
+}
 
 /// The label of a pair's kind.
 fn label(key: &[u8], value: &[u8]) -> String {
@@ -20,6 +55,9 @@ fn label(key: &[u8], value: &[u8]) -> String {
             Ok(number) if name == meta::FORMAT => format!("format {}", u64::from_le_bytes(number)),
             _ => format!("the meta entry {}", name.escape_ascii()),
         },
+        Some((table, _)) if has_unknown_field(key, value) => {
+            format!("a field in the table {}", table.escape_ascii())
+        }
         _ => format!("the table {}", key[..key.len().min(1)].escape_ascii()),
     }
 }
@@ -88,7 +126,7 @@ impl List {
     /// Before the batch is written.
     pub(super) fn add(&mut self, batch: &Batch) -> io::Result<()> {
         let mut new = String::new();
-        for (key, value) in batch.ops.iter().filter(|(key, _)| !Table::Key.has(key)) {
+        for (key, value) in &batch.ops {
             let Some(value) = value else { continue };
             let label = label(key, value);
             if !self.labels.contains(&label) {

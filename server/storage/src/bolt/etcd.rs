@@ -267,6 +267,8 @@ struct MemberJson {
     name: String,
     #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
     client_urls: Vec<String>,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, serde_json::Value>,
 }
 
 fn member_json(member: &Member) -> Bytes {
@@ -276,6 +278,7 @@ fn member_json(member: &Member) -> Bytes {
         is_learner: member.is_learner,
         name: member.name.clone(),
         client_urls: member.client_ur_ls.clone(),
+        unknown: BTreeMap::new(),
     };
     serde_json::to_vec(&json)
         .expect("strings and numbers have a JSON form")
@@ -287,6 +290,12 @@ pub fn removed_id(key: &[u8]) -> Result<u64, String> {
     let text = std::str::from_utf8(key).ok();
     text.and_then(|text| u64::from_str_radix(text, 16).ok())
         .ok_or_else(|| format!("a removed member {}", key.escape_ascii()))
+}
+
+/// The fields of a value of the bucket `members` that [`member`] leaves out.
+pub fn unknown_member_fields(value: &[u8]) -> impl Iterator<Item = String> {
+    let json = serde_json::from_slice::<MemberJson>(value);
+    json.into_iter().flat_map(|json| json.unknown.into_keys())
 }
 
 /// Reads a value of the bucket `members`.

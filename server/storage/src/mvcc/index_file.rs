@@ -23,9 +23,11 @@ use crc32c::{crc32c, crc32c_append};
 use prost::Message;
 use prost::encoding::{decode_varint, encode_varint};
 
-use crate::backend::{Tally, current};
+use crate::backend::{Tally, contents, current};
+use crate::error::StorageError;
 use crate::mvcc::key_index::Record;
 use crate::mvcc::revision::{REVISION_BYTES, Revision};
+use crate::schema::{self, Table};
 use crate::sums::Sum;
 
 const MAGIC: [u8; 8] = *b"BLSTIDX3";
@@ -44,11 +46,23 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Of a record as it stands in the table of records, or what is wrong with it.
-    pub(super) fn of(key: &[u8], value: Bytes) -> Result<Self, String> {
+    /// Of a record as it stands in the table of records of the file at `path`.
+    pub(super) fn of(key: &[u8], value: &Bytes, path: &Path) -> Result<Self, StorageError> {
+        let damaged = |what| StorageError::DamagedRecord {
+            path: path.to_owned(),
+            record: schema::name_of(&Table::Key.key(key)),
+            what,
+        };
+        let kv = KeyValue::decode(value.clone()).map_err(|e| damaged(e.to_string()))?;
+        if kv.encoded_len() < value.len() {
+            contents::refuse_unknown_field(&Table::Key.key(key), value, path)?;
+        }
+        Self::checked(key, kv, value.len() as u32).map_err(damaged)
+    }
+
+    /// Of a record whose value has so many bytes, or what is wrong with it.
+    fn checked(key: &[u8], kv: KeyValue, bytes: u32) -> Result<Self, String> {
         let (revision, tombstone) = Revision::from_bytes(key).ok_or("its key is no revision")?;
-        let bytes = value.len() as u32;
-        let kv = KeyValue::decode(value).map_err(|e| e.to_string())?;
         // A restore that bumps the revision leaves an empty record there, which etcd takes for a put of the empty key.
         let is_bump = bytes == 0 && !tombstone;
         if kv.key.is_empty() && !is_bump {

@@ -32,7 +32,7 @@ use crate::mvcc::store::{Picture, Shared, Store, StoreOptions};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::runner::{Runner, Threads, Wait, Worker};
-use crate::schema::{self, FIRST_FORMAT, Table, meta};
+use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::sums::Sums;
 use crate::unsynced;
 
@@ -50,21 +50,20 @@ impl Store {
     /// As [`Self::open`]; `runner` takes the steps of the committer.
     pub fn open_on(options: StoreOptions, runner: &dyn Runner) -> Result<Arc<Self>, StorageError> {
         let started = crate::clock::now();
+        let peeked = Loaded::peek(&options.dir)?;
         let (database, engine) = open_engine(&options)?;
-        let found = Recovered::read(&*engine, &options.dir)?;
         let path = database.path(&options.dir);
-        let kept = current::index_path(&path);
-        let by_file = from_file(&*engine, &kept, found.tally)?;
-        let is_new = by_file.is_some();
-        let mut index = if let Some(index) = by_file {
-            index
-        } else {
-            let index = rebuild(&engine, &options.dir)?;
-            check_tally(&*engine, &path, found.tally, index.tally)?;
-            index
+        let Loaded {
+            found,
+            mut index,
+            is_new,
+            ..
+        } = match peeked {
+            Some(loaded) if loaded.written == engine.tally()? => loaded,
+            _ => Loaded::read(&engine, &path)?,
         };
         // From the first write on it would be of the past. It is known by the tally, so one that stays is of no use and does no harm.
-        if let Err(error) = current::remove(&kept) {
+        if let Err(error) = current::remove(&current::index_path(&path)) {
             tracing::warn!(%error, "an index file stays until the next start");
         }
         index.live_bytes += found
@@ -185,10 +184,6 @@ fn spawn(
 fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), StorageError> {
     let dir = &options.dir;
     crate::dirs::make(dir, 0o700)?;
-    // A directory without a live database is dealt with next.
-    if let Ok((kind, path)) = current::find(dir) {
-        kind.refuse_newer(&path)?;
-    }
     let name = match current::recover(dir)? {
         current::Found::Database(name) => {
             unsynced::settle(dir, &name.path(dir))?;
@@ -212,9 +207,49 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
     let engine = name.kind.open(&name.path(dir), options.engine_cache_bytes);
     // An engine writes as it opens, and the committer, which leaves word of what failed, is not there yet.
     let engine = engine.inspect_err(|_| unsynced::leave_word(dir))?;
-    // For a sled database whose list of contents was lost.
-    contents::refuse_unknown(&*engine, &name.path(dir))?;
     Ok((name, engine))
+}
+
+/// All that the store keeps in memory of a database.
+struct Loaded {
+    found: Recovered,
+    index: Rebuilt,
+    /// It was filled from a snapshot and not opened since.
+    is_new: bool,
+    written: Option<Tally>,
+}
+
+impl Loaded {
+    /// Reads the live database before anything in `dir` is changed, if its engine allows that.
+    fn peek(dir: &Path) -> Result<Option<Self>, StorageError> {
+        // The open proper says why there is none, or makes one.
+        let Ok((kind, path)) = current::find(dir) else {
+            return Ok(None);
+        };
+        kind.peek(&path)?
+            .map(|engine| Self::read(&engine, &path))
+            .transpose()
+    }
+
+    fn read(engine: &Arc<dyn Engine>, path: &Path) -> Result<Self, StorageError> {
+        contents::refuse_unknown(&**engine, path)?;
+        let found = Recovered::read(&**engine, path)?;
+        let by_file = from_file(&**engine, &current::index_path(path), found.tally)?;
+        let is_new = by_file.is_some();
+        let index = if let Some(index) = by_file {
+            index
+        } else {
+            let index = rebuild(engine, path)?;
+            check_tally(&**engine, path, found.tally, index.tally)?;
+            index
+        };
+        Ok(Self {
+            found,
+            index,
+            is_new,
+            written: engine.tally()?,
+        })
+    }
 }
 
 /// Compares what was read with what the engine says was written.
@@ -247,7 +282,7 @@ struct Recovered {
 }
 
 impl Recovered {
-    fn read(engine: &dyn Engine, dir: &Path) -> Result<Self, StorageError> {
+    fn read(engine: &dyn Engine, path: &Path) -> Result<Self, StorageError> {
         let mut small = SmallTables::default();
         let mut tally = Tally::default();
         for table in Table::SMALL {
@@ -259,6 +294,7 @@ impl Recovered {
                 next.push(0);
                 tally.add_all(&pairs);
                 for (key, value) in pairs {
+                    contents::refuse_unknown_field(&key, &value, path)?;
                     small.insert(&key, value);
                 }
             }
@@ -266,7 +302,7 @@ impl Recovered {
         // The committer's own counters are not the tables' business.
         let mut take = |name: &[u8]| small.remove(&Table::Meta.key(name)[..]);
         let damaged = |name: &[u8], value: &[u8]| StorageError::DamagedRecord {
-            path: dir.to_owned(),
+            path: path.to_owned(),
             record: String::from_utf8_lossy(name).into_owned(),
             what: format!("{} bytes that are no value of it", value.len()),
         };
@@ -287,7 +323,7 @@ impl Recovered {
         let format = get(meta::FORMAT).and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok());
         if format.is_none_or(|format| u64::from_le_bytes(format) < FIRST_FORMAT) {
             return Err(StorageError::Refused {
-                path: dir.to_owned(),
+                path: path.to_owned(),
                 why: "it names no format of any release, so it is no database of this store"
                     .to_owned(),
             });
@@ -348,7 +384,7 @@ fn from_file(
 /// Chunks of records read ahead of building the index.
 const READ_AHEAD_CHUNKS: usize = 4;
 
-fn rebuild(engine: &Arc<dyn Engine>, dir: &Path) -> Result<Rebuilt, StorageError> {
+fn rebuild(engine: &Arc<dyn Engine>, path: &Path) -> Result<Rebuilt, StorageError> {
     let mut sums = Sums::default();
     let out = std::thread::scope(|scope| {
         let sums = &mut sums;
@@ -359,12 +395,7 @@ fn rebuild(engine: &Arc<dyn Engine>, dir: &Path) -> Result<Rebuilt, StorageError
             let (pairs, tally) = chunk?;
             out.tally = out.tally.with(tally);
             for (key, value) in pairs {
-                let entry = Entry::of(&key[1..], value);
-                let mut entry = entry.map_err(|what| StorageError::DamagedRecord {
-                    path: dir.to_owned(),
-                    record: schema::name_of(&key),
-                    what,
-                })?;
+                let mut entry = Entry::of(&key[1..], &value, path)?;
                 // While it waits it must not keep the values of its chunk.
                 entry.key = Bytes::copy_from_slice(&entry.key);
                 out.add(entry);

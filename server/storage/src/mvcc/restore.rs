@@ -20,7 +20,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, Kind};
+use crate::backend::{Batch, Engine, Kind, contents};
 use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, Handed, Value, check};
 use crate::error::StorageError;
@@ -154,7 +154,7 @@ impl Filler {
         if self.records > 0 && revision <= self.last {
             return Err(damaged("it does not follow the one before it".to_owned()));
         }
-        let entry = Entry::of(key, value.clone()).map_err(damaged)?;
+        let entry = Entry::of(key, &value, path)?;
         self.index = self
             .index
             .take()
@@ -337,6 +337,10 @@ impl<'a> Restore<'a> {
             };
             if name == etcd::MEMBERS {
                 let member = etcd::member(&value).map_err(|what| self.file.damaged(0, what))?;
+                let fields = etcd::unknown_member_fields(&value);
+                self.report.unknown.extend(
+                    fields.map(|field| format!("{}/{:x}/{field}", etcd::MEMBERS, member.id)),
+                );
                 let bytes = member.encode_to_vec().into();
                 self.put(Table::Member, &member.id.to_be_bytes(), bytes)?;
             } else {
@@ -362,6 +366,7 @@ impl<'a> Restore<'a> {
     }
 
     fn put(&mut self, table: Table, key: &[u8], value: Bytes) -> Result<(), StorageError> {
+        contents::refuse_unknown_field(&table.key(key), &value, self.file.path())?;
         self.filler.put(table, key, value)
     }
 
