@@ -4,12 +4,16 @@
 //! what repeats and wrong for figures. So what repeats goes through the shared recorder, and results
 //! through one of their own.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 
 /// Longest note Kubernetes takes.
 const NOTE_BYTES_MAX: usize = 1000;
+/// How long a pass waits for an event to be written.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Publishes events in the operator's name.
 #[derive(Clone)]
@@ -70,8 +74,10 @@ async fn publish(
         action: action.to_owned(),
         secondary: None,
     };
-    if let Err(error) = recorder.publish(&event, about).await {
-        tracing::warn!(reason, %error, "event was not written");
+    match tokio::time::timeout(WRITE_TIMEOUT, recorder.publish(&event, about)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(reason, %error, "event was not written"),
+        Err(_) => tracing::warn!(reason, "event was not written in time"),
     }
 }
 
