@@ -234,7 +234,13 @@ async fn read_cluster(
                 .as_ref()
                 .is_some_and(|s| conditions::is_true(&s.conditions, READY));
             validate(&cluster, &ctx.settings)
-                .map(|desired| (desired, ready))
+                .map(|mut desired| {
+                    // The spec may name an image that has not been tried out, or does not exist.
+                    if let Some(running) = cluster.status.and_then(|s| s.image) {
+                        desired.image = running;
+                    }
+                    (desired, ready)
+                })
                 .map_err(|error| error.to_string())
         }
     })

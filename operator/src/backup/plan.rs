@@ -9,6 +9,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::build::{BACKUP_CONTAINER, build_backup_pod};
+use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::validate::Desired;
 use crate::crd::conditions::{self, SUCCEEDED, backup_reason};
 use crate::crd::{BackupLocation, StoreBackup, StoreBackupStatus};
@@ -206,15 +207,20 @@ fn run(
             format!("did not end within {deadline}s: {last}"),
         );
     }
+    let built = build_backup_pod(&view.backup, location, cluster);
     let Some(pod) = &view.pod else {
-        return BackupStep::CreatePod(Box::new(build_backup_pod(&view.backup, location, cluster)));
+        return BackupStep::CreatePod(Box::new(built));
     };
+    let outdated =
+        pod.annotations().get(HASH_ANNOTATION) != built.annotations().get(HASH_ANNOTATION);
     match problem {
         Some(message) if status.failed_attempts + 1 < ATTEMPTS_MAX => BackupStep::Retry { message },
         Some(message) => fail(backup_reason::FAILED, message),
         None if is_going(pod) => BackupStep::Wait {
             message: "waiting for the last attempt's pod to go".to_owned(),
         },
+        // A spec that was corrected need not wait for the deadline.
+        None if outdated && pod_state::trouble(pod).is_some() => BackupStep::DeletePod,
         None => BackupStep::Wait {
             message: pod_state::trouble(pod)
                 .unwrap_or_else(|| format!("the backup pod is {}", pod_state::phase(pod))),

@@ -1,6 +1,8 @@
 apiVersion: v1
 kind: Pod
 metadata:
+  annotations:
+    ballast.dev/spec-hash: bd7fdb879d23cc58
   labels:
     app.kubernetes.io/component: backup
     app.kubernetes.io/managed-by: ballast-operator

@@ -257,3 +257,14 @@ async fn an_update_that_waits_for_a_backup_is_not_called_done() {
     world.pass().await.unwrap();
     assert_eq!(world.says("Ready"), "False ReplacePod");
 }
+
+#[tokio::test]
+async fn a_pod_that_cannot_start_follows_the_spec_but_keeps_the_image_that_runs() {
+    let world = begun(json!({})).await;
+    world.image_is_missing("b-run");
+    world.edit(json!({ "version": "9.9.9", "imagePullSecrets": [{ "name": "key" }] }));
+    world.settle_backup("b").await;
+    let spec = &world.pod("b-run")["spec"];
+    assert_eq!(spec["imagePullSecrets"][0]["name"], "key");
+    assert_eq!(spec["containers"][0]["image"], "ballast:0.1.0");
+}

@@ -79,7 +79,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Stamps an object with its hash.
-fn stamp(meta: &mut ObjectMeta, hash: String) {
+pub fn stamp(meta: &mut ObjectMeta, hash: String) {
     meta.annotations
         .get_or_insert_default()
         .insert(HASH_ANNOTATION.to_owned(), hash);
