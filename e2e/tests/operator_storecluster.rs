@@ -1,5 +1,5 @@
 //! The operator on a real Kubernetes whose control plane lies in the store under test: one
-//! StoreCluster through its life. Budget: fifteen minutes, of which it needs four on
+//! StoreCluster through its life. Budget: fifteen minutes, of which it needs five on
 //! idle cores.
 //!
 //! Everything is asked for as a user would, by objects alone; the store's own API is used only to
@@ -107,7 +107,15 @@ async fn run() -> Result<()> {
     a_restored_store_holds_the_same_at_a_later_revision(&world)
         .await
         .context("restore")?;
-    a_refused_spec_says_why(&world)
+    an_update_that_cannot_run_keeps_the_pod(&world)
+        .await
+        .context("updates")?;
+    a_restore_refuses_a_retained_volume(&world)
+        .await
+        .context("retained volume")?;
+    a_refused_spec_says_why(&world)?;
+    a_store_is_scaled_by_the_admin_of_its_namespace(&world)?;
+    nothing_waits_for_an_uninstalled_operator(&world)
 }
 
 struct World {
@@ -118,6 +126,21 @@ struct World {
 }
 
 impl World {
+    /// Runs kubectl with arguments that hold no spaces.
+    fn kubectl(&self, line: &str) -> Result<String> {
+        let arguments: Vec<&str> = line.split(' ').collect();
+        addons::kubectl(&self.cluster.kubeconfig(0), &arguments, "")
+    }
+
+    /// Waits until a StoreCluster is Degraded with these words.
+    async fn wait_degraded(&self, name: &str, words: &str) -> Result<Value> {
+        self.wait_status(name, words, 2 * MINUTE, |object| {
+            let status = &object.data["status"];
+            condition(object, "Degraded", "True") && status["message"].to_string().contains(words)
+        })
+        .await
+    }
+
     async fn status(&self, kind: &str, name: &str) -> Result<Value> {
         let object = operator::api(self.client.clone(), kind).get(name).await?;
         Ok(object.data["status"].clone())
@@ -294,7 +317,7 @@ async fn a_lowered_quota_shows_as_no_space(world: &World) -> Result<()> {
         })
         .await?;
     let refused = wait_for("a write is refused for want of space", MINUTE, || async {
-        match put(&mut kv.clone(), "one/more", vec![b'z'; 100 << 10]).await {
+        match put(&mut kv.clone(), "one/more", noise()).await {
             Ok(()) => bail!("the write was taken"),
             Err(status) if status.code() == tonic::Code::ResourceExhausted => Ok(Some(status)),
             Err(status) => Err(status.into()),
@@ -407,11 +430,81 @@ async fn watch_is_compacted(channel: Channel, revision: i64) -> Result<()> {
     Ok(())
 }
 
+async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
+    let pod = || world.kubectl("get pod life-0 -o jsonpath={.metadata.uid}");
+    let before = pod()?;
+    let cpu = |request: &str, limit: &str| json!({ "resources": { "requests": { "cpu": request }, "limits": { "cpu": limit } } });
+    for (change, words) in [
+        (
+            json!({ "version": "9.9.9", "imagePullPolicy": "Never" }),
+            "ErrImageNeverPull",
+        ),
+        (
+            json!({ "version": "v0.1.0", "nodeSelector": { "a": "b" } }),
+            "cannot be scheduled",
+        ),
+        (
+            json!({ "nodeSelector": null, "resources": { "requests": { "cpu": "900" } } }),
+            "Insufficient cpu",
+        ),
+        (cpu("2", "1"), "less than or equal to"),
+    ] {
+        world.patch(change).await?;
+        world.wait_degraded("life", words).await?;
+        ensure!(pod()? == before, "the pod was replaced in spite of {words}");
+    }
+    world.patch(cpu("50m", "2")).await?;
+    world.kubectl("wait storecluster/life --for=condition=Ready --timeout=120s")?;
+    ensure!(pod()? != before, "Ready was said of the old pod");
+    Ok(())
+}
+
+async fn a_restore_refuses_a_retained_volume(world: &World) -> Result<()> {
+    // The quota is a mistake, which must not cost the data.
+    let retain = r#"{"spec":{"quota":"9Gi","storage":{"whenDeleted":"Retain"}}}"#;
+    world.kubectl(&format!(
+        "patch storecluster again --type=merge -p {retain}"
+    ))?;
+    world.kubectl("delete storecluster again --timeout=120s")?;
+    addons::apply(&world.cluster.kubeconfig(0), RESTORED)?;
+    world.wait_degraded("again", "holds another store").await?;
+    world.kubectl("delete pvc data-again-0 --wait=false")?;
+    operator::wait_cluster_ready(&world.client, "again", 3 * MINUTE).await
+}
+
+fn a_store_is_scaled_by_the_admin_of_its_namespace(world: &World) -> Result<()> {
+    world.kubectl("create rolebinding owner --clusterrole=admin --user=owner")?;
+    world.kubectl("wait storecluster/life --for=condition=Ready")?;
+    world.kubectl("--as=owner scale storecluster/life --replicas=3")?;
+    world.kubectl("wait storecluster/life --for=condition=Degraded --timeout=60s")?;
+    let table = world.kubectl("--as=owner get storecluster life")?;
+    ensure!(
+        ["True", "1/3", "0.1.0"]
+            .iter()
+            .all(|cell| table.contains(cell)),
+        "{table}"
+    );
+    Ok(())
+}
+
+fn nothing_waits_for_an_uninstalled_operator(world: &World) -> Result<()> {
+    let uninstall = ["uninstall", "ballast-operator", "-n", operator::NAMESPACE];
+    addons::helm(&world.cluster.kubeconfig(0), &uninstall)?;
+    world.kubectl("delete storeclusters,storebackups --all --timeout=60s")?;
+    Ok(())
+}
+
 /// The API server itself refuses what the CRD's rules forbid.
 fn a_refused_spec_says_why(world: &World) -> Result<()> {
     for (spec, words) in [
         ("replicas: 2", "must be odd"),
         ("storage: {size: 512Mi}", "must not shrink"),
+        ("quota: 512MB", "such as 8Gi"),
+        ("security: {runAsUser: 7}", "must not change"),
+        (
+            "compaction: {mode: Revision, retention: 1h}",
+            "a number in mode Revision",
+        ),
         (
             "backup: {schedule: daily, storage: {pvc: {size: 1Gi}}}",
             "must have five cron fields",
@@ -438,11 +531,18 @@ async fn fill(kv: &KvClient<Channel>, prefix: &str, count: i32) -> Result<()> {
     let puts = futures::stream::iter(0..count).map(|n| {
         let mut kv = kv.clone();
         let key = format!("{prefix}/{n:03}");
-        async move { put(&mut kv, &key, vec![b'x'; 100 << 10]).await }
+        async move { put(&mut kv, &key, noise()).await }
     });
     let done: Vec<Result<(), tonic::Status>> = puts.buffer_unordered(16).collect().await;
     done.into_iter().collect::<Result<(), _>>()?;
     Ok(())
+}
+
+/// 100 KiB that no compression makes smaller.
+fn noise() -> Vec<u8> {
+    let mut value = vec![0; 100 << 10];
+    rand::fill(value.as_mut_slice());
+    value
 }
 
 async fn put(kv: &mut KvClient<Channel>, key: &str, value: Vec<u8>) -> Result<(), tonic::Status> {
