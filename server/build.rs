@@ -1,0 +1,55 @@
+//! Chooses how the server is linked, so that OpenSSL adds little to a member that has no certificates.
+//!
+//! As a shared library OpenSSL keeps 1.6 MiB resident even when unused, mostly tables of symbols and relocations. Linked
+//! statically, with packed relocations, it has none of those. Each step is taken only where the building machine supports it.
+//! `OPENSSL_STATIC=0` keeps the shared library, for packages that follow a distribution's updates.
+
+use std::env;
+use std::path::Path;
+use std::process::Command;
+
+/// With one of these the crate openssl-sys decides alone.
+const OVERRIDES: [&str; 3] = ["OPENSSL_STATIC", "OPENSSL_DIR", "OPENSSL_LIB_DIR"];
+/// The first release of glibc 2 that loads packed relocations.
+const GLIBC_MINOR_MIN: u32 = 36;
+
+fn main() {
+    for name in OVERRIDES {
+        println!("cargo::rerun-if-env-changed={name}");
+    }
+    if env::var("HOST") != env::var("TARGET") {
+        return;
+    }
+    if glibc_minor().is_some_and(|minor| minor >= GLIBC_MINOR_MIN) {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    }
+    if OVERRIDES.iter().all(|name| env::var_os(name).is_none())
+        && let Some(folder) = static_openssl()
+    {
+        for library in ["ssl", "crypto"] {
+            println!("cargo::rustc-link-lib=static:-bundle={library}");
+            println!("cargo::rerun-if-changed={folder}/lib{library}.a");
+        }
+    }
+}
+
+fn glibc_minor() -> Option<u32> {
+    let version = output("getconf", &["GNU_LIBC_VERSION"])?;
+    version.strip_prefix("glibc 2.")?.parse().ok()
+}
+
+/// The folder of OpenSSL's archives, if they are installed and need nothing but the C library.
+fn static_openssl() -> Option<String> {
+    let folder = output("pkg-config", &["--variable=libdir", "libssl"])?;
+    let needed = output("pkg-config", &["--static", "--libs-only-l", "libssl"])?;
+    let stands_alone = needed
+        .split_whitespace()
+        .all(|library| matches!(library, "-lssl" | "-lcrypto" | "-ldl"));
+    (stands_alone && Path::new(&folder).join("libssl.a").exists()).then_some(folder)
+}
+
+fn output(program: &str, args: &[&str]) -> Option<String> {
+    let output = Command::new(program).args(args).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
+}
