@@ -65,7 +65,7 @@ pub struct Observed {
     /// The backup a new store is to be filled from.
     pub restore_backup: Option<StoreBackup>,
     /// Backups that stores of the namespace are being filled from. Read only when one is to be pruned.
-    pub awaited_backups: Vec<String>,
+    pub backups_in_use: Vec<String>,
     /// The status as it was written last.
     pub history: StoreClusterStatus,
     pub attempts: Vec<Attempt>,
@@ -128,7 +128,7 @@ pub async fn observe(
     }
     if !expired_backups(desired, &observed).is_empty() {
         let stores = objects.list::<StoreCluster>("").await?;
-        observed.awaited_backups = stores
+        observed.backups_in_use = stores
             .iter()
             .filter_map(awaited_backup)
             .map(str::to_owned)

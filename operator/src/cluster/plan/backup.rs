@@ -69,7 +69,7 @@ pub(super) fn prune(desired: &Desired, observed: &Observed) -> Option<Step> {
     expired_backups(desired, observed)
         .into_iter()
         .map(ResourceExt::name_any)
-        .find(|name| !observed.awaited_backups.contains(name))
+        .find(|name| !observed.backups_in_use.contains(name))
         .map(|name| Step::DeleteBackup { name })
 }
 
