@@ -18,6 +18,7 @@ use crate::apply::Answer;
 use crate::clock::Clock;
 use crate::defrag::Cause;
 use crate::metrics::disk as metrics;
+use crate::raft::ProposeError;
 use crate::version::{self, Version};
 
 /// The Maintenance service.
@@ -32,12 +33,16 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         let request = request.into_inner();
         if request.action == AlarmAction::Get as i32 {
-            // etcd sends it through the log; a barrier tells as much.
-            self.0
-                .raft
-                .read_barrier()
-                .await
-                .map_err(status::from_propose)?;
+            // etcd sends it through the log; a barrier tells as much. Without a leader it ends as a proposal does.
+            let raft = &self.0.raft;
+            raft.read_barrier().await.map_err(|error| {
+                let leaderless = error == ProposeError::Timeout && raft.status().leader == 0;
+                status::from_propose(if leaderless {
+                    ProposeError::NeverProposed
+                } else {
+                    error
+                })
+            })?;
             return Ok(Response::new(pb::AlarmResponse {
                 header: Some(self.0.headers.at(self.0.store.view().revision())),
                 alarms: self.0.alarms.get(request.alarm),

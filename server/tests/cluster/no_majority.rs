@@ -52,13 +52,16 @@ async fn each_call_ends_as_it_does_in_etcd() {
         [pb::LeaseStatus { id: 9 }]
     );
     let (mut other, mut members) = (lease.clone(), cluster.members[0].cluster());
-    let (stream, granted, time_to_live, promoted) = tokio::join!(
+    let mut maintenance = cluster.members[0].maintenance();
+    let (stream, alarms, granted, time_to_live, promoted) = tokio::join!(
         tokio::time::timeout(std::time::Duration::from_mins(1), kept.message()),
+        maintenance.alarm(pb::AlarmRequest::default()),
         lease.lease_grant(grant(10)),
         other.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 9, keys: false }),
         members.member_promote(pb::MemberPromoteRequest { id: 1 }),
     );
     refused(stream.unwrap(), Code::Unavailable, NO_LEADER);
+    refused(alarms, Code::DeadlineExceeded, "context deadline exceeded");
     refused(granted, Code::DeadlineExceeded, "context deadline exceeded");
     refused(time_to_live, Code::Unavailable, NO_LEADER);
     refused(promoted, Code::Unavailable, NO_LEADER);
