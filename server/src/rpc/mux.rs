@@ -37,8 +37,6 @@ use crate::metrics::{self, grpc::Kind};
 use crate::raft::node::RaftStatus;
 use crate::watch::Speaker;
 
-/// Metadata of a client that would rather be refused than served by a member without a leader.
-const REQUIRE_LEADER: &str = "hasleader";
 const API_VERSION: &str = "client-api-version";
 /// What gRPC itself adds to `--max-request-bytes` in etcd.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -150,10 +148,7 @@ impl Mux {
 
     fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> Answering {
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-        let requires_leader = request
-            .headers()
-            .get(REQUIRE_LEADER)
-            .is_some_and(|value| value == "true");
+        let requires_leader = super::require_leader::is_asked(request.headers());
         if !LEARNERS_TOO.contains(&request.uri().path()) && self.members.is_learner() {
             return refuse(Error::NotSupportedForLearner.into());
         }
