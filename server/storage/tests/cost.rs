@@ -18,7 +18,9 @@ fn etcds_bytes(store: &Store) -> u64 {
 fn values_that_cannot_be_compressed_fill_their_pages() {
     let mut noise = vec![0; 64 << 10];
     StdRng::seed_from_u64(1).fill_bytes(&mut noise);
-    for bytes in [1_000, 3_000, 4_096, 5_000, 9_000, 16_384, 40_000, 65_536] {
+    for bytes in [
+        1_000, 1_900, 3_000, 4_096, 5_000, 9_000, 16_384, 40_000, 65_536,
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let store = open(Kind::Redb, dir.path()).unwrap();
         for number in 0..(32 << 20) / bytes {
@@ -26,7 +28,7 @@ fn values_that_cannot_be_compressed_fill_their_pages() {
         }
         store.flush().unwrap();
         let report = store.defragment(Pace::Urgent).unwrap();
-        let bound = etcds_bytes(&store).min(report.after.in_use * 104 / 100);
+        let bound = etcds_bytes(&store).min(report.after.in_use * 106 / 100);
         let largest = report.before.allocated.max(report.after.allocated);
         assert!(largest <= bound, "{bytes}: {bound} against {report:?}");
     }

@@ -22,9 +22,10 @@ type Block = &'static [u8];
 pub(super) const TABLE: TableDefinition<'static, Id, Block> = TableDefinition::new("records");
 
 /// A block is read whole for one value, and costs about 120 bytes: so small values get small pages and large values large ones.
-const PAGE_BYTES_MIN: usize = 8 << 10;
+const PAGE_BYTES_MIN: usize = 4 << 10;
 const PAGE_BYTES_MAX: usize = 64 << 10;
-const VALUES_PER_PAGE: usize = 4;
+/// A value takes at most this share of its page, up to the largest.
+const VALUE_PERCENT_MAX: usize = 28;
 /// What redb needs of a page beside the block and the key in its id: header, two lengths, the rest of the id.
 const LEAF_BYTES: usize = 4 + 8 + 5;
 
@@ -307,7 +308,7 @@ impl<'a> Packer<'a> {
         let key_len =
             u8::try_from(key.len()).map_err(|_| Fault::damaged(key, "its key is too long"))?;
         let wanted =
-            ((offset + left.len()) * VALUES_PER_PAGE).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
+            ((offset + left.len()) * 100 / VALUE_PERCENT_MAX).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
         while !left.is_empty() {
             let block = &mut self.block;
             let filled = LEAF_BYTES + block.bytes.len();

@@ -123,11 +123,11 @@ fn a_file_without_a_tally_is_refused() {
 /// Each pair of it is as it was written, and so is their sum.
 #[test]
 fn pages_that_changed_places_are_found_by_a_scan() {
-    pages_change_places('l', 4096);
-    pages_change_places('k', 8192);
+    pages_change_places('l');
+    pages_change_places('k');
 }
 
-fn pages_change_places(table: char, page_bytes: usize) {
+fn pages_change_places(table: char) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x.redb");
     let engine = Redb::open(&path, CACHE).unwrap();
@@ -142,10 +142,10 @@ fn pages_change_places(table: char, page_bytes: usize) {
     let leaf_of = |bytes: &[u8], key: &[u8]| {
         let holds = |page: &[u8], words: &[u8]| page.windows(words.len()).any(|it| it == words);
         let is_it = |page: &&[u8]| holds(page, key) && holds(page, &[b'v'; 900]);
-        let pages = bytes[4096..].chunks(page_bytes).enumerate();
+        let pages = bytes.chunks(4096).enumerate();
         let found = pages
             .filter(|(_, page)| is_it(page))
-            .map(|(at, _)| 4096 + at * page_bytes);
+            .map(|(at, _)| at * 4096);
         found.collect::<Vec<_>>()
     };
     let [low, high] = [5, 47].map(|n| leaf_of(&bytes, format!("{table}{n:03}").as_bytes()));
@@ -153,7 +153,7 @@ fn pages_change_places(table: char, page_bytes: usize) {
         panic!("{low:?} {high:?}");
     };
     let (front, back) = bytes.split_at_mut(high);
-    front[low..][..page_bytes].swap_with_slice(&mut back[..page_bytes]);
+    front[low..][..4096].swap_with_slice(&mut back[..4096]);
     fs::write(&path, &bytes).unwrap();
     let engine = Redb::open(&path, CACHE).unwrap();
     let scanned = engine.scan(b"k", b"m", usize::MAX);
