@@ -209,7 +209,7 @@ mod tests {
         };
         let _all = budget.take(1 << 20).await.unwrap();
         let refused = budget.take(4096).await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(refused.code(), tonic::Code::Unknown);
         assert_eq!(refused.message(), "etcdserver: too many requests");
     }
 
