@@ -12,7 +12,7 @@ use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitOptions};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -193,8 +193,12 @@ impl Member {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().unwrap();
-        rustix::process::kill_process(rustix::process::Pid::from_child(child), signal).unwrap();
+        let pid = Pid::from_child(self.child.as_ref().unwrap());
+        rustix::process::kill_process(pid, signal).unwrap();
+        if signal == Signal::STOP {
+            // Its threads go on answering until the one that got the signal has a core.
+            rustix::process::waitpid(Some(pid), WaitOptions::UNTRACED).unwrap();
+        }
     }
 
     /// Waits for the process to end by itself.
