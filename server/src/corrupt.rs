@@ -386,7 +386,7 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
     let store = Arc::clone(store);
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
     match hashed {
-        Ok(Err(ReadError::Storage(error))) => crate::node::stop_on_damage(&error),
+        Ok(Err(ReadError::Storage(error))) => crate::fatal::stop_on_damage(&error),
         Ok(hashed) => hashed,
         // Only a panic ends it otherwise.
         Err(error) => std::panic::resume_unwind(error.into_panic()),

@@ -12,6 +12,7 @@ pub mod config;
 pub mod corrupt;
 pub mod data_dir;
 pub mod defrag;
+pub mod fatal;
 pub mod gateway;
 pub mod gather;
 pub mod health;

@@ -38,9 +38,9 @@ use crate::serve::{Connections, Listener, Routes, Served};
 use crate::spans::Exporting;
 use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
-use crate::version::Version;
+use crate::version::{self, TooOld, Version};
 use crate::watch::{Hub, WatchMetrics};
-use crate::{compactor, corrupt, logging, metrics, unenforced_auth, version};
+use crate::{compactor, corrupt, logging, metrics, unenforced_auth};
 
 /// How long open requests may go on once the member stops.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -77,10 +77,8 @@ pub enum StartError {
     Tracing(String),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error(
-        "invalid downgrade; server version is lower than determined cluster version (current-server-version {own}, determined-cluster-version {determined})"
-    )]
-    TooOld { own: Version, determined: Version },
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
     #[error("checkInitialHashKV failed: {0}")]
     Corrupt(String),
     #[error("stopped while starting: {0}")]
@@ -712,10 +710,7 @@ impl Parts {
             .version_parsed()
             .filter(|known| *known > Version::own())
         {
-            return Err(StartError::TooOld {
-                own: Version::own(),
-                determined,
-            });
+            return Err(TooOld(determined).into());
         }
         let watch_metrics = WatchMetrics::default();
         metrics::register(|registry| watch_metrics.register(registry));
@@ -811,17 +806,4 @@ fn decode<M: Message + Default>(store: &Store, table: Table) -> Result<Vec<M>, S
 
 fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
-}
-
-/// [`stop_on_damage`], unless the store is only being closed, or stops already because of another error.
-pub fn stop_if_damaged(error: &StorageError) {
-    if !matches!(error, StorageError::Stopped { .. }) {
-        stop_on_damage(error);
-    }
-}
-
-/// The disk cannot be trusted any more: say so, and end the process before anything is acknowledged on top of it.
-pub fn stop_on_damage(error: &StorageError) -> ! {
-    tracing::error!(error = %error, "storage failed; stopping this member");
-    std::process::exit(1);
 }

@@ -14,11 +14,9 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use ballast_api::ballastpeerpb as peerpb;
-use ballast_api::{API_VERSION, etcdserverpb as pb, membershippb};
+use ballast_api::{API_VERSION, ballastpeerpb as peerpb, etcdserverpb as pb, membershippb};
 use tokio_util::sync::CancellationToken;
 
-use crate::node::StartError;
 use crate::peer::Purpose;
 use crate::rpc::Context;
 
@@ -73,6 +71,15 @@ impl Version {
         format!("{}.{}", self.major, self.minor)
     }
 }
+
+/// The cluster version, held here, is higher than this build's. The text is etcd's.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "invalid downgrade; server version is lower than determined cluster version \
+     (current-server-version {own}, determined-cluster-version {0})",
+    own = Version::own()
+)]
+pub struct TooOld(pub Version);
 
 /// Cuts off the pre-release or build label that follows `mark`. None when the label is malformed.
 fn without_label(text: &str, mark: char) -> Option<&str> {
@@ -231,14 +238,6 @@ pub async fn set_downgrade(
         ..Default::default()
     };
     context.raft.propose(request).await.map(|_| ())
-}
-
-/// The cluster has a version that this build does not speak.
-pub fn stop_as_too_old(determined: Version) -> ! {
-    let own = Version::own();
-    let error = StartError::TooOld { own, determined };
-    tracing::error!(%error, "stopping this member");
-    std::process::exit(1);
 }
 
 #[cfg(test)]

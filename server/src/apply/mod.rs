@@ -152,7 +152,7 @@ impl Apply for Applier {
         let result = match self.run(&mut txn, request) {
             Ok(answer) => Ok(answer),
             Err(Failure::Refused(refusal)) => Err(refusal),
-            Err(Failure::Fatal(error)) => crate::node::stop_on_damage(&error),
+            Err(Failure::Fatal(error)) => crate::fatal::stop_on_damage(&error),
             Err(Failure::TooLarge { .. }) => {
                 unreachable!("what is applied reads without a bound")
             }

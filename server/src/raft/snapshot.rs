@@ -156,7 +156,7 @@ pub(crate) fn parts(
         if let Err(error) = read {
             tracing::error!(%error, "cannot make a snapshot for another member");
             // The other side finds it too short.
-            crate::node::stop_if_damaged(&error);
+            crate::fatal::stop_if_damaged(&error);
         }
     });
     parts

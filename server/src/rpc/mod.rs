@@ -227,7 +227,7 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => crate::node::stop_on_damage(&error),
+        Ok(Err(error)) => crate::fatal::stop_on_damage(&error),
         Err(_) => Err(Error::Stopped.into()),
     }
 }

@@ -56,7 +56,7 @@ pub fn from_mvcc(error: MvccError) -> Status {
 pub fn from_read(error: ReadError) -> Status {
     match error {
         ReadError::Mvcc(error) => from_mvcc(error),
-        ReadError::Storage(error) => crate::node::stop_on_damage(&error),
+        ReadError::Storage(error) => crate::fatal::stop_on_damage(&error),
         ReadError::TooLarge { .. } => Error::RequestTooManyRequests.into(),
     }
 }
@@ -64,7 +64,7 @@ pub fn from_read(error: ReadError) -> Status {
 pub fn from_failure(error: Failure) -> Status {
     match error {
         Failure::Refused(error) => from_apply(&error),
-        Failure::Fatal(error) => crate::node::stop_on_damage(&error),
+        Failure::Fatal(error) => crate::fatal::stop_on_damage(&error),
         Failure::TooLarge { .. } => Error::RequestTooManyRequests.into(),
     }
 }

@@ -69,7 +69,7 @@ impl Hub {
             Err(ReadError::Mvcc(MvccError::Compacted { .. })) => return true,
             Err(ReadError::Storage(error)) => {
                 tracing::error!(%error, from, "cannot read history for watchers");
-                crate::node::stop_if_damaged(&error);
+                crate::fatal::stop_if_damaged(&error);
                 return false;
             }
             Err(error @ (ReadError::Mvcc(_) | ReadError::TooLarge { .. })) => {
