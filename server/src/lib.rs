@@ -7,6 +7,7 @@ pub mod bootstrap;
 pub mod cli;
 pub mod clock;
 pub mod cluster;
+pub mod command;
 pub mod compactor;
 pub mod config;
 pub mod corrupt;

@@ -11,6 +11,8 @@ use ballast_api::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 
+use crate::command::Kind;
+
 /// Bytes of a description; what is longer ends in dots.
 pub const DESCRIPTION_BYTES_MAX: usize = 4096;
 
@@ -72,54 +74,36 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
         if let Some(header) = &request.header {
             out.add(format_args!("header:<ID:{} > ", header.id));
         }
-        if let Some(request) = &request.put {
-            nest(out, "put", |out| add_put(out, request));
-        }
-        if let Some(request) = &request.txn {
-            nest(out, "txn", |out| add_txn(out, request));
-        }
-        if let Some(request) = &request.delete_range {
-            nest(out, "delete_range", |out| add_delete(out, request));
-        }
-        if let Some(request) = &request.compaction {
-            nest(out, "compaction", |out| {
-                out.field("revision", request.revision);
-                out.flag("physical", request.physical);
-            });
-        }
-        if let Some(request) = &request.lease_grant {
-            out.add(format_args!(
+        let kind = Kind::of(request);
+        match kind {
+            Kind::Put(put) => nest(out, "put", |out| add_put(out, put)),
+            Kind::Txn(txn) => nest(out, "txn", |out| add_txn(out, txn)),
+            Kind::DeleteRange(delete) => nest(out, "delete_range", |out| add_delete(out, delete)),
+            Kind::Compaction(compaction) => nest(out, "compaction", |out| {
+                out.field("revision", compaction.revision);
+                out.flag("physical", compaction.physical);
+            }),
+            Kind::LeaseGrant(grant) => out.add(format_args!(
                 "lease_grant:<ttl:{}-second id:{:016x}>",
-                request.ttl, request.id
-            ));
-        }
-        if let Some(request) = &request.lease_revoke {
-            out.add(format_args!("lease_revoke:<id:{:016x}>", request.id));
-        }
-        if let Some(request) = &request.lease_checkpoint {
-            out.add(format_args!(
+                grant.ttl, grant.id
+            )),
+            Kind::LeaseRevoke(revoke) => {
+                out.add(format_args!("lease_revoke:<id:{:016x}>", revoke.id));
+            }
+            Kind::LeaseCheckpoint(batch) => out.add(format_args!(
                 "lease_checkpoint:<count:{}>",
-                request.checkpoints.len()
-            ));
-        }
-        // The rest has neither keys nor values, and its kind says enough.
-        if !has_known_kind(request) {
-            out.add(format_args!(
-                "{}:<>",
-                crate::metrics::Op::of(request).name()
-            ));
+                batch.checkpoints.len()
+            )),
+            // These name no keys, and an auth command may hold a password.
+            Kind::Alarm(_)
+            | Kind::MemberAttributes(_)
+            | Kind::ClusterVersion(_)
+            | Kind::Downgrade(_)
+            | Kind::DowngradeVersionTest
+            | Kind::Auth
+            | Kind::Unknown => out.add(format_args!("{}:<>", kind.op().name())),
         }
     })
-}
-
-fn has_known_kind(request: &pb::InternalRaftRequest) -> bool {
-    request.put.is_some()
-        || request.txn.is_some()
-        || request.delete_range.is_some()
-        || request.compaction.is_some()
-        || request.lease_grant.is_some()
-        || request.lease_revoke.is_some()
-        || request.lease_checkpoint.is_some()
 }
 
 pub fn range(request: &pb::RangeRequest) -> String {

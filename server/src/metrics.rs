@@ -35,7 +35,6 @@ use crate::logging::Limit;
 use crate::raft::node::ApplyObserver;
 use crate::rpc::Context;
 use grpc::{Kind, Method};
-pub use timed::Op;
 
 /// Lines about slow applies, so many a second.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 20;
@@ -415,7 +414,7 @@ impl ApplyObserver for ApplyMetrics {
             applied.result,
             Ok(_) | Err(ApplyError::Mvcc(MvccError::Compacted { .. }))
         );
-        timed::applied(Op::of(request), success, took);
+        timed::applied(crate::command::Kind::of(request).op(), success, took);
         if took > self.slow_after {
             let content = crate::loggable::proposal(request);
             let response = applied

@@ -21,6 +21,8 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
 use pb::request_op::Request;
 
+use crate::command::Kind;
+
 /// Of so many calls without a parent all are traced.
 pub const SAMPLING_RATE_MAX: i64 = 1_000_000;
 /// What the end of the process waits for the collector.
@@ -210,35 +212,39 @@ pub fn lease_renew(id: i64) -> Description {
 }
 
 pub fn proposal(request: &pb::InternalRaftRequest) -> Description {
-    if let Some(put) = &request.put {
-        return ("put", vec![bytes("key", &put.key)]);
+    let kind = Kind::of(request);
+    match kind {
+        Kind::Put(put) => ("put", vec![bytes("key", &put.key)]),
+        Kind::DeleteRange(delete) => {
+            let attributes = vec![
+                bytes("range_begin", &delete.key),
+                bytes("range_end", &delete.range_end),
+            ];
+            ("delete_range", attributes)
+        }
+        Kind::Txn(request) => txn(request, false),
+        Kind::Compaction(compaction) => {
+            let attributes = vec![
+                KeyValue::new("is_physical", compaction.physical),
+                KeyValue::new("rev", compaction.revision),
+            ];
+            ("compact", attributes)
+        }
+        Kind::LeaseGrant(grant) => {
+            let attributes = vec![
+                KeyValue::new("id", grant.id),
+                KeyValue::new("ttl", grant.ttl),
+            ];
+            ("lease_grant", attributes)
+        }
+        Kind::LeaseRevoke(revoke) => ("lease_revoke", vec![KeyValue::new("id", revoke.id)]),
+        Kind::LeaseCheckpoint(_)
+        | Kind::Alarm(_)
+        | Kind::MemberAttributes(_)
+        | Kind::ClusterVersion(_)
+        | Kind::Downgrade(_)
+        | Kind::DowngradeVersionTest
+        | Kind::Auth
+        | Kind::Unknown => (kind.op().name(), Vec::new()),
     }
-    if let Some(delete) = &request.delete_range {
-        let attributes = vec![
-            bytes("range_begin", &delete.key),
-            bytes("range_end", &delete.range_end),
-        ];
-        return ("delete_range", attributes);
-    }
-    if let Some(request) = &request.txn {
-        return txn(request, false);
-    }
-    if let Some(compaction) = &request.compaction {
-        let attributes = vec![
-            KeyValue::new("is_physical", compaction.physical),
-            KeyValue::new("rev", compaction.revision),
-        ];
-        return ("compact", attributes);
-    }
-    if let Some(grant) = &request.lease_grant {
-        let attributes = vec![
-            KeyValue::new("id", grant.id),
-            KeyValue::new("ttl", grant.ttl),
-        ];
-        return ("lease_grant", attributes);
-    }
-    if let Some(revoke) = &request.lease_revoke {
-        return ("lease_revoke", vec![KeyValue::new("id", revoke.id)]);
-    }
-    (crate::metrics::Op::of(request).name(), Vec::new())
 }

@@ -7,7 +7,6 @@
 
 pub mod alarm;
 mod cluster;
-mod kind;
 mod kv;
 mod lease;
 pub mod quota;
@@ -22,12 +21,11 @@ use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
 
-pub use alarm::Alarms;
-pub(crate) use kind::Kind;
-
 use crate::cluster::Cluster;
+use crate::command::Kind;
 use crate::lease::Lessor;
 use crate::watch::Hub;
+pub use alarm::Alarms;
 
 /// What the Raft layer calls for each committed entry, in log order, from one thread at a time.
 pub trait Apply: Send + Sync + std::fmt::Debug {
@@ -192,8 +190,9 @@ impl Applier {
         txn: &mut WriteTxn<'_>,
         request: &pb::InternalRaftRequest,
     ) -> Result<Answer, Failure> {
-        quota::check_alarms(&self.alarms, request)?;
-        Ok(match Kind::of(request) {
+        let kind = Kind::of(request);
+        quota::check_alarms(&self.alarms, kind)?;
+        Ok(match kind {
             Kind::Put(put) => {
                 if put.lease != 0 || put.ignore_value || put.ignore_lease {
                     kv::check_put(&self.store.view(), &self.lessor, put)?;

@@ -9,6 +9,7 @@ use ballast_api::etcdserverpb as pb;
 use pb::request_op::Request;
 
 use super::{Alarms, ApplyError};
+use crate::command::Kind;
 
 /// etcd's estimate for a key's metadata.
 const KEY_OVERHEAD_BYTES: u64 = 256;
@@ -34,29 +35,30 @@ fn ops_cost(ops: &[pb::RequestOp]) -> u64 {
         .sum()
 }
 
-/// Refuses what an active alarm forbids.
-pub fn check_alarms(alarms: &Alarms, request: &pb::InternalRaftRequest) -> Result<(), ApplyError> {
+/// Refuses a command that an active alarm forbids.
+pub fn check_alarms(alarms: &Alarms, kind: Kind<'_>) -> Result<(), ApplyError> {
+    let out_of_space = match kind {
+        Kind::Put(_) | Kind::LeaseGrant(_) => alarms.no_space(),
+        Kind::Txn(txn) => alarms.no_space() && txn_cost(txn) > 0,
+        // These free space, so only CORRUPT stops them.
+        Kind::DeleteRange(_) | Kind::Compaction(_) | Kind::LeaseRevoke(_) => false,
+        // These touch no keys, and an alarm must not prevent its own removal.
+        Kind::LeaseCheckpoint(_)
+        | Kind::Alarm(_)
+        | Kind::MemberAttributes(_)
+        | Kind::ClusterVersion(_)
+        | Kind::Downgrade(_)
+        | Kind::DowngradeVersionTest
+        | Kind::Auth
+        | Kind::Unknown => return Ok(()),
+    };
     if alarms.corrupt() {
-        let refused = request.put.is_some()
-            || request.range.is_some()
-            || request.delete_range.is_some()
-            || request.txn.is_some()
-            || request.compaction.is_some()
-            || request.lease_grant.is_some()
-            || request.lease_revoke.is_some();
-        if refused {
-            return Err(ApplyError::Corrupt);
-        }
+        Err(ApplyError::Corrupt)
+    } else if out_of_space {
+        Err(ApplyError::NoSpace)
+    } else {
+        Ok(())
     }
-    if alarms.no_space() {
-        let refused = request.put.is_some()
-            || request.lease_grant.is_some()
-            || request.txn.as_ref().is_some_and(|txn| txn_cost(txn) > 0);
-        if refused {
-            return Err(ApplyError::NoSpace);
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -5,78 +5,11 @@
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
-use ballast_api::etcdserverpb::InternalRaftRequest;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, exponential_buckets};
 
-/// Kinds of requests, under etcd's names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
-    Range,
-    ReadonlyTxn,
-    Put,
-    DeleteRange,
-    Txn,
-    Compaction,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseCheckpoint,
-    Alarm,
-    ClusterVersionSet,
-    ClusterMemberAttrSet,
-    DowngradeVersionTest,
-    Unknown,
-}
+use crate::command::Op;
 
 const OPS: usize = Op::Unknown as usize + 1;
-
-impl Op {
-    pub fn of(request: &InternalRaftRequest) -> Self {
-        if request.put.is_some() {
-            Op::Put
-        } else if request.txn.is_some() {
-            Op::Txn
-        } else if request.delete_range.is_some() {
-            Op::DeleteRange
-        } else if request.compaction.is_some() {
-            Op::Compaction
-        } else if request.lease_grant.is_some() {
-            Op::LeaseGrant
-        } else if request.lease_revoke.is_some() {
-            Op::LeaseRevoke
-        } else if request.lease_checkpoint.is_some() {
-            Op::LeaseCheckpoint
-        } else if request.alarm.is_some() {
-            Op::Alarm
-        } else if request.cluster_version_set.is_some() {
-            Op::ClusterVersionSet
-        } else if request.cluster_member_attr_set.is_some() {
-            Op::ClusterMemberAttrSet
-        } else if request.downgrade_version_test.is_some() {
-            Op::DowngradeVersionTest
-        } else {
-            Op::Unknown
-        }
-    }
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Op::Range => "Range",
-            Op::ReadonlyTxn => "ReadonlyTxn",
-            Op::Put => "Put",
-            Op::DeleteRange => "DeleteRange",
-            Op::Txn => "Txn",
-            Op::Compaction => "Compaction",
-            Op::LeaseGrant => "LeaseGrant",
-            Op::LeaseRevoke => "LeaseRevoke",
-            Op::LeaseCheckpoint => "LeaseCheckpoint",
-            Op::Alarm => "Alarm",
-            Op::ClusterVersionSet => "ClusterVersionSet",
-            Op::ClusterMemberAttrSet => "ClusterMemberAttrSet",
-            Op::DowngradeVersionTest => "DowngradeVersionTest",
-            Op::Unknown => "unknown",
-        }
-    }
-}
 
 /// A histogram for each kind and outcome.
 struct ByOp {

@@ -32,7 +32,8 @@ use openraft::{EntryPayload, Membership, StoredMembership, alias};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::apply::{Applied, Kind};
+use crate::apply::Applied;
+use crate::command::Kind;
 
 openraft::declare_raft_types!(
     /// The library's types, filled in.

@@ -21,9 +21,9 @@ use super::call::{self, Stats};
 use super::{Context, check, quota, status};
 use crate::apply::{self, Answer, Failure, quota as cost};
 use crate::clock::Clock;
-use crate::loggable;
-use crate::metrics::{Op, RANGES, timed};
-use crate::spans;
+use crate::command::Op;
+use crate::metrics::{RANGES, timed};
+use crate::{loggable, spans};
 
 /// A range that may touch more keys than this leaves the worker to a thread of its own.
 const INLINE_KEYS_MAX: i64 = 256;

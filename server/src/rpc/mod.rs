@@ -45,13 +45,13 @@ use tonic::Status;
 use crate::apply::{Alarms, Answer, Applied};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
+use crate::command::{Kind, Op};
 use crate::defrag::Defragmenter;
 use crate::lease::Lessor;
-use crate::loggable;
-use crate::metrics::{self, Op, PROPOSALS_PENDING};
+use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::{ProposeError, RaftNode};
-use crate::spans;
 use crate::watch::Hub;
+use crate::{loggable, spans};
 use budget::Budget;
 use call::Stats;
 use header::Headers;
@@ -149,7 +149,7 @@ impl Context {
         let outcome = self.raft.propose(Arc::clone(&request)).await;
         PROPOSALS_PENDING.dec();
         let now = clock.now();
-        metrics::timed::requested(Op::of(&request), outcome.is_ok(), now - started);
+        metrics::timed::requested(Kind::of(&request).op(), outcome.is_ok(), now - started);
         call::with(|call| {
             call.note(now, || proposal_stats(&request, request_bytes, &outcome));
         });

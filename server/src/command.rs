@@ -1,13 +1,14 @@
-//! Finds the one command that a request holds.
+//! The one list of replicated commands: `Kind`, and the label that each has in metrics.
 //!
-//! Promises: the log's decoder and `apply` both ask here, so a command is either applied or refused when it is read. A new
-//! field of `InternalRaftRequest` does not compile until it is listed below.
+//! The log's decoder, apply, the alarms, metrics, logs and spans all match on `Kind` without a
+//! wildcard. A new field of `InternalRaftRequest` does not compile until it is listed here, and a new
+//! variant does not compile until each of them handles it.
 
 use ballast_api::{etcdserverpb as pb, membershippb};
 
 /// A command of the log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind<'a> {
+pub enum Kind<'a> {
     Put(&'a pb::PutRequest),
     Txn(&'a pb::TxnRequest),
     DeleteRange(&'a pb::DeleteRangeRequest),
@@ -28,7 +29,7 @@ pub(crate) enum Kind<'a> {
 }
 
 impl<'a> Kind<'a> {
-    pub(crate) fn of(request: &'a pb::InternalRaftRequest) -> Self {
+    pub fn of(request: &'a pb::InternalRaftRequest) -> Self {
         let pb::InternalRaftRequest {
             header: _,
             id: _,
@@ -103,5 +104,80 @@ impl<'a> Kind<'a> {
             (Some(only), None) => *only,
             _ => Self::Unknown,
         }
+    }
+
+    /// The label of this command in metrics, logs and spans.
+    pub const fn op(self) -> Op {
+        match self {
+            Self::Put(_) => Op::Put,
+            Self::Txn(_) => Op::Txn,
+            Self::DeleteRange(_) => Op::DeleteRange,
+            Self::Compaction(_) => Op::Compaction,
+            Self::LeaseGrant(_) => Op::LeaseGrant,
+            Self::LeaseRevoke(_) => Op::LeaseRevoke,
+            Self::LeaseCheckpoint(_) => Op::LeaseCheckpoint,
+            Self::Alarm(_) => Op::Alarm,
+            Self::MemberAttributes(_) => Op::ClusterMemberAttrSet,
+            Self::ClusterVersion(_) => Op::ClusterVersionSet,
+            Self::Downgrade(_) => Op::DowngradeInfoSet,
+            Self::DowngradeVersionTest => Op::DowngradeVersionTest,
+            Self::Auth | Self::Unknown => Op::Unknown,
+        }
+    }
+}
+
+/// Kinds of requests, under etcd's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Op {
+    Range,
+    ReadonlyTxn,
+    Put,
+    DeleteRange,
+    Txn,
+    Compaction,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseCheckpoint,
+    Alarm,
+    ClusterVersionSet,
+    ClusterMemberAttrSet,
+    DowngradeInfoSet,
+    DowngradeVersionTest,
+    Unknown,
+}
+
+impl Op {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Op::Range => "Range",
+            Op::ReadonlyTxn => "ReadonlyTxn",
+            Op::Put => "Put",
+            Op::DeleteRange => "DeleteRange",
+            Op::Txn => "Txn",
+            Op::Compaction => "Compaction",
+            Op::LeaseGrant => "LeaseGrant",
+            Op::LeaseRevoke => "LeaseRevoke",
+            Op::LeaseCheckpoint => "LeaseCheckpoint",
+            Op::Alarm => "Alarm",
+            Op::ClusterVersionSet => "ClusterVersionSet",
+            Op::ClusterMemberAttrSet => "ClusterMemberAttrSet",
+            Op::DowngradeInfoSet => "DowngradeInfoSet",
+            Op::DowngradeVersionTest => "DowngradeVersionTest",
+            Op::Unknown => "unknown",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_downgrade_is_counted_under_the_name_that_etcd_gives_it() {
+        let request = pb::InternalRaftRequest {
+            downgrade_info_set: Some(membershippb::DowngradeInfoSetRequest::default()),
+            ..Default::default()
+        };
+        assert_eq!(Kind::of(&request).op().name(), "DowngradeInfoSet");
     }
 }
