@@ -26,7 +26,7 @@ use ballast_storage::backend::Kind;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::corrupt::Checks;
-use crate::health::HttpAccess;
+use crate::http::HttpAccess;
 use crate::logging::{self, LogFormat, Rotation, Target};
 use crate::rpc::mux::GRPC_OVERHEAD_BYTES;
 use crate::rpc::watch::WatchConfig;

@@ -16,7 +16,7 @@ pub mod defrag;
 pub mod fatal;
 pub mod gateway;
 pub mod gather;
-pub mod health;
+pub mod http;
 pub mod lease;
 pub mod loggable;
 pub mod logging;

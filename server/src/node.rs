@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::config::urls::{Endpoint, Url};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause, Defragmenter};
-use crate::health::{Endpoints, Http};
+use crate::http::{Endpoints, Http};
 use crate::lease::{Lessor, expiry};
 use crate::peer::identity::Whose;
 use crate::peer::{Dial, Peers, Purpose, probe};

@@ -9,9 +9,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
-use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb as pb;
+use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::{FutureExt, Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{Request as HttpRequest, Response as HttpResponse};
@@ -23,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
 use super::{Context, lease, members};
-use crate::health::{Endpoints, Http};
+use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{self, Whose};
 use crate::raft::snapshot;

@@ -18,7 +18,7 @@ use tower::Service;
 use crate::config::Config;
 use crate::config::urls::Url;
 use crate::gateway::{self, Gateway, websocket};
-use crate::health::{Endpoints, Http};
+use crate::http::{Endpoints, Http};
 use crate::rpc::Context;
 use crate::rpc::call::Handling;
 use crate::rpc::mux::{Mux, Remote, RequestBody};

@@ -1,0 +1,99 @@
+//! Applies `--host-whitelist` and `--cors` to HTTP requests on client URLs.
+//!
+//! etcd: the access controller in server/embed/serve.go.
+
+use http::{Method, Request, Response, StatusCode, header};
+use tonic::body::Body;
+
+use super::{Http, HttpAccess, Reply, text};
+
+impl Http {
+    /// Lets `answer` reply on a client URL: without TLS only under known host names, and with the headers of CORS.
+    pub async fn guard<B, F: Future<Output = Reply>>(
+        &self,
+        request: Request<B>,
+        secure: bool,
+        answer: impl FnOnce(Request<B>) -> F,
+    ) -> Reply {
+        let host = host_name(&request);
+        if !secure && !HttpAccess::allows(&self.access.hosts, &host) {
+            tracing::warn!(%host, "rejecting HTTP request to prevent DNS rebinding attacks");
+            return text(StatusCode::MISDIRECTED_REQUEST, unknown_host(&host));
+        }
+        let origin = self.allowed_origin(&request);
+        let mut reply = if request.method() == Method::OPTIONS {
+            Response::new(Body::default())
+        } else {
+            answer(request).await
+        };
+        if let Some(origin) = origin {
+            let headers = reply.headers_mut();
+            for (name, value) in [
+                (
+                    header::ACCESS_CONTROL_ALLOW_METHODS,
+                    "POST, GET, OPTIONS, PUT, DELETE",
+                ),
+                (
+                    header::ACCESS_CONTROL_ALLOW_HEADERS,
+                    "accept, content-type, authorization",
+                ),
+            ] {
+                headers.insert(name, header::HeaderValue::from_static(value));
+            }
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        }
+        reply
+    }
+
+    /// What is told to a browser about the page that asks.
+    pub fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
+        if HttpAccess::allows(&self.access.origins, "*") {
+            return Some(header::HeaderValue::from_static("*"));
+        }
+        let origin = request.headers().get(header::ORIGIN)?;
+        HttpAccess::allows(&self.access.origins, origin.to_str().ok()?).then(|| origin.clone())
+    }
+}
+
+/// The name under which this server is asked, without a port and a v6 address's brackets.
+fn host_name<B>(request: &Request<B>) -> String {
+    let header = request.headers().get(header::HOST);
+    let host = match header.and_then(|host| host.to_str().ok()) {
+        Some(host) => host,
+        // HTTP/2 names it in the request itself.
+        None => request.uri().authority().map_or("", |host| host.as_str()),
+    };
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
+    name.trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned()
+}
+
+/// How to be let in, for people.
+fn unknown_host(host: &str) -> String {
+    format!(
+        "\nThis server received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of the following options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname you want to use to the whitelist in settings.\n  - e.g. --host-whitelist {host:?}\n\nThis requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_are_names_without_ports() {
+        for (host, expected) in [
+            ("example.com:2379", "example.com"),
+            ("example.com", "example.com"),
+            ("127.0.0.1:80", "127.0.0.1"),
+            ("[::1]:2379", "::1"),
+            ("[::1]", "::1"),
+        ] {
+            let request = Request::get("/").header(header::HOST, host).body(());
+            assert_eq!(host_name(&request.unwrap()), expected, "{host}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Answers /health, /livez and /readyz.
+//!
+//! etcd: server/etcdserver/api/etcdhttp/health.go.
+
+use std::fmt::Write;
+
+use ballast_api::etcdserverpb as pb;
+use bytes::Bytes;
+use http::StatusCode;
+
+use super::{Http, Reply, not_found, text};
+use crate::metrics;
+
+/// Each check of /livez and /readyz, in the order in which they are told.
+pub(super) const LIVEZ: [Check; 1] = [Check::SerializableRead];
+
+pub(super) const READYZ: [Check; 5] = [
+    Check::DataCorruption,
+    Check::Disk,
+    Check::LinearizableRead,
+    Check::NonLearner,
+    Check::SerializableRead,
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Check {
+    DataCorruption,
+    Disk,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+impl Check {
+    const fn name(self) -> &'static str {
+        match self {
+            Check::DataCorruption => "data_corruption",
+            Check::Disk => "disk",
+            Check::SerializableRead => "serializable_read",
+            Check::LinearizableRead => "linearizable_read",
+            Check::NonLearner => "non_learner",
+        }
+    }
+}
+
+/// The query parameters that any endpoint knows.
+#[derive(Debug, Default)]
+pub(super) struct Query {
+    excluded: Vec<String>,
+    serializable: bool,
+    verbose: bool,
+}
+
+impl Query {
+    pub(super) fn of(query: &str) -> Self {
+        let mut found = Query::default();
+        for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+            match name.as_ref() {
+                "exclude" if !value.is_empty() => found.excluded.push(value.into_owned()),
+                "serializable" => found.serializable = value == "true",
+                "verbose" => found.verbose = true,
+                _ => {}
+            }
+        }
+        found
+    }
+}
+
+impl Http {
+    pub(super) async fn health(&self, query: &Query) -> Reply {
+        let reason = self.unhealthy(query).await;
+        let body = serde_json::json!({
+            "health": if reason.is_empty() { "true" } else { "false" },
+            "reason": reason,
+        });
+        if reason.is_empty() {
+            metrics::HEALTH_SUCCESS.inc();
+            let mut reply = text(StatusCode::OK, body.to_string());
+            reply.headers_mut().remove("x-content-type-options");
+            return reply;
+        }
+        metrics::HEALTH_FAILURES.inc();
+        tracing::warn!(output = %body, "/health error");
+        text(StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n"))
+    }
+
+    pub(super) async fn checks(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {
+        let chosen: Vec<Check> = checks
+            .iter()
+            .copied()
+            .filter(|check| !query.excluded.iter().any(|name| name == check.name()))
+            .collect();
+        self.run(kind, &chosen, query).await
+    }
+
+    pub(super) async fn one_check(
+        &self,
+        kind: &str,
+        checks: &[Check],
+        name: &str,
+        query: &Query,
+    ) -> Reply {
+        match checks.iter().find(|check| check.name() == name) {
+            Some(check) => self.run(kind, &[*check], query).await,
+            None => not_found(),
+        }
+    }
+
+    /// Empty when all is well.
+    async fn unhealthy(&self, query: &Query) -> String {
+        for alarm in self.context.alarms.get(pb::AlarmType::None as i32) {
+            let name =
+                pb::AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name());
+            if !query.excluded.iter().any(|excluded| excluded == name) {
+                return format!("ALARM {name}");
+            }
+        }
+        if !query.serializable && self.context.raft.status().leader == 0 {
+            return "RAFT NO LEADER".to_owned();
+        }
+        match self.read(query.serializable).await {
+            Ok(()) => String::new(),
+            Err(why) => format!("RANGE ERROR:{why}"),
+        }
+    }
+
+    async fn read(&self, serializable: bool) -> Result<(), String> {
+        let request = pb::RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            keys_only: true,
+            limit: 1,
+            serializable,
+            ..Default::default()
+        };
+        match tokio::time::timeout(self.request_timeout, self.context.range(&request)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("etcdserver: request timed out".to_owned()),
+        }
+    }
+
+    async fn run(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {
+        let mut told = String::new();
+        let mut all_ok = true;
+        let fault = self.context.raft.disk_fault();
+        let disk = fault.map_or(Ok(()), |fault| Err(fault.to_string()));
+        for check in checks {
+            let outcome = match check {
+                Check::SerializableRead => self.read(true).await,
+                // The read would wait for the disk longer than a probe waits for the answer.
+                Check::LinearizableRead if checks.contains(&Check::Disk) && disk.is_err() => {
+                    Err("not tried".to_owned())
+                }
+                Check::LinearizableRead => self.read(false).await,
+                Check::Disk => disk.clone(),
+                Check::DataCorruption if self.context.alarms.corrupt() => {
+                    Err("alarm activated: CORRUPT".to_owned())
+                }
+                Check::NonLearner if self.context.raft.status().is_learner => {
+                    Err("not supported for learner".to_owned())
+                }
+                Check::DataCorruption | Check::NonLearner => Ok(()),
+            };
+            let name = check.name();
+            metrics::count_health_check(kind, name, outcome.is_ok());
+            // Writing to a string cannot fail.
+            let _ = match &outcome {
+                Ok(()) => writeln!(told, "[+]{name} ok"),
+                Err(why) => writeln!(told, "[-]{name} failed: {why}"),
+            };
+            all_ok &= outcome.is_ok();
+        }
+        if !all_ok {
+            tracing::error!(path = kind, reason = %told, "Health check error");
+            return text(StatusCode::SERVICE_UNAVAILABLE, format!("{told}\n"));
+        }
+        if !query.verbose {
+            told.clear();
+        }
+        told.push_str("ok\n");
+        text(StatusCode::OK, told)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_query_is_read_as_etcd_reads_it() {
+        let query = Query::of("exclude=NOSPACE&exclude=CORRUPT&exclude=&serializable=true&verbose");
+        assert_eq!(query.excluded, ["NOSPACE", "CORRUPT"]);
+        assert!(query.serializable && query.verbose);
+        assert!(!Query::of("serializable=1").serializable);
+    }
+}

@@ -1,0 +1,286 @@
+//! Routes plain HTTP requests: health checks, metrics, version, members and the log level.
+//!
+//! etcd: server/etcdserver/api/etcdhttp.
+
+mod access;
+mod health;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::{API_VERSION, etcdserverpb as pb};
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use tonic::body::Body;
+use tracing_subscriber::filter::LevelFilter;
+
+use crate::rpc::Context;
+use crate::{logging, metrics};
+use health::{LIVEZ, Query, READYZ};
+
+/// Which endpoints a listener has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Endpoints {
+    /// `--listen-client-urls`, `--listen-client-http-urls`.
+    Client,
+    /// `--listen-metrics-urls`: metrics and health.
+    Metrics,
+    /// `--listen-peer-urls`: who is in the cluster, and which version runs.
+    Peer,
+}
+
+/// `--cors` and `--host-whitelist`: which pages of other sites a browser lets read answers, and under which names this server
+/// may be asked without TLS.
+#[derive(Clone, Debug)]
+pub struct HttpAccess {
+    origins: Vec<String>,
+    hosts: Vec<String>,
+}
+
+impl HttpAccess {
+    /// Of comma-separated texts; an empty one allows all, as `*` does.
+    pub fn new(origins: &str, hosts: &str) -> Self {
+        let list = |text: &str| -> Vec<String> {
+            text.split(',')
+                .map(str::trim)
+                .filter(|item| !item.is_empty())
+                .map(str::to_owned)
+                .collect()
+        };
+        Self {
+            origins: list(origins),
+            hosts: list(hosts),
+        }
+    }
+
+    fn allows(list: &[String], item: &str) -> bool {
+        list.is_empty() || list.iter().any(|allowed| allowed == "*" || allowed == item)
+    }
+}
+
+/// Bytes of a request for another level of the log.
+const LEVEL_BYTES_MAX: usize = 1024;
+
+/// The HTTP endpoints.
+#[derive(Debug)]
+pub struct Http {
+    context: Arc<Context>,
+    /// How long a health check waits for its read: a request's own timeout.
+    request_timeout: Duration,
+    access: HttpAccess,
+}
+
+type Reply = Response<Body>;
+
+impl Http {
+    pub fn new(context: Arc<Context>, request_timeout: Duration, access: HttpAccess) -> Self {
+        Self {
+            context,
+            request_timeout,
+            access,
+        }
+    }
+
+    /// Answers with the endpoints there are.
+    pub async fn serve<B>(&self, request: Request<B>, endpoints: Endpoints) -> Reply {
+        let path = request.uri().path();
+        let query = Query::of(request.uri().query().unwrap_or_default());
+        let health = matches!(path, "/health" | "/metrics")
+            || path.starts_with("/livez")
+            || path.starts_with("/readyz");
+        let known = match endpoints {
+            Endpoints::Client if path == "/debug/requests" => {
+                logging::level() >= LevelFilter::DEBUG
+            }
+            Endpoints::Client => health || matches!(path, "/version" | "/debug/vars"),
+            Endpoints::Metrics => health,
+            Endpoints::Peer => matches!(path, "/version" | "/members"),
+        };
+        if !known {
+            return not_found();
+        }
+        let any_method = matches!(path, "/metrics" | "/debug/requests");
+        if !any_method && request.method() != Method::GET {
+            let mut reply = text(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "Method Not Allowed\n".to_owned(),
+            );
+            reply
+                .headers_mut()
+                .insert(header::ALLOW, header::HeaderValue::from_static("GET"));
+            return reply;
+        }
+        match path {
+            "/health" => self.health(&query).await,
+            "/version" => json(StatusCode::OK, self.version()),
+            "/members" => self.members(),
+            "/metrics" => {
+                let mut reply = text(StatusCode::OK, String::new());
+                *reply.body_mut() =
+                    Body::new(Full::new(Bytes::from(metrics::render(&self.context))));
+                reply
+            }
+            "/debug/requests" => text(StatusCode::OK, metrics::grpc::summary()),
+            "/debug/vars" => json(
+                StatusCode::OK,
+                format!("{{\"version\": \"{API_VERSION}\"}}\n"),
+            ),
+            "/livez" => self.checks("livez", &LIVEZ, &query).await,
+            "/readyz" => self.checks("readyz", &READYZ, &query).await,
+            _ => {
+                if let Some(name) = path.strip_prefix("/livez/") {
+                    return self.one_check("livez", &LIVEZ, name, &query).await;
+                }
+                if let Some(name) = path.strip_prefix("/readyz/") {
+                    return self.one_check("readyz", &READYZ, name, &query).await;
+                }
+                not_found()
+            }
+        }
+    }
+
+    /// The members in the form in which etcd's peers tell them to each other.
+    fn members(&self) -> Reply {
+        let cluster = &self.context.cluster;
+        let members: Vec<PeerMember> = cluster
+            .members()
+            .into_iter()
+            .map(PeerMember::from)
+            .collect();
+        let mut body = serde_json::to_string(&members).unwrap_or_default();
+        body.push('\n');
+        let mut reply = json(StatusCode::OK, body);
+        let id = format!("{:x}", cluster.cluster_id);
+        if let Ok(id) = header::HeaderValue::from_str(&id) {
+            reply.headers_mut().insert("x-etcd-cluster-id", id);
+        }
+        reply
+    }
+
+    /// What only operators may ask, and all the rest. The level of the log is read by GET and set by PUT, in the form that
+    /// etcd's logging library has for it: `{"level":"debug"}`.
+    pub async fn answer_operator<B>(&self, request: Request<B>) -> Reply
+    where
+        B: http_body::Body<Data = Bytes> + Send,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        if request.uri().path() != "/debug/log-level" {
+            return self.serve(request, Endpoints::Metrics).await;
+        }
+        if request.method() == Method::PUT {
+            let body = Limited::new(request.into_body(), LEVEL_BYTES_MAX);
+            let asked = match body.collect().await {
+                Ok(body) => parse_level(&body.to_bytes()),
+                Err(_) => None,
+            };
+            let Some(level) = asked else {
+                let why =
+                    r#"{"error":"the body must be {\"level\":\"debug\"}, info, warn or error"}"#;
+                return json(StatusCode::BAD_REQUEST, format!("{why}\n"));
+            };
+            logging::set_level(level);
+            tracing::info!(
+                level = logging::level_name(level),
+                "the log's level was set"
+            );
+        } else if request.method() != Method::GET {
+            return text(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "Method Not Allowed\n".to_owned(),
+            );
+        }
+        let level = logging::level_name(logging::level());
+        json(StatusCode::OK, format!("{{\"level\":\"{level}\"}}\n"))
+    }
+
+    fn version(&self) -> String {
+        let cluster = self
+            .context
+            .cluster
+            .version()
+            .unwrap_or_else(|| "not_decided".to_owned());
+        let own = env!("CARGO_PKG_VERSION");
+        let storage = self.context.cluster.storage_version();
+        let storage = if storage.is_empty() {
+            "unknown"
+        } else {
+            &storage
+        };
+        format!(
+            r#"{{"etcdserver":"{API_VERSION}","etcdcluster":"{cluster}","storage":"{storage}","ballast":"{own}"}}"#
+        )
+    }
+}
+
+/// A member as `/members` tells it.
+#[derive(Debug, serde::Serialize)]
+struct PeerMember {
+    id: u64,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
+    is_learner: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    name: String,
+    #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
+    client_urls: Vec<String>,
+}
+
+impl From<pb::Member> for PeerMember {
+    fn from(member: pb::Member) -> Self {
+        Self {
+            id: member.id,
+            peer_urls: member.peer_ur_ls,
+            is_learner: member.is_learner,
+            name: member.name,
+            client_urls: member.client_ur_ls,
+        }
+    }
+}
+
+fn not_found() -> Reply {
+    text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
+}
+
+fn parse_level(body: &[u8]) -> Option<LevelFilter> {
+    let asked: serde_json::Value = serde_json::from_slice(body).ok()?;
+    logging::level_of(asked.get("level")?.as_str()?)
+}
+
+fn text(status: StatusCode, body: String) -> Reply {
+    reply(status, "text/plain; charset=utf-8", body)
+}
+
+fn json(status: StatusCode, body: String) -> Reply {
+    reply(status, "application/json", body)
+}
+
+fn reply(status: StatusCode, content_type: &'static str, body: String) -> Reply {
+    let mut reply = Response::new(Body::new(Full::<Bytes>::from(body)));
+    *reply.status_mut() = status;
+    let headers = reply.headers_mut();
+    headers.insert(
+        header::CONTENT_TYPE,
+        header::HeaderValue::from_static(content_type),
+    );
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        header::HeaderValue::from_static("nosniff"),
+    );
+    reply
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_allows_what_it_names_and_an_empty_one_all() {
+        let access = HttpAccess::new("http://a,http://b", "");
+        assert!(HttpAccess::allows(&access.origins, "http://b"));
+        assert!(!HttpAccess::allows(&access.origins, "http://c"));
+        assert!(HttpAccess::allows(&access.hosts, "anything"));
+        assert!(HttpAccess::allows(&HttpAccess::new("*", "*").hosts, "x"));
+    }
+}
