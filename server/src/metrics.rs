@@ -16,24 +16,16 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use ballast_api::{API_VERSION, CLUSTER_VERSION, etcdserverpb as pb};
-use ballast_storage::MvccError;
-use ballast_storage::mvcc::RangeOptions;
+use ballast_api::{API_VERSION, CLUSTER_VERSION};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
-    Encoder, Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts,
+    Encoder, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts,
     Registry, TextEncoder, exponential_buckets,
 };
 
-use crate::apply::{Applied, ApplyError};
-use crate::clock::Clock;
-use crate::config::Config;
-use crate::config::gates::GATES;
 use crate::logging::Limit;
-use crate::raft::node::ApplyObserver;
-use crate::rpc::Context;
 use grpc::{Kind, Method};
 
 /// Lines about slow applies, so many a second.
@@ -55,7 +47,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
 });
 
 /// Registers a metric; a name is used once in this program.
-fn add(metric: impl Collector + 'static) {
+pub(crate) fn add(metric: impl Collector + 'static) {
     REGISTRY
         .register(Box::new(metric))
         .expect("each name is used once");
@@ -73,7 +65,7 @@ fn gauge(name: &str, help: &str) -> IntGauge {
     gauge
 }
 
-fn gauges_of(name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+pub(crate) fn gauges_of(name: &str, help: &str, labels: &[&str]) -> GaugeVec {
     let gauges = GaugeVec::new(Opts::new(name, help), labels).expect("names are constants");
     add(gauges.clone());
     gauges
@@ -166,7 +158,6 @@ static HEALTH_CHECKS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counters
 });
 static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::new);
-static STATE: LazyLock<State> = LazyLock::new(State::new);
 
 /// Requests by the version that the client says it has.
 struct Clients {
@@ -232,80 +223,6 @@ pub fn count_client(headers: &HeaderMap, method: Option<&Method>) {
     }
 }
 
-/// What is read off the state at each scrape.
-struct State {
-    has_leader: Gauge,
-    is_leader: Gauge,
-    is_learner: Gauge,
-    committed: Gauge,
-    applied: Gauge,
-    quota: Gauge,
-    size: Gauge,
-    size_in_use: Gauge,
-    revision: Gauge,
-    compact_revision: Gauge,
-    keys: Gauge,
-    alarms: GaugeVec,
-}
-
-impl State {
-    fn new() -> Self {
-        let gauge = |name: &str, help: &str| {
-            let gauge = Gauge::new(name, help).expect("names are constants");
-            add(gauge.clone());
-            gauge
-        };
-        Self {
-            alarms: gauges_of(
-                "etcd_debugging_server_alarms",
-                "Alarms for every member in cluster.",
-                &["server_id", "alarm_type"],
-            ),
-            has_leader: gauge(
-                "etcd_server_has_leader",
-                "Whether or not a leader exists. 1 is existence, 0 is not.",
-            ),
-            is_leader: gauge(
-                "etcd_server_is_leader",
-                "Whether or not this member is a leader. 1 if is, 0 otherwise.",
-            ),
-            is_learner: gauge(
-                "etcd_server_is_learner",
-                "Whether or not this member is a learner. 1 if is, 0 otherwise.",
-            ),
-            committed: gauge(
-                "etcd_server_proposals_committed_total",
-                "The total number of consensus proposals committed.",
-            ),
-            applied: gauge(
-                "etcd_server_proposals_applied_total",
-                "The total number of consensus proposals applied.",
-            ),
-            quota: gauge(
-                "etcd_server_quota_backend_bytes",
-                "Current backend storage quota size in bytes.",
-            ),
-            size: gauge(
-                "etcd_mvcc_db_total_size_in_bytes",
-                "Total size of the underlying database physically allocated in bytes.",
-            ),
-            size_in_use: gauge(
-                "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "Total size of the underlying database logically in use in bytes.",
-            ),
-            revision: gauge(
-                "etcd_debugging_mvcc_current_revision",
-                "The current revision of store.",
-            ),
-            compact_revision: gauge(
-                "etcd_debugging_mvcc_compact_revision",
-                "The revision of the last compaction in store.",
-            ),
-            keys: gauge("etcd_debugging_mvcc_keys_total", "Total number of keys."),
-        }
-    }
-}
-
 /// The cluster's version, without the patch, is `now` and no longer `before`.
 pub fn cluster_version(before: Option<&str>, now: &str) {
     if let Some(before) = before {
@@ -314,14 +231,22 @@ pub fn cluster_version(before: Option<&str>, now: &str) {
     CLUSTER_VERSIONS.with_label_values(&[now]).set(1.0);
 }
 
+/// One series of `etcd_server_feature_enabled`.
+#[derive(Clone, Copy, Debug)]
+pub struct GateState {
+    pub name: &'static str,
+    pub stage: &'static str,
+    pub enabled: bool,
+}
+
 /// Registers everything, so that a scrape shows counters that are still zero, and sets what never changes.
-pub fn start(member_id: u64, config: &Config) {
+pub fn start(member_id: u64, extensive: bool, feature_gates: &[GateState]) {
     touch_counters();
     touch_gauges();
     LazyLock::force(&LEASE_TTLS);
     LazyLock::force(&CLIENTS);
     LazyLock::force(&DEFRAGS);
-    grpc::start(config.extensive_metrics);
+    grpc::start(extensive);
     timed::start();
     disk::start();
     // Of a store that never had a user.
@@ -356,9 +281,9 @@ pub fn start(member_id: u64, config: &Config) {
         &["name", "stage"],
     )
     .expect("names are constants");
-    for (gate, stage, _) in GATES {
-        let is = f64::from(u8::from(config.gate(gate)));
-        gates.with_label_values(&[*gate, stage.label()]).set(is);
+    for gate in feature_gates {
+        let value = f64::from(u8::from(gate.enabled));
+        gates.with_label_values(&[gate.name, gate.stage]).set(value);
     }
     add_or_keep(gates);
 }
@@ -379,51 +304,6 @@ fn add_or_keep(metric: impl Collector + 'static) {
 pub fn register(add: impl FnOnce(&Registry) -> prometheus::Result<()>) {
     if let Err(error) = add(&REGISTRY) {
         tracing::debug!(error = %error, "metrics are registered already");
-    }
-}
-
-/// Times what is applied, and tells of what was slow or refused.
-#[derive(Debug)]
-pub struct ApplyMetrics {
-    clock: Clock,
-    /// `--warning-apply-duration`.
-    slow_after: Duration,
-}
-
-impl ApplyMetrics {
-    pub fn new(slow_after: Duration) -> Self {
-        Self {
-            clock: Clock::default(),
-            slow_after,
-        }
-    }
-}
-
-impl ApplyObserver for ApplyMetrics {
-    fn around(
-        &self,
-        request: &pb::InternalRaftRequest,
-        apply: &mut dyn FnMut() -> Applied,
-    ) -> Applied {
-        let started = self.clock.now();
-        let applied = apply();
-        let now = self.clock.now();
-        let took = now - started;
-        // As etcd counts: what was compacted before is no failure.
-        let success = matches!(
-            applied.result,
-            Ok(_) | Err(ApplyError::Mvcc(MvccError::Compacted { .. }))
-        );
-        timed::applied(crate::command::Kind::of(request).op(), success, took);
-        if took > self.slow_after {
-            let content = crate::loggable::proposal(request);
-            let response = applied
-                .result
-                .as_ref()
-                .map_or_else(ToString::to_string, |answer| answer.kind().to_owned());
-            slow_apply(now, took, self.slow_after, "", &content, &response);
-        }
-        applied
     }
 }
 
@@ -468,58 +348,14 @@ pub fn count_health_check(kind: &str, name: &str, ok: bool) {
     HEALTH_CHECKS.with_label_values(&[kind, name, status]).inc();
 }
 
-/// The text of a scrape.
-pub fn render(context: &Context) -> Vec<u8> {
-    let flag = |is: bool| if is { 1.0 } else { 0.0 };
-    let raft = context.raft.status();
-    let sizes = context.store.sizes();
-    let view = context.store.view();
-    STATE.has_leader.set(flag(raft.leader != 0));
-    STATE.is_leader.set(flag(context.raft.is_leader()));
-    STATE.is_learner.set(flag(raft.is_learner));
-    STATE.committed.set(raft.committed_index as f64);
-    STATE.applied.set(raft.applied_index as f64);
-    STATE.quota.set(context.limits.quota_told as f64);
-    STATE.size.set(sizes.allocated as f64);
-    STATE.size_in_use.set(sizes.in_use as f64);
-    STATE.revision.set(view.revision() as f64);
-    STATE.compact_revision.set(view.compact_revision() as f64);
-    let all = RangeOptions {
-        count_only: true,
-        ..RangeOptions::default()
-    };
-    if let Ok(counted) = view.range(b"\0", b"\0", &all) {
-        STATE.keys.set(counted.count as f64);
-    }
-    STATE.alarms.reset();
-    for alarm in context.alarms.get(0) {
-        let name = pb::AlarmType::try_from(alarm.alarm).map_or("NONE", |alarm| alarm.as_str_name());
-        STATE
-            .alarms
-            .with_label_values(&[format!("{:x}", alarm.member_id).as_str(), name])
-            .set(1.0);
-    }
-    let members: Vec<u64> = context.cluster.members().iter().map(|m| m.id).collect();
-    peer::know(
-        context.cluster.member_id,
-        &members,
-        &context.cluster.removed(),
-    );
-    count_files();
+/// All metrics in Prometheus's text format.
+pub fn encode() -> Vec<u8> {
     grpc::collect_sent_bytes();
     let mut text = Vec::new();
     if let Err(error) = TextEncoder::new().encode(&REGISTRY.gather(), &mut text) {
         tracing::warn!(error = %error, "failed to encode metrics");
     }
     text
-}
-
-fn count_files() {
-    if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-        FD_USED.set(files.count() as i64);
-    }
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    FD_LIMIT.set(limit.map_or(i64::MAX, |limit| limit as i64));
 }
 
 #[cfg(test)]

@@ -18,13 +18,16 @@ use crate::bootstrap::{self, BootstrapError, Identity};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::config::gates::GATES;
 use crate::config::urls::{Endpoint, Url};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause, Defragmenter};
 use crate::http::{Endpoints, Http};
 use crate::lease::{Lessor, expiry};
+use crate::metrics::{self, GateState};
 use crate::peer::identity::Whose;
 use crate::peer::{Dial, Peers, Purpose, probe};
+use crate::raft::observe::ApplyMetrics;
 use crate::raft::{End, PeerNode, ProposeError, RaftNode, RaftOptions, command};
 use crate::rpc::budget::Budget;
 use crate::rpc::header::Headers;
@@ -40,7 +43,7 @@ use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
 use crate::version::{self, TooOld, Version};
 use crate::watch::{Hub, WatchMetrics};
-use crate::{compactor, corrupt, logging, metrics, unenforced_auth};
+use crate::{compactor, corrupt, logging, unenforced_auth};
 
 /// How long open requests may go on once the member stops.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -118,7 +121,11 @@ impl Node {
         let clock = Clock::default();
         let lessor = Lessor::new(clock, config.lease_checkpoint_interval());
         let member = Parts::load(&identity, Arc::clone(&store), lessor)?;
-        metrics::start(identity.member_id, &config);
+        metrics::start(
+            identity.member_id,
+            config.extensive_metrics,
+            &gate_states(&config),
+        );
 
         let raft = member
             .start_raft(&config, &identity, &security.peer, &data_dir)
@@ -780,7 +787,7 @@ impl Parts {
             snapshot_count: config.snapshot_count,
             catchup_entries: config.snapshot_catchup_entries,
             wal_observer: Arc::new(metrics::disk::WalMetrics::default()),
-            apply_observer: Arc::new(metrics::ApplyMetrics::new(config.warn_apply_after)),
+            apply_observer: Arc::new(ApplyMetrics::new(config.warn_apply_after)),
             ..RaftOptions::new(
                 self.cluster.member_id,
                 self.cluster.cluster_id,
@@ -806,4 +813,15 @@ fn decode<M: Message + Default>(store: &Store, table: Table) -> Result<Vec<M>, S
 
 fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
+}
+
+fn gate_states(config: &Config) -> Vec<GateState> {
+    GATES
+        .iter()
+        .map(|(name, stage, _)| GateState {
+            name,
+            stage: stage.label(),
+            enabled: config.gate(name),
+        })
+        .collect()
 }

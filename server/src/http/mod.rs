@@ -4,6 +4,7 @@
 
 mod access;
 mod health;
+mod metrics;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use tonic::body::Body;
 use tracing_subscriber::filter::LevelFilter;
 
+use crate::logging;
+use crate::metrics::grpc;
 use crate::rpc::Context;
-use crate::{logging, metrics};
 use health::{LIVEZ, Query, READYZ};
 
 /// Which endpoints a listener has.
@@ -121,7 +123,7 @@ impl Http {
                     Body::new(Full::new(Bytes::from(metrics::render(&self.context))));
                 reply
             }
-            "/debug/requests" => text(StatusCode::OK, metrics::grpc::summary()),
+            "/debug/requests" => text(StatusCode::OK, grpc::summary()),
             "/debug/vars" => json(
                 StatusCode::OK,
                 format!("{{\"version\": \"{API_VERSION}\"}}\n"),

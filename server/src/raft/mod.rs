@@ -15,6 +15,7 @@ pub mod log_store;
 mod lone_commit;
 pub mod members;
 pub mod node;
+pub mod observe;
 pub mod open;
 mod purge;
 mod receive;

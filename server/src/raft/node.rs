@@ -37,6 +37,7 @@ use crate::raft::given_up::GivenUp;
 use crate::raft::leadership::Heard;
 use crate::raft::lease_read::{Accepted, Fresh, LeaseReads, trust};
 use crate::raft::log_store::LogStore;
+use crate::raft::observe::ApplyObserver;
 use crate::raft::open::open_parts;
 use crate::raft::snapshot::Sending;
 use crate::raft::state_machine::{StateError, StateMachine};
@@ -51,19 +52,6 @@ const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
 /// Between a refusal and the next attempt at whoever leads then.
 const REFUSED_RETRY: Duration = Duration::from_millis(10);
-
-/// Called around each command that is applied: the place to time it, since `apply` reads no clock.
-pub trait ApplyObserver: Send + Sync + std::fmt::Debug {
-    fn around(
-        &self,
-        _request: &InternalRaftRequest,
-        apply: &mut dyn FnMut() -> Applied,
-    ) -> Applied {
-        apply()
-    }
-}
-
-impl ApplyObserver for Unobserved {}
 
 /// This node cannot answer now; the client may retry. Not an answer of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

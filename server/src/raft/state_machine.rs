@@ -27,7 +27,8 @@ use crate::raft::command::{
     position,
 };
 use crate::raft::forward::Waiting;
-use crate::raft::node::{ApplyObserver, End, Failure};
+use crate::raft::node::{End, Failure};
+use crate::raft::observe::ApplyObserver;
 use crate::tasks::blocking;
 
 /// Entries after which watchers are told, even if more are at hand: a millisecond's work or less.

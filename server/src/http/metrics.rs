@@ -1,0 +1,135 @@
+//! Answers /metrics, after setting the gauges that are read from the member's state.
+
+use std::sync::LazyLock;
+
+use ballast_api::etcdserverpb as pb;
+use ballast_storage::mvcc::RangeOptions;
+use prometheus::{Gauge, GaugeVec};
+
+use crate::metrics::{self, FD_LIMIT, FD_USED, add, gauges_of, peer};
+use crate::rpc::Context;
+
+static STATE: LazyLock<State> = LazyLock::new(State::new);
+
+/// What is read off the state at each scrape.
+struct State {
+    has_leader: Gauge,
+    is_leader: Gauge,
+    is_learner: Gauge,
+    committed: Gauge,
+    applied: Gauge,
+    quota: Gauge,
+    size: Gauge,
+    size_in_use: Gauge,
+    revision: Gauge,
+    compact_revision: Gauge,
+    keys: Gauge,
+    alarms: GaugeVec,
+}
+
+impl State {
+    fn new() -> Self {
+        let gauge = |name: &str, help: &str| {
+            let gauge = Gauge::new(name, help).expect("names are constants");
+            add(gauge.clone());
+            gauge
+        };
+        Self {
+            alarms: gauges_of(
+                "etcd_debugging_server_alarms",
+                "Alarms for every member in cluster.",
+                &["server_id", "alarm_type"],
+            ),
+            has_leader: gauge(
+                "etcd_server_has_leader",
+                "Whether or not a leader exists. 1 is existence, 0 is not.",
+            ),
+            is_leader: gauge(
+                "etcd_server_is_leader",
+                "Whether or not this member is a leader. 1 if is, 0 otherwise.",
+            ),
+            is_learner: gauge(
+                "etcd_server_is_learner",
+                "Whether or not this member is a learner. 1 if is, 0 otherwise.",
+            ),
+            committed: gauge(
+                "etcd_server_proposals_committed_total",
+                "The total number of consensus proposals committed.",
+            ),
+            applied: gauge(
+                "etcd_server_proposals_applied_total",
+                "The total number of consensus proposals applied.",
+            ),
+            quota: gauge(
+                "etcd_server_quota_backend_bytes",
+                "Current backend storage quota size in bytes.",
+            ),
+            size: gauge(
+                "etcd_mvcc_db_total_size_in_bytes",
+                "Total size of the underlying database physically allocated in bytes.",
+            ),
+            size_in_use: gauge(
+                "etcd_mvcc_db_total_size_in_use_in_bytes",
+                "Total size of the underlying database logically in use in bytes.",
+            ),
+            revision: gauge(
+                "etcd_debugging_mvcc_current_revision",
+                "The current revision of store.",
+            ),
+            compact_revision: gauge(
+                "etcd_debugging_mvcc_compact_revision",
+                "The revision of the last compaction in store.",
+            ),
+            keys: gauge("etcd_debugging_mvcc_keys_total", "Total number of keys."),
+        }
+    }
+}
+
+/// The text of a scrape.
+pub(super) fn render(context: &Context) -> Vec<u8> {
+    let flag = |is: bool| if is { 1.0 } else { 0.0 };
+    let raft = context.raft.status();
+    let sizes = context.store.sizes();
+    let view = context.store.view();
+    STATE.has_leader.set(flag(raft.leader != 0));
+    STATE.is_leader.set(flag(context.raft.is_leader()));
+    STATE.is_learner.set(flag(raft.is_learner));
+    STATE.committed.set(raft.committed_index as f64);
+    STATE.applied.set(raft.applied_index as f64);
+    STATE.quota.set(context.limits.quota_told as f64);
+    STATE.size.set(sizes.allocated as f64);
+    STATE.size_in_use.set(sizes.in_use as f64);
+    STATE.revision.set(view.revision() as f64);
+    STATE.compact_revision.set(view.compact_revision() as f64);
+    let all = RangeOptions {
+        count_only: true,
+        ..RangeOptions::default()
+    };
+    if let Ok(counted) = view.range(b"\0", b"\0", &all) {
+        STATE.keys.set(counted.count as f64);
+    }
+    STATE.alarms.reset();
+    for alarm in context.alarms.get(0) {
+        let name = pb::AlarmType::try_from(alarm.alarm).map_or("NONE", |alarm| alarm.as_str_name());
+        STATE
+            .alarms
+            .with_label_values(&[format!("{:x}", alarm.member_id).as_str(), name])
+            .set(1.0);
+    }
+    let members: Vec<u64> = context.cluster.members().iter().map(|m| m.id).collect();
+    peer::know(
+        context.cluster.member_id,
+        &members,
+        &context.cluster.removed(),
+    );
+    count_files();
+    metrics::encode()
+}
+
+fn count_files() {
+    if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
+        FD_USED.set(files.count() as i64);
+    }
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    FD_LIMIT.set(limit.map_or(i64::MAX, |limit| limit as i64));
+}

@@ -1,0 +1,67 @@
+//! Times each applied command and logs the slow ones, because `apply` may not read a clock.
+
+use std::time::Duration;
+
+use ballast_api::etcdserverpb::InternalRaftRequest;
+use ballast_storage::MvccError;
+use ballast_storage::wal::Unobserved;
+
+use crate::apply::{Applied, ApplyError};
+use crate::clock::Clock;
+use crate::command::Kind;
+use crate::loggable;
+use crate::metrics::{slow_apply, timed};
+
+/// Called around each command that is applied: the place to time it, since `apply` reads no clock.
+pub trait ApplyObserver: Send + Sync + std::fmt::Debug {
+    fn around(
+        &self,
+        _request: &InternalRaftRequest,
+        apply: &mut dyn FnMut() -> Applied,
+    ) -> Applied {
+        apply()
+    }
+}
+
+impl ApplyObserver for Unobserved {}
+
+/// Times what is applied, and tells of what was slow or refused.
+#[derive(Debug)]
+pub struct ApplyMetrics {
+    clock: Clock,
+    /// `--warning-apply-duration`.
+    slow_after: Duration,
+}
+
+impl ApplyMetrics {
+    pub fn new(slow_after: Duration) -> Self {
+        Self {
+            clock: Clock::default(),
+            slow_after,
+        }
+    }
+}
+
+impl ApplyObserver for ApplyMetrics {
+    fn around(&self, request: &InternalRaftRequest, apply: &mut dyn FnMut() -> Applied) -> Applied {
+        let started = self.clock.now();
+        let applied = apply();
+        let now = self.clock.now();
+        let took = now - started;
+        // As etcd counts: what was compacted before is no failure.
+        let success = matches!(
+            applied.result,
+            Ok(_) | Err(ApplyError::Mvcc(MvccError::Compacted { .. }))
+        );
+        timed::applied(Kind::of(request).op(), success, took);
+        if took > self.slow_after {
+            let content = loggable::proposal(request);
+            let response = applied
+                .result
+                .as_ref()
+                .map_or_else(ToString::to_string, |answer| answer.kind().to_owned());
+            slow_apply(now, took, self.slow_after, "", &content, &response);
+        }
+        applied
+    }
+}
