@@ -20,6 +20,7 @@ use ballast_storage::mvcc::{HashKv, Store};
 use pb::alarm_request::AlarmAction;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::options::Checks;
 use crate::peer::{Peers, Purpose};
 use crate::rpc::Context;
 
@@ -191,15 +192,6 @@ pub async fn check_at_start(
             "{own_id:x} found data inconsistency with peers; `ballast rebuild` replaces this member's data by the leader's"
         )),
     }
-}
-
-/// Which checks run, and how often.
-#[derive(Clone, Copy, Debug)]
-pub struct Checks {
-    /// None: never.
-    pub every: Option<Duration>,
-    pub compactions_every: Option<Duration>,
-    pub patience: Duration,
 }
 
 /// On the leader, until `stop`.

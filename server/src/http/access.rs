@@ -5,7 +5,7 @@
 use http::{Method, Request, Response, StatusCode, header};
 use tonic::body::Body;
 
-use super::{Http, HttpAccess, Reply, text};
+use super::{Http, Reply, text};
 
 impl Http {
     /// Lets `answer` reply on a client URL: without TLS only under known host names, and with the headers of CORS.
@@ -16,7 +16,7 @@ impl Http {
         answer: impl FnOnce(Request<B>) -> F,
     ) -> Reply {
         let host = host_name(&request);
-        if !secure && !HttpAccess::allows(&self.access.hosts, &host) {
+        if !secure && !self.access.allows_host(&host) {
             tracing::warn!(%host, "rejecting HTTP request to prevent DNS rebinding attacks");
             return text(StatusCode::MISDIRECTED_REQUEST, unknown_host(&host));
         }
@@ -47,11 +47,13 @@ impl Http {
 
     /// What is told to a browser about the page that asks.
     pub fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
-        if HttpAccess::allows(&self.access.origins, "*") {
+        if self.access.allows_origin("*") {
             return Some(header::HeaderValue::from_static("*"));
         }
         let origin = request.headers().get(header::ORIGIN)?;
-        HttpAccess::allows(&self.access.origins, origin.to_str().ok()?).then(|| origin.clone())
+        self.access
+            .allows_origin(origin.to_str().ok()?)
+            .then(|| origin.clone())
     }
 }
 

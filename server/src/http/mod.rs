@@ -16,6 +16,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use tonic::body::Body;
 use tracing_subscriber::filter::LevelFilter;
 
+use crate::config::options::HttpAccess;
 use crate::logging;
 use crate::metrics::grpc;
 use crate::rpc::Context;
@@ -30,35 +31,6 @@ pub enum Endpoints {
     Metrics,
     /// `--listen-peer-urls`: who is in the cluster, and which version runs.
     Peer,
-}
-
-/// `--cors` and `--host-whitelist`: which pages of other sites a browser lets read answers, and under which names this server
-/// may be asked without TLS.
-#[derive(Clone, Debug)]
-pub struct HttpAccess {
-    origins: Vec<String>,
-    hosts: Vec<String>,
-}
-
-impl HttpAccess {
-    /// Of comma-separated texts; an empty one allows all, as `*` does.
-    pub fn new(origins: &str, hosts: &str) -> Self {
-        let list = |text: &str| -> Vec<String> {
-            text.split(',')
-                .map(str::trim)
-                .filter(|item| !item.is_empty())
-                .map(str::to_owned)
-                .collect()
-        };
-        Self {
-            origins: list(origins),
-            hosts: list(hosts),
-        }
-    }
-
-    fn allows(list: &[String], item: &str) -> bool {
-        list.is_empty() || list.iter().any(|allowed| allowed == "*" || allowed == item)
-    }
 }
 
 /// Bytes of a request for another level of the log.
@@ -271,18 +243,4 @@ fn reply(status: StatusCode, content_type: &'static str, body: String) -> Reply 
         header::HeaderValue::from_static("nosniff"),
     );
     reply
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_allows_what_it_names_and_an_empty_one_all() {
-        let access = HttpAccess::new("http://a,http://b", "");
-        assert!(HttpAccess::allows(&access.origins, "http://b"));
-        assert!(!HttpAccess::allows(&access.origins, "http://c"));
-        assert!(HttpAccess::allows(&access.hosts, "anything"));
-        assert!(HttpAccess::allows(&HttpAccess::new("*", "*").hosts, "x"));
-    }
 }

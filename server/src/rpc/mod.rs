@@ -46,6 +46,7 @@ use crate::apply::{Alarms, Answer, Applied};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::command::{Kind, Op};
+use crate::config::options::WatchConfig;
 use crate::defrag::Defragmenter;
 use crate::lease::Lessor;
 use crate::metrics::{self, PROPOSALS_PENDING};
@@ -55,7 +56,6 @@ use crate::{loggable, spans};
 use budget::Budget;
 use call::Stats;
 use header::Headers;
-use watch::WatchConfig;
 
 /// Bounds on requests, from the flags.
 #[derive(Clone, Copy, Debug)]

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb::{
-    auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
-    lease_server::LeaseServer, maintenance_server::MaintenanceServer,
-};
+use ballast_api::etcdserverpb::auth_server::AuthServer;
+use ballast_api::etcdserverpb::cluster_server::ClusterServer;
+use ballast_api::etcdserverpb::kv_server::KvServer;
+use ballast_api::etcdserverpb::lease_server::LeaseServer;
+use ballast_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use futures::TryFutureExt;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -22,7 +23,6 @@ use tonic::body::Body;
 use tonic_health::pb::health_server::HealthServer;
 use tower::Service;
 
-use super::Context;
 use super::auth::AuthService;
 use super::call::{Call, Handling};
 use super::cluster::ClusterService;
@@ -31,15 +31,15 @@ use super::lease::LeaseService;
 use super::limit::LimitedBody;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
-use super::{deadline, gzip, http2_debug};
+use super::{Context, deadline, gzip, http2_debug};
 use crate::cluster::Cluster;
-use crate::metrics::{self, grpc::Kind};
+use crate::config::options::GRPC_OVERHEAD_BYTES;
+use crate::metrics;
+use crate::metrics::grpc::Kind;
 use crate::raft::node::RaftStatus;
 use crate::watch::Speaker;
 
 const API_VERSION: &str = "client-api-version";
-/// What gRPC itself adds to `--max-request-bytes` in etcd.
-pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// What a learner answers too; of ranges only the serializable ones (`kv.rs`).
 const LEARNERS_TOO: [&str; 3] = [

@@ -29,28 +29,18 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body::Frame;
 use prost::Message;
-use tonic::Status;
-use tonic::Streaming;
 use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::server::NamedService;
+use tonic::{Status, Streaming};
 
+use crate::config::options::WatchConfig;
 use crate::raft::node::RaftStatus;
 use crate::watch::{Hub, Speaker};
 use session::Session;
 
 /// Floor of the progress interval, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-
-/// What the flags say about watching.
-#[derive(Clone, Copy, Debug)]
-pub struct WatchConfig {
-    /// `--watch-progress-notify-interval`; up to a tenth is added, so that streams do not tick together.
-    pub progress_interval: Duration,
-    /// Above this a response is cut for those who asked for fragments: `--max-request-bytes` and gRPC's overhead.
-    pub fragment_bytes: usize,
-    pub election_timeout: Duration,
-}
 
 /// Who may watch what. Asked for each create request, with the metadata that opened the stream.
 pub trait WatchPermission: Debug + Send + Sync {

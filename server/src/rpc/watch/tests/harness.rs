@@ -21,8 +21,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::clock::Clock;
+use crate::config::options::WatchConfig;
 use crate::raft::node::RaftStatus;
-use crate::rpc::watch::{WatchConfig, WatchService};
+use crate::rpc::watch::WatchService;
 use crate::watch::{Hub, Speaker, WatchMetrics};
 
 /// Longer than any of these tests takes on a loaded machine.
