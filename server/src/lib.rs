@@ -17,6 +17,7 @@ pub mod fatal;
 pub mod gateway;
 pub mod gather;
 pub mod http;
+pub mod jobs;
 pub mod lease;
 pub mod loggable;
 pub mod logging;

@@ -23,6 +23,7 @@ use crate::config::urls::{Endpoint, Url};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause, Defragmenter};
 use crate::http::{Endpoints, Http};
+use crate::jobs::cluster_version;
 use crate::lease::{Lessor, expiry};
 use crate::metrics::{self, GateState};
 use crate::peer::identity::Whose;
@@ -41,7 +42,7 @@ use crate::serve::{Connections, Listener, Routes, Served};
 use crate::spans::Exporting;
 use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
-use crate::version::{self, TooOld, Version};
+use crate::version::{TooOld, Version};
 use crate::watch::{Hub, WatchMetrics};
 use crate::{compactor, corrupt, logging, unenforced_auth};
 
@@ -228,7 +229,7 @@ impl Node {
                 self.serving.stop.clone(),
             ));
         }
-        self.serving.tasks.spawn(version::run(
+        self.serving.tasks.spawn(cluster_version::run(
             Arc::clone(context),
             config.downgrade_check_every,
             self.serving.stop.clone(),
@@ -279,7 +280,7 @@ impl Node {
         // Of several members the leader decides, once it has asked them.
         if cluster.version().is_none() && cluster.members().len() == 1 {
             self.wait_for_leader().await?;
-            version::set(&self.context, Version::own()).await;
+            cluster_version::set(&self.context, Version::own()).await;
         }
         self.wait_for_leader().await
     }

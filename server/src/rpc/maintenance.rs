@@ -17,6 +17,7 @@ use super::{Context, snapshot, status};
 use crate::apply::Answer;
 use crate::clock::Clock;
 use crate::defrag::Cause;
+use crate::jobs::cluster_version;
 use crate::metrics::disk as metrics;
 use crate::raft::ProposeError;
 use crate::version::{self, Version};
@@ -200,7 +201,7 @@ impl Maintenance for MaintenanceService {
             }
             DowngradeAction::Enable => {
                 let target = context.check_downgrade(&request.version).await?;
-                let enabled = version::set_downgrade(context, Some(target)).await;
+                let enabled = cluster_version::set_downgrade(context, Some(target)).await;
                 enabled.map_err(status::from_propose)?;
             }
         }
@@ -244,7 +245,7 @@ impl Context {
             );
             return Ok(());
         }
-        let cancelled = version::set_downgrade(self, None).await;
+        let cancelled = cluster_version::set_downgrade(self, None).await;
         cancelled.map_err(status::from_propose)
     }
 }
