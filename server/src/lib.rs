@@ -22,6 +22,7 @@ pub mod lease;
 pub mod loggable;
 pub mod logging;
 pub mod metrics;
+pub mod net;
 pub mod node;
 pub mod peer;
 pub mod raft;

@@ -17,7 +17,7 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterV
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::rpc::limit::FrameFollower;
+use crate::net::grpc_frames::FrameFollower;
 
 /// The form of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,8 @@ use http_body_util::BodyExt;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::limit::{FRAME_HEADER_BYTES, too_large};
+use super::limit::too_large;
+use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 
 /// A larger message is recoded on a blocking thread, so that it does not delay other calls.
 const INLINE_BYTES_MAX: usize = 16 * 1024;
