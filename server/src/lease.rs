@@ -9,3 +9,12 @@ pub mod expiry;
 pub mod lessor;
 
 pub use lessor::{Lessor, Renewal};
+
+/// Why a lease is not granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GrantError {
+    /// The id 0 means "no lease".
+    ZeroId,
+    TtlTooLarge,
+    Exists,
+}

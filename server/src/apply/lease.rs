@@ -18,7 +18,9 @@ pub(super) fn grant(
     lessor: &Lessor,
     request: &pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Failure> {
-    let lease = lessor.grant(request.id, request.ttl)?;
+    let lease = lessor
+        .grant(request.id, request.ttl)
+        .map_err(ApplyError::from)?;
     store(txn, &lease);
     crate::metrics::LEASES_GRANTED.inc();
     crate::metrics::LEASE_TTLS.observe(lease.ttl as f64);

@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use crate::cluster::Cluster;
 use crate::command::Kind;
-use crate::lease::Lessor;
+use crate::lease::{GrantError, Lessor};
 use crate::watch::Hub;
 pub use alarm::Alarms;
 
@@ -108,6 +108,16 @@ pub enum ApplyError {
     Corrupt,
     #[error("unknown command {0}")]
     Unknown(String),
+}
+
+impl From<GrantError> for ApplyError {
+    fn from(error: GrantError) -> Self {
+        match error {
+            GrantError::ZeroId => Self::LeaseNotFound,
+            GrantError::TtlTooLarge => Self::LeaseTtlTooLarge,
+            GrantError::Exists => Self::LeaseExists,
+        }
+    }
 }
 
 /// How carrying out a command can end badly.

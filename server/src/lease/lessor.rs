@@ -22,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::apply::ApplyError;
+use super::GrantError;
 use crate::clock::Clock;
 
 /// etcd's bound; about 285 years.
@@ -183,16 +183,16 @@ impl Lessor {
     }
 
     /// Registers a lease; the caller writes its record in the same batch.
-    pub fn grant(&self, id: i64, ttl_secs: i64) -> Result<leasepb::Lease, ApplyError> {
+    pub fn grant(&self, id: i64, ttl_secs: i64) -> Result<leasepb::Lease, GrantError> {
         if id == 0 {
-            return Err(ApplyError::LeaseNotFound);
+            return Err(GrantError::ZeroId);
         }
         if ttl_secs > LEASE_TTL_SECS_MAX {
-            return Err(ApplyError::LeaseTtlTooLarge);
+            return Err(GrantError::TtlTooLarge);
         }
         let mut leases = self.leases.lock();
         if leases.by_id.contains_key(&id) {
-            return Err(ApplyError::LeaseExists);
+            return Err(GrantError::Exists);
         }
         let mut lease = Lease::new(ttl_secs, 0);
         if leases.leads_in.is_some() {
@@ -495,13 +495,13 @@ mod tests {
     #[test]
     fn bounds_of_grant_are_answers() {
         let lessor = lessor();
-        assert_eq!(lessor.grant(0, 1), Err(ApplyError::LeaseNotFound));
+        assert_eq!(lessor.grant(0, 1), Err(GrantError::ZeroId));
         assert_eq!(
             lessor.grant(1, LEASE_TTL_SECS_MAX + 1),
-            Err(ApplyError::LeaseTtlTooLarge)
+            Err(GrantError::TtlTooLarge)
         );
         assert!(lessor.grant(1, LEASE_TTL_SECS_MAX).is_ok());
-        assert_eq!(lessor.grant(1, 5), Err(ApplyError::LeaseExists));
+        assert_eq!(lessor.grant(1, 5), Err(GrantError::Exists));
     }
 
     #[test]
