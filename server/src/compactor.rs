@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::apply::ApplyError;
 use crate::clock::Clock;
 use crate::config::AutoCompaction;
-use crate::rpc::Context;
+use crate::context::Context;
 
 /// How often the revision rule looks.
 const REVISION_INTERVAL: Duration = Duration::from_mins(5);

@@ -21,8 +21,8 @@ use pb::alarm_request::AlarmAction;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::options::Checks;
+use crate::context::Context;
 use crate::peer::{Peers, Purpose};
-use crate::rpc::Context;
 
 /// What a member answered; the error as it is told.
 #[derive(Clone, Debug)]

@@ -26,7 +26,7 @@ use prost_reflect::MethodDescriptor;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::rpc::call::within_budget;
+use crate::context::call::within_budget;
 use crate::rpc::deadline::{self, TIMEOUT};
 use crate::rpc::messages::{Part, Reader, recode};
 use crate::rpc::mux::{Mux, Remote, RequestBody};

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod command;
 pub mod compactor;
 pub mod config;
+pub mod context;
 pub mod corrupt;
 pub mod data_dir;
 pub mod defrag;

@@ -56,7 +56,7 @@ pub struct Applied {
     pub result: Result<Answer, ApplyError>,
 }
 
-/// What a command answers. Headers are left empty here and filled by `rpc/header.rs`.
+/// What a command answers. Headers are left empty here and filled by `context/header.rs`.
 #[derive(Debug, Clone)]
 pub enum Answer {
     Put(pb::PutResponse),
@@ -88,7 +88,7 @@ impl Answer {
     }
 }
 
-/// A refusal that every replica gives alike. `rpc/status.rs` maps it to etcd's code and text.
+/// A refusal that every replica gives alike. `context/status.rs` maps it to etcd's code and text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     #[error(transparent)]

@@ -6,8 +6,8 @@ use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::RangeOptions;
 use prometheus::{Gauge, GaugeVec};
 
+use crate::context::Context;
 use crate::metrics::{self, FD_LIMIT, FD_USED, add, gauges_of, peer};
-use crate::rpc::Context;
 
 static STATE: LazyLock<State> = LazyLock::new(State::new);
 

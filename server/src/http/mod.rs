@@ -17,9 +17,9 @@ use tonic::body::Body;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::options::HttpAccess;
+use crate::context::Context;
 use crate::logging;
 use crate::metrics::grpc;
-use crate::rpc::Context;
 use health::{LIVEZ, Query, READYZ};
 
 /// Which endpoints a listener has.

@@ -12,8 +12,8 @@ use std::time::Duration;
 use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb, membershippb};
 use tokio_util::sync::CancellationToken;
 
+use crate::context::Context;
 use crate::peer::Purpose;
-use crate::rpc::Context;
 use crate::version::{Version, is_downgrade};
 
 /// Between two looks at the members (etcd's monitorVersionInterval); shorter while the cluster's version is not this member's.

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::Lessor;
 use super::lessor::REVOKES_PER_SECOND_MAX;
+use crate::context::RequestIds;
 use crate::raft::RaftNode;
-use crate::rpc::RequestIds;
 
 const LOOP_INTERVAL: Duration = Duration::from_millis(500);
 const REVOKES_IN_FLIGHT_MAX: usize = 16;

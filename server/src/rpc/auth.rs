@@ -9,7 +9,7 @@ use ballast_api::etcdserverpb as pb;
 use pb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
-use super::Context;
+use crate::context::Context;
 
 /// The auth revision of a store that never had a user.
 const FIRST_AUTH_REVISION: u64 = 1;

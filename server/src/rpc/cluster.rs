@@ -12,7 +12,8 @@ use ballast_api::etcdserverpb as pb;
 use pb::cluster_server::Cluster;
 use tonic::{Request, Response, Status};
 
-use super::{Context, members, status};
+use super::members;
+use crate::context::{Context, status};
 
 /// The Cluster service.
 #[derive(Clone, Debug)]

@@ -18,8 +18,8 @@ use http_body_util::StreamBody;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::call::within_budget;
 use super::messages::{Part, Reader, framed, recode};
+use crate::context::call::within_budget;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 

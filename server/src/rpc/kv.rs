@@ -2,53 +2,27 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/key.go, server/etcdserver/v3_server.go.
 
-use std::num::NonZero;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use ballast_storage::ReadError;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::Stream;
 use pb::kv_server::Kv;
 use prost::Message;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-use super::budget::{SMALL_RESPONSE_BYTES, Share};
-use super::call::{self, Stats};
-use super::{Context, check, quota, status};
-use crate::apply::{self, Answer, Failure, quota as cost};
-use crate::clock::Clock;
-use crate::command::Op;
-use crate::metrics::{RANGES, timed};
-use crate::{loggable, spans};
+use super::{check, quota};
+use crate::apply::{self, Answer, quota as cost};
+use crate::context::budget::Share;
+use crate::context::propose::unexpected;
+use crate::context::{Context, call, status};
+use crate::spans;
 
-/// A range that may touch more keys than this leaves the worker to a thread of its own.
-const INLINE_KEYS_MAX: i64 = 256;
-/// Reads of many keys that are under way at once, for each core: more would only share it.
-const WIDE_READS_PER_CORE: usize = 4;
 /// Keys in the first part of a streamed range; later parts follow the size of what came before.
 const STREAM_FIRST_KEYS: i64 = 10;
-
-/// Whose turn it is to read many keys. A read that has begun goes to its end whatever its client does meanwhile, so those beyond a
-/// few wait here, and what is given up while it waits is never begun.
-#[derive(Debug)]
-pub struct WideReads(Semaphore);
-
-impl Default for WideReads {
-    fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self(Semaphore::new(cores * WIDE_READS_PER_CORE))
-    }
-}
-
-impl WideReads {
-    async fn turn(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.0.acquire().await.map_err(|_| Error::Stopped.into())
-    }
-}
 
 /// The KV service.
 #[derive(Clone, Debug)]
@@ -114,7 +88,7 @@ impl Kv for KvService {
             })
             .await?;
         let Answer::Put(mut response) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         response.header = Some(self.0.headers.at(revision));
         Ok(Response::new(response))
@@ -134,7 +108,7 @@ impl Kv for KvService {
             })
             .await?;
         let Answer::DeleteRange(mut response) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         response.header = Some(self.0.headers.at(revision));
         Ok(Response::new(response))
@@ -160,7 +134,7 @@ impl Kv for KvService {
             })
             .await?;
         let Answer::Txn(mut response) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         response.header = Some(self.0.headers.at(revision));
         Ok(Response::new(response))
@@ -180,7 +154,7 @@ impl Kv for KvService {
             })
             .await?;
         let Answer::Compaction(compaction) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         if physical {
             let (told, done) = oneshot::channel();
@@ -195,134 +169,6 @@ impl Kv for KvService {
         }))
     }
 }
-
-impl Context {
-    /// A range after the barrier it asks for. Also what the health checks ask.
-    pub async fn range(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
-        let started = Clock::default().now();
-        let _span = call::child(|| spans::range(request));
-        let answered = self.range_after_barrier(request).await;
-        self.note_read(Op::Range, started, answered.is_ok(), || {
-            let mut stats = Stats {
-                request_count: 0,
-                request_bytes: request.encoded_len() as i64,
-                content: loggable::range(request),
-                ..Stats::default()
-            };
-            if let Ok((response, _)) = &answered {
-                stats.response_count = response.kvs.len() as i64;
-                stats.response_bytes = response.encoded_len() as i64;
-            }
-            (stats, "read-only range ")
-        });
-        answered
-    }
-
-    async fn range_after_barrier(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
-        if !request.serializable {
-            self.raft
-                .read_barrier()
-                .await
-                .map_err(status::from_propose)?;
-        }
-        let read = |bytes_max| {
-            let started = Clock::default().now();
-            let answer = apply::range::range_within(&*self.store.view(), request, bytes_max);
-            if !matches!(answer, Err(ReadError::TooLarge { .. })) {
-                timed::ranged(answer.is_ok(), Clock::default().now() - started);
-            }
-            answer
-        };
-        // One value is no larger than a request.
-        let many = !request.range_end.is_empty() && !request.count_only;
-        let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
-        let mut answer = if is_wide(request) {
-            let _turn = self.wide_reads.turn().await?;
-            tokio::task::block_in_place(|| read(bytes_max))
-        } else {
-            read(bytes_max)
-        };
-        let mut share = None;
-        if let Err(ReadError::TooLarge { bytes }) = answer {
-            share = Some(self.budget.take(bytes).await?);
-            let _turn = self.wide_reads.turn().await?;
-            answer = tokio::task::block_in_place(|| read(0));
-        }
-        let mut response = answer.map_err(status::from_read)?;
-        let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        response.header = Some(self.headers.at(revision));
-        if !request.serializable && request.revision == 0 {
-            self.hub.key_was_read(&request.key, revision);
-        }
-        RANGES.inc();
-        Ok((response, share))
-    }
-
-    async fn read_txn(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
-        let started = Clock::default().now();
-        let _span = call::child(|| spans::txn(request, true));
-        let answered = self.read_txn_after_barrier(request).await;
-        self.note_read(Op::ReadonlyTxn, started, answered.is_ok(), || {
-            let mut stats = Stats {
-                request_count: 0,
-                request_bytes: request.encoded_len() as i64,
-                content: loggable::txn(request),
-                ..Stats::default()
-            };
-            if let Ok((response, _)) = &answered {
-                stats.response_count = response.responses.len() as i64;
-                stats.response_bytes = response.encoded_len() as i64;
-            }
-            (stats, "read-only txn ")
-        });
-        answered
-    }
-
-    async fn read_txn_after_barrier(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
-        if !apply::txn::is_serializable(request) {
-            self.raft
-                .read_barrier()
-                .await
-                .map_err(status::from_propose)?;
-        }
-        let read = |bytes_max| {
-            let view = self.store.view();
-            let mut response = apply::txn::read(&view, request, bytes_max)?;
-            response.header = Some(self.headers.at(view.revision()));
-            Ok(response)
-        };
-        let turn = if reads_widely(request) {
-            Some(self.wide_reads.turn().await?)
-        } else {
-            None
-        };
-        let mut answer = tokio::task::block_in_place(|| read(SMALL_RESPONSE_BYTES));
-        drop(turn);
-        let mut share = None;
-        if let Err(Failure::TooLarge { bytes }) = answer {
-            share = Some(self.budget.take(bytes).await?);
-            let _turn = self.wide_reads.turn().await?;
-            answer = tokio::task::block_in_place(|| read(0));
-        }
-        Ok((answer.map_err(status::from_failure)?, share))
-    }
-}
-
-fn is_wide(request: &pb::RangeRequest) -> bool {
-    !request.range_end.is_empty()
-        && !request.count_only
-        && (request.limit <= 0 || request.limit > INLINE_KEYS_MAX)
-}
-
-fn reads_widely(request: &pb::TxnRequest) -> bool {
-    let mut ops = request.success.iter().chain(&request.failure);
-    ops.any(|op| {
-        matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if is_wide(range))
-    })
-}
-
-/// A response, and its share of the budget for large ones.
-type Answered<T> = Result<(T, Option<Share>), Status>;
 
 fn with_share<T>(response: T, share: Option<Share>) -> Response<T> {
     let mut response = Response::new(response);

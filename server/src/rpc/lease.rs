@@ -16,8 +16,10 @@ use futures::{Stream, StreamExt};
 use pb::lease_server::Lease;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{Context, call, quota, require_leader, status};
+use super::{quota, require_leader};
 use crate::apply::{Answer, quota as cost};
+use crate::context::propose::unexpected;
+use crate::context::{Context, call, status};
 use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
 use crate::spans;
@@ -53,7 +55,7 @@ impl Lease for LeaseService {
             })
             .await?;
         let Answer::LeaseGrant(mut response) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         response.header = Some(self.0.headers.at(revision));
         Ok(Response::new(response))
@@ -71,7 +73,7 @@ impl Lease for LeaseService {
             })
             .await?;
         let Answer::LeaseRevoke(mut response) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         response.header = Some(self.0.headers.at(revision));
         Ok(Response::new(response))

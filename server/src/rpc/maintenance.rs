@@ -13,9 +13,11 @@ use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
 
-use super::{Context, snapshot, status};
+use super::snapshot;
 use crate::apply::Answer;
 use crate::clock::Clock;
+use crate::context::propose::unexpected;
+use crate::context::{Context, status};
 use crate::defrag::Cause;
 use crate::jobs::cluster_version;
 use crate::metrics::disk as metrics;
@@ -57,7 +59,7 @@ impl Maintenance for MaintenanceService {
             })
             .await?;
         let Answer::Alarm(mut response) = answer else {
-            return Err(super::unexpected(&answer));
+            return Err(unexpected(&answer));
         };
         response.header = Some(self.0.headers.at(revision));
         Ok(Response::new(response))

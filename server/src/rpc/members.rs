@@ -9,20 +9,18 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb as pb;
+use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
 use peerpb::change_members_request::Change as Asked;
 use tonic::Status;
 
-use super::{Context, status};
 use crate::clock::Clock;
-use crate::cluster;
 use crate::config::urls::Url;
-use crate::metrics;
+use crate::context::{Context, status};
 use crate::peer::Purpose;
 use crate::raft::ProposeError;
 use crate::raft::members::Change;
+use crate::{cluster, metrics};
 
 /// How long a member must have been reachable to count as healthy (etcd: HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -30,16 +28,6 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 const READY_SHARE: f64 = 0.9;
 /// Between attempts at a leader that is none.
 const RETRY: Duration = Duration::from_millis(50);
-
-/// What the flags say of membership changes.
-#[derive(Clone, Copy, Debug)]
-pub struct MemberRules {
-    /// `--strict-reconfig-check`.
-    pub strict: bool,
-    /// `--max-learners`.
-    pub learners_max: usize,
-    pub clock: Clock,
-}
 
 /// Has the leader make a change, and waits until it is applied here. As in etcd, a leader is waited for as long as the client waits, but for a promotion.
 pub(super) async fn change(

@@ -21,7 +21,8 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
-use super::{Context, lease, members};
+use super::{lease, members};
+use crate::context::Context;
 use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{self, Whose};

@@ -9,7 +9,7 @@
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 
-use super::Context;
+use crate::context::Context;
 
 /// Refuses a request of this cost when the database has no room for it.
 pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {

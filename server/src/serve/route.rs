@@ -17,10 +17,10 @@ use tower::Service;
 
 use crate::config::Config;
 use crate::config::urls::Url;
+use crate::context::Context;
+use crate::context::call::Handling;
 use crate::gateway::{self, Gateway, websocket};
 use crate::http::{Endpoints, Http};
-use crate::rpc::Context;
-use crate::rpc::call::Handling;
 use crate::rpc::mux::{Mux, Remote, RequestBody};
 use crate::rpc::peer::PeerMux;
 

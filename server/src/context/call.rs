@@ -17,8 +17,8 @@ use http::{HeaderMap, Response};
 use tonic::Code;
 use tonic::body::Body;
 
-use super::budget::{HeldBody, Share};
 use crate::clock::Clock;
+use crate::context::budget::{HeldBody, Share};
 use crate::logging::Limit;
 use crate::metrics::grpc::{CountedBody, Kind, Method, code_in};
 use crate::spans::{CallSpan, Child, Description};

@@ -1,0 +1,59 @@
+//! What every service and job shares: the parts of the member, and the ways to propose and to read.
+
+pub mod budget;
+pub mod call;
+pub mod header;
+mod limits;
+pub mod propose;
+mod read;
+mod request_ids;
+pub mod status;
+
+use std::sync::Arc;
+
+use ballast_api::error::Error;
+use ballast_storage::mvcc::Store;
+use tonic::Status;
+
+use crate::apply::Alarms;
+use crate::cluster::Cluster;
+use crate::config::options::WatchConfig;
+use crate::context::budget::Budget;
+use crate::context::header::Headers;
+use crate::defrag::Defragmenter;
+use crate::lease::Lessor;
+use crate::raft::RaftNode;
+use crate::watch::Hub;
+pub use limits::{Limits, MemberRules, WholeReads, WideReads};
+pub use request_ids::RequestIds;
+
+/// What the services share.
+#[derive(Debug)]
+pub struct Context {
+    pub store: Arc<Store>,
+    pub raft: Arc<RaftNode>,
+    pub lessor: Arc<Lessor>,
+    pub alarms: Arc<Alarms>,
+    pub cluster: Arc<Cluster>,
+    pub hub: Arc<Hub>,
+    pub headers: Headers,
+    pub ids: Arc<RequestIds>,
+    pub limits: Limits,
+    pub rules: MemberRules,
+    pub budget: Budget,
+    pub watch: WatchConfig,
+    pub wide_reads: WideReads,
+    pub defragmenter: Arc<Defragmenter>,
+    pub whole_reads: WholeReads,
+}
+
+impl Context {
+    /// This member leads, a majority says so, and everything that was acknowledged is applied here. `NotLeader` when it does not.
+    pub async fn confirm_leads(&self) -> Result<(), Status> {
+        if !self.raft.is_leader() {
+            return Err(Error::NotLeader.into());
+        }
+        let barrier = self.raft.read_barrier().await;
+        barrier.map_err(status::from_propose)
+    }
+}

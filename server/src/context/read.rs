@@ -1,0 +1,184 @@
+//! Serves ranges and read-only transactions: the read barrier, the memory budget, the read itself.
+//!
+//! etcd: Range and Txn in server/etcdserver/v3_server.go.
+
+use std::time::Instant;
+
+use ballast_api::etcdserverpb as pb;
+use ballast_storage::ReadError;
+use prost::Message;
+use tonic::Status;
+
+use crate::apply::{self, Failure};
+use crate::clock::Clock;
+use crate::command::Op;
+use crate::context::budget::{SMALL_RESPONSE_BYTES, Share};
+use crate::context::call::{self, Stats};
+use crate::context::{Context, status};
+use crate::metrics::{self, RANGES, timed};
+use crate::{loggable, spans};
+
+/// A range that may touch more keys than this leaves the worker to a thread of its own.
+const INLINE_KEYS_MAX: i64 = 256;
+
+/// A response, and its share of the budget for large ones.
+type Answered<T> = Result<(T, Option<Share>), Status>;
+
+impl Context {
+    /// A range after the barrier it asks for. Also what the health checks ask.
+    pub async fn range(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
+        let started = Clock::default().now();
+        let _span = call::child(|| spans::range(request));
+        let answered = self.range_after_barrier(request).await;
+        self.note_read(Op::Range, started, answered.is_ok(), || {
+            let mut stats = Stats {
+                request_count: 0,
+                request_bytes: request.encoded_len() as i64,
+                content: loggable::range(request),
+                ..Stats::default()
+            };
+            if let Ok((response, _)) = &answered {
+                stats.response_count = response.kvs.len() as i64;
+                stats.response_bytes = response.encoded_len() as i64;
+            }
+            (stats, "read-only range ")
+        });
+        answered
+    }
+
+    async fn range_after_barrier(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
+        if !request.serializable {
+            self.raft
+                .read_barrier()
+                .await
+                .map_err(status::from_propose)?;
+        }
+        let read = |bytes_max| {
+            let started = Clock::default().now();
+            let answer = apply::range::range_within(&*self.store.view(), request, bytes_max);
+            if !matches!(answer, Err(ReadError::TooLarge { .. })) {
+                timed::ranged(answer.is_ok(), Clock::default().now() - started);
+            }
+            answer
+        };
+        // One value is no larger than a request.
+        let many = !request.range_end.is_empty() && !request.count_only;
+        let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
+        let mut answer = if is_wide(request) {
+            let _turn = self.wide_reads.turn().await?;
+            tokio::task::block_in_place(|| read(bytes_max))
+        } else {
+            read(bytes_max)
+        };
+        let mut share = None;
+        if let Err(ReadError::TooLarge { bytes }) = answer {
+            share = Some(self.budget.take(bytes).await?);
+            let _turn = self.wide_reads.turn().await?;
+            answer = tokio::task::block_in_place(|| read(0));
+        }
+        let mut response = answer.map_err(status::from_read)?;
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        response.header = Some(self.headers.at(revision));
+        if !request.serializable && request.revision == 0 {
+            self.hub.key_was_read(&request.key, revision);
+        }
+        RANGES.inc();
+        Ok((response, share))
+    }
+
+    pub async fn read_txn(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
+        let started = Clock::default().now();
+        let _span = call::child(|| spans::txn(request, true));
+        let answered = self.read_txn_after_barrier(request).await;
+        self.note_read(Op::ReadonlyTxn, started, answered.is_ok(), || {
+            let mut stats = Stats {
+                request_count: 0,
+                request_bytes: request.encoded_len() as i64,
+                content: loggable::txn(request),
+                ..Stats::default()
+            };
+            if let Ok((response, _)) = &answered {
+                stats.response_count = response.responses.len() as i64;
+                stats.response_bytes = response.encoded_len() as i64;
+            }
+            (stats, "read-only txn ")
+        });
+        answered
+    }
+
+    async fn read_txn_after_barrier(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
+        if !apply::txn::is_serializable(request) {
+            self.raft
+                .read_barrier()
+                .await
+                .map_err(status::from_propose)?;
+        }
+        let read = |bytes_max| {
+            let view = self.store.view();
+            let mut response = apply::txn::read(&view, request, bytes_max)?;
+            response.header = Some(self.headers.at(view.revision()));
+            Ok(response)
+        };
+        let turn = if reads_widely(request) {
+            Some(self.wide_reads.turn().await?)
+        } else {
+            None
+        };
+        let mut answer = tokio::task::block_in_place(|| read(SMALL_RESPONSE_BYTES));
+        drop(turn);
+        let mut share = None;
+        if let Err(Failure::TooLarge { bytes }) = answer {
+            share = Some(self.budget.take(bytes).await?);
+            let _turn = self.wide_reads.turn().await?;
+            answer = tokio::task::block_in_place(|| read(0));
+        }
+        Ok((answer.map_err(status::from_failure)?, share))
+    }
+
+    /// Notes a read that was answered: how long it took, and when it was slow what it asked and got.
+    fn note_read(
+        &self,
+        op: Op,
+        started: Instant,
+        success: bool,
+        describe: impl FnOnce() -> (Stats, &'static str),
+    ) {
+        let now = Clock::default().now();
+        let took = now - started;
+        metrics::timed::requested(op, success, took);
+        let slow_apply = took > self.limits.slow_apply;
+        let slow_request = call::with(|call| call.is_slow(now)).unwrap_or_default();
+        if !slow_apply && !slow_request {
+            return;
+        }
+        let (stats, prefix) = describe();
+        if slow_apply {
+            let response = format!(
+                "count:{} size:{}",
+                stats.response_count, stats.response_bytes
+            );
+            metrics::slow_apply(
+                now,
+                took,
+                self.limits.slow_apply,
+                prefix,
+                &stats.content,
+                &response,
+            );
+        }
+        call::with(|call| call.note(now, || stats));
+    }
+}
+
+fn is_wide(request: &pb::RangeRequest) -> bool {
+    !request.range_end.is_empty()
+        && !request.count_only
+        && (request.limit <= 0 || request.limit > INLINE_KEYS_MAX)
+}
+
+fn reads_widely(request: &pb::TxnRequest) -> bool {
+    let mut ops = request.success.iter().chain(&request.failure);
+    ops.any(|op| {
+        matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if is_wide(range))
+    })
+}
