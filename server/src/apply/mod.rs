@@ -65,7 +65,7 @@ pub enum Answer {
     Compaction(Compaction),
     LeaseGrant(pb::LeaseGrantResponse),
     LeaseRevoke(pb::LeaseRevokeResponse),
-    LeaseCheckpoint,
+    LeaseCheckpoint(pb::LeaseCheckpointResponse),
     Alarm(pb::AlarmResponse),
     /// A no-op, a membership change, a cluster version or member attributes.
     Nothing,
@@ -81,7 +81,7 @@ impl Answer {
             Answer::Compaction(_) => "compaction",
             Answer::LeaseGrant(_) => "lease_grant",
             Answer::LeaseRevoke(_) => "lease_revoke",
-            Answer::LeaseCheckpoint => "lease_checkpoint",
+            Answer::LeaseCheckpoint(_) => "lease_checkpoint",
             Answer::Alarm(_) => "alarm",
             Answer::Nothing => "nothing",
         }
@@ -224,7 +224,7 @@ impl Applier {
             }
             Kind::LeaseCheckpoint(checkpoint) => {
                 lease::checkpoint(txn, &self.lessor, checkpoint);
-                Answer::LeaseCheckpoint
+                Answer::LeaseCheckpoint(pb::LeaseCheckpointResponse::default())
             }
             Kind::Alarm(alarm) => Answer::Alarm(self.alarms.apply(txn, alarm)),
             Kind::MemberAttributes(attributes) => {

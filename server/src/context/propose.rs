@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
+use ballast_storage::mvcc::Compaction;
 use prost::Message;
 use tonic::Status;
 
@@ -18,22 +19,89 @@ use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
 use crate::{loggable, spans};
 
-impl Context {
-    /// Replicates a request; gives the revision after it and its answer.
-    pub fn propose(
-        &self,
-        mut request: pb::InternalRaftRequest,
-    ) -> impl Future<Output = Result<(i64, Answer), Status>> + Send + '_ {
-        request.header = Some(self.ids.header());
-        let request_bytes = request.encoded_len();
-        self.answer(Arc::new(request), request_bytes)
+/// A client request that goes through the log.
+pub trait Proposal {
+    type Response;
+
+    fn into_command(self) -> pb::InternalRaftRequest;
+
+    /// Builds the response. `None` when `answer` belongs to another kind of command.
+    fn response(answer: Answer, header: pb::ResponseHeader) -> Option<Self::Response>;
+}
+
+/// Each row: the request, its field in the log, its `Answer`, its response.
+macro_rules! proposals {
+    ($($request:ident, $field:ident, $answer:ident, $response:ident;)*) => {$(
+        impl Proposal for pb::$request {
+            type Response = pb::$response;
+
+            fn into_command(self) -> pb::InternalRaftRequest {
+                pb::InternalRaftRequest { $field: Some(self), ..Default::default() }
+            }
+
+            fn response(answer: Answer, header: pb::ResponseHeader) -> Option<Self::Response> {
+                let Answer::$answer(mut response) = answer else { return None };
+                response.header = Some(header);
+                Some(response)
+            }
+        }
+    )*};
+}
+
+proposals! {
+    PutRequest, put, Put, PutResponse;
+    DeleteRangeRequest, delete_range, DeleteRange, DeleteRangeResponse;
+    TxnRequest, txn, Txn, TxnResponse;
+    LeaseGrantRequest, lease_grant, LeaseGrant, LeaseGrantResponse;
+    LeaseRevokeRequest, lease_revoke, LeaseRevoke, LeaseRevokeResponse;
+    LeaseCheckpointRequest, lease_checkpoint, LeaseCheckpoint, LeaseCheckpointResponse;
+    AlarmRequest, alarm, Alarm, AlarmResponse;
+}
+
+impl Proposal for pb::CompactionRequest {
+    /// The response, and the handle on which a physical compaction is awaited.
+    type Response = (pb::CompactionResponse, Compaction);
+
+    fn into_command(self) -> pb::InternalRaftRequest {
+        pb::InternalRaftRequest {
+            compaction: Some(self),
+            ..Default::default()
+        }
     }
 
-    async fn answer(
+    fn response(answer: Answer, header: pb::ResponseHeader) -> Option<Self::Response> {
+        let Answer::Compaction(compaction) = answer else {
+            return None;
+        };
+        let header = Some(header);
+        Some((pb::CompactionResponse { header }, compaction))
+    }
+}
+
+impl Context {
+    /// Replicates a request, and returns its response once this member has applied it.
+    pub async fn propose<P: Proposal>(&self, request: P) -> Result<P::Response, Status> {
+        // Built inside the `Arc`: the command is large, and would otherwise be part of this future.
+        let command = Arc::new(pb::InternalRaftRequest {
+            header: Some(self.ids.header()),
+            ..request.into_command()
+        });
+        let (revision, answer) = self.replicate(command).await?;
+        let kind = answer.kind();
+        P::response(answer, self.headers.at(revision)).ok_or_else(|| {
+            tracing::error!(
+                answer = kind,
+                "applied result does not match the proposal; this is a bug"
+            );
+            Status::internal("ballast: applied result does not match the proposal")
+        })
+    }
+
+    async fn replicate(
         &self,
         request: Arc<pb::InternalRaftRequest>,
-        request_bytes: usize,
     ) -> Result<(i64, Answer), Status> {
+        let request_bytes = request.encoded_len();
         if request_bytes > self.limits.request_bytes_max {
             return Err(Error::RequestTooLarge.into());
         }
@@ -94,13 +162,4 @@ fn proposal_stats(
         _ => (-1, -1, -1),
     };
     stats
-}
-
-/// The log answered another command than was proposed: a bug, told rather than hidden.
-pub fn unexpected(answer: &Answer) -> Status {
-    tracing::error!(
-        answer = answer.kind(),
-        "the log gave the answer of another command"
-    );
-    Status::internal("ballast: the log gave the answer of another command")
 }

@@ -15,9 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
 use super::{check, quota};
-use crate::apply::{self, Answer, quota as cost};
+use crate::apply::{self, quota as cost};
 use crate::context::budget::Share;
-use crate::context::propose::unexpected;
 use crate::context::{Context, call, status};
 use crate::spans;
 
@@ -80,18 +79,7 @@ impl Kv for KvService {
         quota::check(&self.0, cost::put_cost(&request)).await?;
         check::put(&request)?;
         detach(&mut request);
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                put: Some(request),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::Put(mut response) = answer else {
-            return Err(unexpected(&answer));
-        };
-        response.header = Some(self.0.headers.at(revision));
-        Ok(Response::new(response))
+        self.0.propose(request).await.map(Response::new)
     }
 
     async fn delete_range(
@@ -100,18 +88,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let request = request.into_inner();
         check::delete_range(&request)?;
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                delete_range: Some(request),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::DeleteRange(mut response) = answer else {
-            return Err(unexpected(&answer));
-        };
-        response.header = Some(self.0.headers.at(revision));
-        Ok(Response::new(response))
+        self.0.propose(request).await.map(Response::new)
     }
 
     async fn txn(
@@ -126,18 +103,7 @@ impl Kv for KvService {
             return Ok(with_share(response, share));
         }
         detach_txn(&mut request);
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                txn: Some(request),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::Txn(mut response) = answer else {
-            return Err(unexpected(&answer));
-        };
-        response.header = Some(self.0.headers.at(revision));
-        Ok(Response::new(response))
+        self.0.propose(request).await.map(Response::new)
     }
 
     async fn compact(
@@ -146,16 +112,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let request = request.into_inner();
         let physical = request.physical;
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                compaction: Some(request),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::Compaction(compaction) = answer else {
-            return Err(unexpected(&answer));
-        };
+        let (response, compaction) = self.0.propose(request).await?;
         if physical {
             let (told, done) = oneshot::channel();
             // A caller that is gone needs no answer; nothing else waits for it.
@@ -164,9 +121,7 @@ impl Kv for KvService {
                 .map_err(|_| Error::Stopped)?
                 .map_err(|_| Error::Stopped)?;
         }
-        Ok(Response::new(pb::CompactionResponse {
-            header: Some(self.0.headers.at(revision)),
-        }))
+        Ok(Response::new(response))
     }
 }
 

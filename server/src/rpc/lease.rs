@@ -17,8 +17,7 @@ use pb::lease_server::Lease;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{quota, require_leader};
-use crate::apply::{Answer, quota as cost};
-use crate::context::propose::unexpected;
+use crate::apply::quota as cost;
 use crate::context::{Context, call, status};
 use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
@@ -47,36 +46,17 @@ impl Lease for LeaseService {
         }
         // The minimum is configuration, which apply does not read.
         request.ttl = request.ttl.max(self.0.limits.lease_ttl_secs_min);
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                lease_grant: Some(request),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::LeaseGrant(mut response) = answer else {
-            return Err(unexpected(&answer));
-        };
-        response.header = Some(self.0.headers.at(revision));
-        Ok(Response::new(response))
+        self.0.propose(request).await.map(Response::new)
     }
 
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                lease_revoke: Some(request.into_inner()),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::LeaseRevoke(mut response) = answer else {
-            return Err(unexpected(&answer));
-        };
-        response.header = Some(self.0.headers.at(revision));
-        Ok(Response::new(response))
+        self.0
+            .propose(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     type LeaseKeepAliveStream =
@@ -232,13 +212,9 @@ pub(super) async fn keep_alive_as_leader(
                     id,
                     remaining_ttl: 0,
                 };
+                let checkpoints = vec![checkpoint];
                 context
-                    .propose(pb::InternalRaftRequest {
-                        lease_checkpoint: Some(pb::LeaseCheckpointRequest {
-                            checkpoints: vec![checkpoint],
-                        }),
-                        ..Default::default()
-                    })
+                    .propose(pb::LeaseCheckpointRequest { checkpoints })
                     .await?;
             }
             // Just elected: the lessor is told in a moment.

@@ -14,9 +14,7 @@ use pb::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
 
 use super::snapshot;
-use crate::apply::Answer;
 use crate::clock::Clock;
-use crate::context::propose::unexpected;
 use crate::context::{Context, status};
 use crate::defrag::Cause;
 use crate::jobs::cluster_version;
@@ -51,18 +49,7 @@ impl Maintenance for MaintenanceService {
                 alarms: self.0.alarms.get(request.alarm),
             }));
         }
-        let (revision, answer) = self
-            .0
-            .propose(pb::InternalRaftRequest {
-                alarm: Some(request),
-                ..Default::default()
-            })
-            .await?;
-        let Answer::Alarm(mut response) = answer else {
-            return Err(unexpected(&answer));
-        };
-        response.header = Some(self.0.headers.at(revision));
-        Ok(Response::new(response))
+        self.0.propose(request).await.map(Response::new)
     }
 
     async fn status(
