@@ -22,6 +22,7 @@ pub mod messages;
 pub mod mux;
 pub mod peer;
 mod quota;
+mod range_stream;
 mod require_leader;
 mod snapshot;
 pub mod watch;
