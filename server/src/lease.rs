@@ -5,7 +5,6 @@
 //!
 //! etcd: server/lease.
 
-pub mod expiry;
 pub mod lessor;
 
 pub use lessor::{Lessor, Renewal};

@@ -11,7 +11,6 @@ use ballast_storage::StorageError;
 use ballast_storage::mvcc::{Pace, Store, StoreOptions};
 use ballast_storage::schema::{Table, meta};
 use prost::Message;
-use tokio_util::sync::CancellationToken;
 
 use crate::apply::{Alarms, Applier};
 use crate::bootstrap::{self, BootstrapError, Identity};
@@ -26,11 +25,12 @@ use crate::context::{Context, Limits, MemberRules, RequestIds, WholeReads, WideR
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause, Defragmenter};
 use crate::http::{Endpoints, Http};
-use crate::jobs::cluster_version;
-use crate::lease::{Lessor, expiry};
+use crate::jobs::membership::{follow_members, probe_peers};
+use crate::jobs::{auto_compaction, cluster_version, corruption_check, lease_expiry};
+use crate::lease::Lessor;
 use crate::metrics::{self, GateState};
 use crate::peer::identity::Whose;
-use crate::peer::{Dial, Peers, Purpose, probe};
+use crate::peer::{Dial, Peers, Purpose};
 use crate::raft::observe::ApplyMetrics;
 use crate::raft::{End, PeerNode, ProposeError, RaftNode, RaftOptions, command};
 use crate::rpc::peer::PeerMux;
@@ -42,7 +42,7 @@ use crate::tasks::Group;
 use crate::tls::{Tls, TlsError};
 use crate::version::{TooOld, Version};
 use crate::watch::{Hub, WatchMetrics};
-use crate::{compactor, corrupt, logging, unenforced_auth};
+use crate::{logging, unenforced_auth};
 
 /// How long open requests may go on once the member stops.
 const DRAIN: Duration = Duration::from_secs(2);
@@ -50,8 +50,6 @@ const DRAIN: Duration = Duration::from_secs(2);
 const PEERS_DRAIN: Duration = Duration::from_millis(200);
 /// Between pings of connections that peers made.
 const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a member that was removed still takes part.
-const REMOVED_LINGER: Duration = Duration::from_secs(1);
 /// Between attempts to publish this member's name.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 /// The engine's own page cache; current values have a cache of their own. Half of it is for pages not yet written: a batch of the committer's
@@ -207,20 +205,20 @@ impl Node {
             Arc::clone(&context.raft),
             self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(expiry::follow_leadership(
+        self.serving.tasks.spawn(lease_expiry::follow_leadership(
             Arc::clone(&context.lessor),
             Arc::clone(&context.raft),
             config.election,
             self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(expiry::revoke_expired(
+        self.serving.tasks.spawn(lease_expiry::revoke_expired(
             Arc::clone(&context.lessor),
             Arc::clone(&context.raft),
             Arc::clone(&context.ids),
             self.serving.stop.clone(),
         ));
         if config.lease_checkpoint_interval().is_some() {
-            self.serving.tasks.spawn(expiry::checkpoint_remaining(
+            self.serving.tasks.spawn(lease_expiry::checkpoint_remaining(
                 Arc::clone(&context.lessor),
                 Arc::clone(&context.raft),
                 Arc::clone(&context.ids),
@@ -232,12 +230,12 @@ impl Node {
             config.downgrade_check_every,
             self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(corrupt::run(
+        self.serving.tasks.spawn(corruption_check::run(
             Arc::clone(context),
             config.corruption,
             self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(compactor::run(
+        self.serving.tasks.spawn(auto_compaction::run(
             Arc::clone(context),
             config.auto_compaction,
             self.serving.stop.clone(),
@@ -573,37 +571,6 @@ impl Listeners {
     }
 }
 
-/// Asks the others whether they are there, until `stop`, or they say that this member is none of them any more.
-async fn probe_peers(raft: Arc<RaftNode>, slow_after: Duration, stop: CancellationToken) {
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = probe::run(Arc::clone(raft.peers()), slow_after) => raft.removed(),
-    }
-}
-
-/// Keeps the connections to the others in step with the list of members, until `stop`, or this member is none any more.
-pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: CancellationToken) {
-    let peers = Arc::clone(raft.peers());
-    let mut changes = cluster.changes();
-    loop {
-        changes.mark_unchanged();
-        let members = cluster.members();
-        for member in &members {
-            peers.set(member.id, &member.peer_ur_ls);
-        }
-        peers.retain(&|id| !cluster.is_removed(id));
-        if cluster.is_removed(cluster.member_id) {
-            // The others may need this member's word for the change to be known to all of them.
-            tokio::time::sleep(REMOVED_LINGER).await;
-            return raft.removed();
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            changed = changes.changed() => if changed.is_err() { return },
-        }
-    }
-}
-
 /// True for one address with and without TLS. The same URL twice is still an address in use.
 fn same_address(one: &Url, other: &Url) -> bool {
     // A port of 0 is a new one each time.
@@ -767,7 +734,8 @@ impl Parts {
                 .filter(|id| *id != own_id)
                 .collect();
             let patience = config.corruption.patience;
-            let checked = corrupt::check_at_start(own_id, &self.store, &peers, &ids, patience);
+            let checked =
+                corruption_check::check_at_start(own_id, &self.store, &peers, &ids, patience);
             checked.await.map_err(StartError::Corrupt)?;
         }
         let founders = identity.founds.then(|| {

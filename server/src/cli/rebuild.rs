@@ -29,12 +29,13 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::clock::Clock;
 use crate::config::{Asked, Config, Stop, Values};
 use crate::data_dir::{DataDir, DataDirError};
+use crate::jobs::corruption_check;
 use crate::logging::{self, LogFormat, Outputs};
+use crate::node;
 use crate::peer::identity::Whose;
 use crate::peer::{Dial, Peers, Purpose};
 use crate::raft::snapshot;
 use crate::tls::{Tls, TlsError};
-use crate::{corrupt, node};
 
 const HELP: &str = "Replaces the data of a member that does not run by the leader's, and leaves it the member it is.
 
@@ -237,14 +238,14 @@ async fn check_leader(
     patience: Duration,
 ) -> Result<(), Failure> {
     // That of the leader first, for the revision.
-    let revision = corrupt::ask(peers, &[leader], 0, patience).await;
+    let revision = corruption_check::ask(peers, &[leader], 0, patience).await;
     let revision = match revision.first().map(|answer| &answer.hash) {
         Some(Ok(hash)) => hash.current_revision,
         Some(Err(why)) => return Err(Failure::NoLeader(why.clone())),
         None => return Err(Failure::NoLeader(String::new())),
     };
-    let answers = corrupt::ask(peers, others, revision, patience).await;
-    let agreeing = corrupt::agreeing_with(leader, &answers);
+    let answers = corruption_check::ask(peers, others, revision, patience).await;
+    let agreeing = corruption_check::agreeing_with(leader, &answers);
     // Of all, this member included.
     if agreeing > others.len().div_ceil(2) {
         return Ok(());

@@ -12,9 +12,9 @@ use ballast_api::etcdserverpb as pb;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::Lessor;
-use super::lessor::REVOKES_PER_SECOND_MAX;
 use crate::context::RequestIds;
+use crate::lease::Lessor;
+use crate::lease::lessor::REVOKES_PER_SECOND_MAX;
 use crate::raft::RaftNode;
 
 const LOOP_INTERVAL: Duration = Duration::from_millis(500);
