@@ -26,7 +26,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use crate::cluster;
 use crate::config::Config;
 use crate::config::initial_cluster::{self, Members};
-use crate::config::urls::Url;
+use crate::net::url::Url;
 use crate::peer::{Dial, channel};
 use crate::tls::Tls;
 

@@ -11,8 +11,8 @@ use parking_lot::RwLock;
 use sha1::{Digest, Sha1};
 use tokio::sync::watch;
 
-use crate::config::urls::Url;
 use crate::metrics;
+use crate::net::url::Url;
 use crate::version::Version;
 
 /// The members and the cluster version.

@@ -15,7 +15,6 @@ pub mod memory;
 pub mod options;
 pub mod text;
 pub mod tls;
-pub mod urls;
 pub mod values;
 mod yaml;
 
@@ -28,11 +27,11 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::options::{Checks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig};
 use crate::logging::{self, LogFormat, Rotation, Target};
+use crate::net::url::Url;
 use crate::spans::{SAMPLING_RATE_MAX, Tracing};
 pub use auto_defrag::AutoDefrag;
 use initial_cluster::InitialCluster;
 use tls::TlsOptions;
-use urls::Url;
 pub use values::{Asked, Stop, Values};
 
 /// etcd's default quota.

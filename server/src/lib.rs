@@ -14,7 +14,6 @@ pub mod data_dir;
 pub mod defrag;
 pub mod fatal;
 pub mod gateway;
-pub mod gather;
 pub mod http;
 pub mod jobs;
 pub mod lease;

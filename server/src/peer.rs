@@ -24,8 +24,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::clock::Clock;
-use crate::config::urls::Url;
 use crate::metrics::peer::PeerMetrics;
+use crate::net::url::Url;
 use crate::tls::Tls;
 use channel::{Network, OperatingSystem};
 use identity::{Introduce, Whose};

@@ -3,11 +3,7 @@
 //! etcd: server/embed/{etcd,serve}.go.
 
 mod authority;
-mod frame;
-pub mod pings;
-pub mod room;
 mod route;
-pub mod stream;
 mod tcp;
 
 use std::sync::Arc;
@@ -22,16 +18,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::config::urls::{Endpoint, Url};
-use crate::gather::{self, Gather};
+use crate::net::coalesce::{self, Gather};
+use crate::net::connection_limit::Room;
+use crate::net::ping_limit::Calm;
+use crate::net::stream::{Security, Socket, Stream};
+use crate::net::url::{Endpoint, Url};
 use crate::rpc::mux::Remote;
 use crate::tasks::Tasks;
 use authority::AnyAuthority;
-use pings::Calm;
-use room::Room;
 use route::Client;
 pub use route::{Routes, Served};
-use stream::{Security, Socket, Stream};
 
 /// The headers of one HTTP/2 request: grpc-go's limit.
 const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
@@ -175,7 +171,7 @@ async fn connection(
     let calm = Calm::new(stream.clone(), Clock::default(), ping_min_time);
     let io = TokioIo::new(AnyAuthority::new(calm, !of_peer));
     let connection = builder.serve_connection_with_upgrades(io, service);
-    let outcome = gather::drive(stream.clone(), async {
+    let outcome = coalesce::drive(stream.clone(), async {
         tokio::pin!(connection);
         let outcome = tokio::select! {
             outcome = connection.as_mut() => outcome,

@@ -27,14 +27,13 @@ use tonic::transport::Endpoint;
 use tower::service_fn;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::cluster;
 use crate::config::tls::TlsOptions;
-use crate::config::urls::Url;
 use crate::config::{Asked, Config, Stop, Values};
-use crate::data_dir;
 use crate::logging::{self, LogFormat, Outputs};
+use crate::net::url::Url;
 use crate::peer::{Dial, channel};
 use crate::tls::{Tls, TlsError};
+use crate::{cluster, data_dir};
 
 /// cobrautl.ExitBadArgs.
 const EXIT_BAD_ARGS: u8 = 128;

@@ -5,8 +5,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::initial_cluster::{self, InitialCluster};
-use super::urls::Url;
 use super::{Values, default_route, flags};
+use crate::net::url::Url;
 
 const CLIENTS: &str = "advertise-client-urls";
 const PEERS: &str = "initial-advertise-peer-urls";

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use super::Config;
 use super::flags::CLIENT_ALLOWED_CN;
-use super::urls::Url;
 use super::values::Values;
+use crate::net::url::Url;
 use crate::tls::suites::{self, Versions};
 
 /// Whom a certificate is shown to.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::file;
 use super::flags::{self, ANCIENT, AUTO, DEPRECATED, Effect, FLAGS, Flag, Form};
-use super::urls::Url;
+use crate::net::url::Url;
 
 /// Why the process ends before it serves.
 #[derive(Clone, Debug, PartialEq, Eq)]

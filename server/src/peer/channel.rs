@@ -19,8 +19,8 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::Dial;
-use crate::config::urls::{Scheme, Url};
-use crate::serve::stream::{Socket, Stream};
+use crate::net::stream::{Socket, Stream};
+use crate::net::url::{Scheme, Url};
 use crate::tls;
 
 /// Between pings.

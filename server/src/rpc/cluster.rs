@@ -37,7 +37,7 @@ impl Cluster for ClusterService {
         if request.peer_ur_ls.is_empty()
             || known
                 .clone()
-                .any(|url| crate::config::urls::Url::parse(url).is_err())
+                .any(|url| crate::net::url::Url::parse(url).is_err())
         {
             return Err(Error::MemberBadURLs.into());
         }

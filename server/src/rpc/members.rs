@@ -15,8 +15,8 @@ use peerpb::change_members_request::Change as Asked;
 use tonic::Status;
 
 use crate::clock::Clock;
-use crate::config::urls::Url;
 use crate::context::{Context, status};
+use crate::net::url::Url;
 use crate::peer::Purpose;
 use crate::raft::ProposeError;
 use crate::raft::members::Change;

@@ -18,7 +18,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::METADATA_BYTES_MAX;
-use super::frame::{CONTINUATION, FRAME_HEADER_BYTES, Frame, HEADERS, PREFACE, frame};
+use crate::net::http2_frames::{CONTINUATION, FRAME_HEADER_BYTES, Frame, HEADERS, PREFACE, frame};
 use hpack::Table;
 
 const END_HEADERS: u8 = 0x4;

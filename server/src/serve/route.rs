@@ -16,11 +16,11 @@ use tonic::body::Body;
 use tower::Service;
 
 use crate::config::Config;
-use crate::config::urls::Url;
 use crate::context::Context;
 use crate::context::call::Handling;
 use crate::gateway::{self, Gateway, websocket};
 use crate::http::{Endpoints, Http};
+use crate::net::url::Url;
 use crate::rpc::mux::{Mux, Remote, RequestBody};
 use crate::rpc::peer::PeerMux;
 

@@ -10,7 +10,7 @@ use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use tokio::net::TcpListener;
 
 use crate::config::Config;
-use crate::config::urls::Endpoint;
+use crate::net::url::Endpoint;
 
 const BACKLOG: i32 = 1024;
 /// The connection of a client that lost its power ends after 30 + 9 x 15 seconds, and its watches with it.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
-use ballast_server::config::urls::Url;
+use ballast_server::net::url::Url;
 use ballast_server::peer::channel;
 use parking_lot::Mutex;
 use pb::kv_client::KvClient;

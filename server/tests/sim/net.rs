@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_server::PeerServer;
 use ballast_api::etcdserverpb::kv_server::KvServer;
-use ballast_server::config::urls::Url;
 use ballast_server::context::Context;
+use ballast_server::net::stream::Socket;
+use ballast_server::net::url::Url;
 use ballast_server::peer::channel::Network;
 use ballast_server::peer::{Dial, Purpose};
 use ballast_server::rpc::kv::KvService;
 use ballast_server::rpc::peer::PeerService;
-use ballast_server::serve::stream::Socket;
 use futures::future::BoxFuture;
 use http::Request;
 use hyper::body::Incoming;

@@ -7,7 +7,7 @@ use rand::prelude::*;
 use tokio::io::AsyncWriteExt;
 
 use super::*;
-use crate::serve::frame::DATA;
+use crate::net::http2_frames::DATA;
 
 const END_STREAM: u8 = 1;
 const SETTINGS: u8 = 4;

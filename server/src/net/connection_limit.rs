@@ -66,7 +66,7 @@ impl Room {
     }
 
     /// Waits for a place, which is held until the answer is dropped.
-    pub(super) async fn place(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn place(&self) -> OwnedSemaphorePermit {
         if self.free.available_permits() == 0 && !self.told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 "clients have as many connections as the limit of open files leaves them: further ones wait"

@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::frame::{
+use crate::clock::Clock;
+use crate::net::http2_frames::{
     DATA, FRAME_HEADER_BYTES, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, frame,
 };
-use crate::clock::Clock;
 
 /// END_STREAM of DATA and HEADERS, ACK of PING.
 const FLAG_ONE: u8 = 1;
