@@ -13,7 +13,6 @@ pub mod gates;
 pub mod initial_cluster;
 pub mod memory;
 pub mod options;
-pub mod text;
 pub mod tls;
 pub mod values;
 mod yaml;
@@ -29,9 +28,9 @@ use crate::config::options::{Checks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfi
 use crate::logging::{self, LogFormat, Rotation, Target};
 use crate::net::url::Url;
 use crate::spans::{SAMPLING_RATE_MAX, Tracing};
+use crate::tls::options::TlsOptions;
 pub use auto_defrag::AutoDefrag;
 use initial_cluster::InitialCluster;
-use tls::TlsOptions;
 pub use values::{Asked, Stop, Values};
 
 /// etcd's default quota.

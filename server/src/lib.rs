@@ -29,6 +29,7 @@ pub mod serve;
 pub mod spans;
 pub mod spool;
 pub mod tasks;
+pub mod text_file;
 pub mod tls;
 mod unenforced_auth;
 pub mod version;

@@ -15,6 +15,7 @@ pub mod auto;
 mod chain;
 mod keys;
 pub mod names;
+pub mod options;
 mod pem;
 pub mod suites;
 mod verify;
@@ -32,7 +33,7 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client};
 
-use crate::config::tls::{Side, TlsOptions};
+use crate::tls::options::{Side, TlsOptions};
 use chain::Certificate;
 use keys::Key;
 use verify::Verifier;
@@ -421,4 +422,4 @@ fn alert_words(alert: AlertDescription) -> Option<&'static str> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

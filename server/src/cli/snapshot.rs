@@ -27,11 +27,11 @@ use tonic::transport::Endpoint;
 use tower::service_fn;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::config::tls::TlsOptions;
 use crate::config::{Asked, Config, Stop, Values};
 use crate::logging::{self, LogFormat, Outputs};
 use crate::net::url::Url;
 use crate::peer::{Dial, channel};
+use crate::tls::options::TlsOptions;
 use crate::tls::{Tls, TlsError};
 use crate::{cluster, data_dir};
 

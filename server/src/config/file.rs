@@ -12,6 +12,7 @@ use std::io::Read as _;
 use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
 use super::values::{self, Stop, Values};
 use super::yaml::{self, Node};
+use crate::text_file;
 
 /// A larger file is something else, such as a database.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -44,7 +45,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
             "more than {FILE_BYTES_MAX} bytes: not a configuration file"
         ));
     }
-    let text = super::text::decode(bytes);
+    let text = text_file::decode(bytes);
     if text
         .lines()
         .any(|line| line.trim_start_matches("export ").starts_with("ETCD_") && line.contains('='))

@@ -10,92 +10,10 @@ use super::Config;
 use super::flags::CLIENT_ALLOWED_CN;
 use super::values::Values;
 use crate::net::url::Url;
+use crate::tls::options::{Side, TlsOptions};
 use crate::tls::suites::{self, Versions};
 
-/// Whom a certificate is shown to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
-    Client,
-    Peer,
-    /// A tool that asks a member, with etcdctl's flags.
-    Tool,
-}
-
-impl Side {
-    /// The flag of this side; `name` is the clients'.
-    pub fn flag(self, name: &str) -> String {
-        match self {
-            Side::Client => format!("--{name}"),
-            Side::Peer => format!("--peer-{name}"),
-            Side::Tool => match name {
-                "client-cert-file" => "--cert".to_owned(),
-                "client-key-file" => "--key".to_owned(),
-                "trusted-ca-file" => "--cacert".to_owned(),
-                other => format!("--{other}"),
-            },
-        }
-    }
-
-    /// As log lines and folders name it.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Side::Client => "client",
-            Side::Peer => "peer",
-            Side::Tool => "tool",
-        }
-    }
-}
-
-/// A side's files and rules.
-#[derive(Clone, Debug)]
-pub struct TlsOptions {
-    pub side: Side,
-    pub cert_file: Option<PathBuf>,
-    pub key_file: Option<PathBuf>,
-    /// Shown instead of the above where this member is the one that connects.
-    pub client_cert_file: Option<PathBuf>,
-    pub client_key_file: Option<PathBuf>,
-    pub trusted_ca_file: Option<PathBuf>,
-    pub client_cert_auth: bool,
-    /// Of the other's certificate; empty allows any.
-    pub allowed_cns: Vec<String>,
-    pub allowed_hostnames: Vec<String>,
-    pub skip_client_san_verification: bool,
-    /// A certificate of this member's own making, when no file is given.
-    pub auto: bool,
-    pub auto_validity_years: u64,
-    pub versions: Versions,
-}
-
 impl TlsOptions {
-    /// True when this side can be served over TLS.
-    pub fn can_serve(&self) -> bool {
-        self.auto || self.cert_file.is_some()
-    }
-
-    /// Of a tool: authorities, and a certificate to show with its key. The system's authorities when there are none.
-    pub fn of_tool(
-        cacert: Option<PathBuf>,
-        cert: Option<PathBuf>,
-        key: Option<PathBuf>,
-    ) -> Result<Self, String> {
-        Ok(Self {
-            side: Side::Tool,
-            cert_file: None,
-            key_file: None,
-            client_cert_file: cert,
-            client_key_file: key,
-            trusted_ca_file: cacert,
-            client_cert_auth: false,
-            allowed_cns: Vec::new(),
-            allowed_hostnames: Vec::new(),
-            skip_client_san_verification: true,
-            auto: false,
-            auto_validity_years: 0,
-            versions: suites::versions("", "", "", &mut Vec::new())?,
-        })
-    }
-
     fn from_values(side: Side, values: &Values, versions: Versions) -> Result<Self, String> {
         let text = |name: &str| {
             let flag = side.flag(name);
@@ -248,3 +166,6 @@ fn warn_of_plain(
         warnings.push(format!("scheme is {schemes} while {flag} is enabled; ignoring client cert auth for this URL ({what} {url})"));
     }
 }
+
+#[cfg(test)]
+mod tests;

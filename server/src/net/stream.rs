@@ -17,8 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
-use crate::config::tls::Side;
 use crate::tls::names::Names;
+use crate::tls::options::Side;
 use crate::tls::{self, Tls};
 
 /// A client that begins no handshake, or does not end it, is not waited for.

@@ -8,7 +8,7 @@ use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::chain::Certificate;
-use crate::config::text;
+use crate::text_file;
 
 /// All certificates of a file, at least one.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
@@ -41,7 +41,7 @@ pub(super) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
 
 fn tidy(bytes: &[u8]) -> String {
     // `cat` leaves two markers on one line when the first file has no final newline.
-    let text = text::decode(bytes).replace("----------BEGIN", "-----\n-----BEGIN");
+    let text = text_file::decode(bytes).replace("----------BEGIN", "-----\n-----BEGIN");
     let lines = text.split(['\r', '\n']).map(str::trim);
     lines.flat_map(|line| [line, "\n"]).collect()
 }

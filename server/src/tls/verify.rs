@@ -15,7 +15,7 @@ use rustls::{
 use super::chain::{self, Certificate, Usage};
 use super::keys;
 use super::names::Names;
-use crate::config::tls::TlsOptions;
+use crate::tls::options::TlsOptions;
 
 /// The subjects must fit one handshake message, of at most 64 KiB.
 const HINT_BYTES_MAX: usize = 60_000;

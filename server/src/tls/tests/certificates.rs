@@ -121,7 +121,16 @@ fn member(shown: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls>, A
     fs::write(folder.file("a.key"), key).unwrap();
     fs::write(folder.file("a.crt"), pem_of(shown)).unwrap();
     fs::write(folder.file("ca.crt"), pem_of(trusted)).unwrap();
-    let tls = folder.peer(&format!("{MUTUAL} --tls-max-version {version}"));
+    let options = TlsOptions {
+        side: Side::Peer,
+        cert_file: Some(folder.file("a.crt")),
+        key_file: Some(folder.file("a.key")),
+        client_cert_auth: true,
+        skip_client_san_verification: false,
+        versions: suites::versions("", version, "", &mut Vec::new()).unwrap(),
+        ..TlsOptions::of_tool(Some(folder.file("ca.crt")), None, None).unwrap()
+    };
+    let tls = Tls::load(options, &folder.file("data"), &[]);
     (tls.unwrap(), folder)
 }
 
