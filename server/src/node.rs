@@ -72,7 +72,7 @@ pub enum StartError {
     #[error("{path} holds a member record that cannot be read: {why}")]
     Unreadable { path: PathBuf, why: String },
     #[error(transparent)]
-    Raft(#[from] crate::raft::node::StartError),
+    Raft(#[from] crate::raft::StartError),
     #[error("--enable-distributed-tracing: {0}")]
     Tracing(String),
     #[error(transparent)]

@@ -6,8 +6,7 @@ use ballast_api::etcdserverpb as pb;
 use tokio::sync::watch;
 
 use crate::cluster::Cluster;
-use crate::raft::RaftNode;
-use crate::raft::node::RaftStatus;
+use crate::raft::{RaftNode, RaftStatus};
 
 /// Fills headers. Cheap to clone.
 #[derive(Clone, Debug)]

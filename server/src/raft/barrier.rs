@@ -19,7 +19,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use crate::peer::Purpose;
-use crate::raft::node::{ProposeError, RaftNode};
+use crate::raft::ProposeError;
+use crate::raft::node::RaftNode;
 
 /// What the leader's answer may take before it is asked again (etcd: readIndexRetryTime).
 const ROUND_MAX: Duration = Duration::from_millis(500);

@@ -19,7 +19,8 @@ use openraft::{Instant as _, ServerState};
 use crate::clock::Clock;
 use crate::raft::command::{Stored, TypeConfig, position};
 use crate::raft::members::pending_voters;
-use crate::raft::node::{ProposeError, RaftNode, RaftStatus};
+use crate::raft::node::RaftNode;
+use crate::raft::{ProposeError, RaftStatus};
 
 /// When the leader was heard last.
 #[derive(Debug)]

@@ -23,7 +23,7 @@ use crate::raft::command::{
     Entry, LogId, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote, log_id,
     position,
 };
-use crate::raft::node::Failure;
+use crate::raft::failure::Failure;
 
 /// Decoded entries kept: enough for everything between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;

@@ -22,8 +22,9 @@ use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload, Membership};
 use tokio::time::timeout;
 
+use crate::raft::ProposeError;
 use crate::raft::command::{Nodes, PeerNode, Stored, TypeConfig, position};
-use crate::raft::node::{ProposeError, RaftNode};
+use crate::raft::node::RaftNode;
 
 /// How often the leader looks whether somebody who shall vote has caught up.
 const PENDING_INTERVAL: Duration = Duration::from_millis(100);

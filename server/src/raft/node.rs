@@ -6,7 +6,6 @@
 //!
 //! etcd: server/etcdserver/v3_server.go (the proposing half), server/etcdserver/raft.go.
 
-use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,250 +13,40 @@ use std::time::Duration;
 
 use ballast_api::ballastpeerpb::refusal::Reason;
 use ballast_api::etcdserverpb::InternalRaftRequest;
-use ballast_storage::StorageError;
 use ballast_storage::mvcc::Store;
-use ballast_storage::runner::{Runner, Threads};
-use ballast_storage::wal::{Identity, SEGMENT_BYTES, Unobserved, Wal, WalObserver, WalOptions};
+use ballast_storage::wal::Wal;
+use openraft::Raft;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use openraft::{Config, Raft, SnapshotPolicy, StepDownPolicy};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::apply::{Applied, Apply};
 use crate::clock::Clock;
-use crate::peer::identity::Whose;
-use crate::peer::{Dial, Peers};
+use crate::peer::Peers;
 use crate::raft::barrier::Barrier;
-use crate::raft::command::{Command, Nodes, PeerNode, TypeConfig, committed_leader};
+use crate::raft::command::{Command, TypeConfig, committed_leader};
 use crate::raft::disk_watch::DiskWatch;
+use crate::raft::failure::{Failure, raft_error};
 use crate::raft::forward::{Forwarder, Outcome, Waiting, request_id};
 use crate::raft::given_up::GivenUp;
 use crate::raft::leadership::Heard;
 use crate::raft::lease_read::{Accepted, Fresh, LeaseReads, trust};
 use crate::raft::log_store::LogStore;
-use crate::raft::observe::ApplyObserver;
 use crate::raft::open::open_parts;
+use crate::raft::options::APPLY_GAP_MAX;
 use crate::raft::snapshot::Sending;
-use crate::raft::state_machine::{StateError, StateMachine};
+use crate::raft::state_machine::StateMachine;
 use crate::raft::transport::Transport;
+use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError};
 use crate::tasks::blocking;
-
-/// Entries committed but not applied before proposals are refused (etcd: maxGapBetweenApplyAndCommitIndex).
-const APPLY_GAP_MAX: u64 = 5000;
 
 /// A read that waits longer for its barrier is counted as slow (etcd: readIndexRetryTime).
 const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
 /// Between a refusal and the next attempt at whoever leads then.
 const REFUSED_RETRY: Duration = Duration::from_millis(10);
-
-/// This node cannot answer now; the client may retry. Not an answer of the replicated state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    #[error("no leader")]
-    NoLeader,
-    #[error("request timed out")]
-    Timeout,
-    /// The time ran out while there was no leader to take it: it was not done.
-    #[error("context deadline exceeded")]
-    NeverProposed,
-    /// The leader was lost while it was under way.
-    #[error("request timed out, possibly due to previous leader failure")]
-    LeaderFailed,
-    /// The leader, or a majority, was not reached all the time.
-    #[error("request timed out, possibly due to connection lost")]
-    ConnectionLost,
-    #[error("too many requests")]
-    Overloaded,
-    /// The disk has no space for the next segment of the log.
-    #[error("no space left for the log")]
-    NoSpace,
-    #[error("server stopped")]
-    Stopping,
-}
-
-/// What is known of the group, for headers, Status and metrics.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftStatus {
-    /// 0 when unknown.
-    pub leader: u64,
-    pub term: u64,
-    /// Last index in the log.
-    pub last_index: u64,
-    pub committed_index: u64,
-    pub applied_index: u64,
-    pub is_learner: bool,
-}
-
-/// How to start a member.
-#[derive(Clone, Debug)]
-pub struct RaftOptions {
-    pub member_id: u64,
-    pub cluster_id: u64,
-    /// The voters of a new group, equal on all of them; only looked at when the log is empty. None joins a group that there is.
-    pub founders: Option<Nodes>,
-    pub peers: Arc<Peers>,
-    /// From here on this member alone votes, whoever did before: etcd's force-new-cluster. A new member has nobody to leave.
-    pub force_alone: bool,
-    /// `member/wal`.
-    pub wal_dir: PathBuf,
-    /// Where a snapshot of another member is kept while it arrives.
-    pub snapshot_path: PathBuf,
-    pub wal_segment_bytes: u64,
-    pub max_wals: usize,
-    pub unsafe_no_fsync: bool,
-    /// Who takes the steps of the log's writer.
-    pub runner: Arc<dyn Runner>,
-    pub wal_observer: Arc<dyn WalObserver>,
-    pub apply_observer: Arc<dyn ApplyObserver>,
-    pub heartbeat: Duration,
-    /// etcd's election-timeout.
-    pub election: Duration,
-    /// Whether the leader answers reads by its lease.
-    pub lease_reads: bool,
-    /// Entries applied between two purges of the log, and entries kept behind the marker.
-    pub snapshot_count: u64,
-    pub catchup_entries: u64,
-}
-
-impl RaftOptions {
-    pub fn new(member_id: u64, cluster_id: u64, wal_dir: impl Into<PathBuf>) -> Self {
-        let whose = Whose {
-            cluster_id,
-            member_id,
-        };
-        let dial = Dial::new(None, Duration::from_secs(1));
-        let wal_dir = wal_dir.into();
-        Self {
-            member_id,
-            cluster_id,
-            snapshot_path: wal_dir.with_file_name("snapshot.received"),
-            founders: Some(Nodes::from([(member_id, PeerNode::default())])),
-            peers: Arc::new(Peers::new(whose, dial, Clock::default())),
-            force_alone: false,
-            wal_dir,
-            wal_segment_bytes: SEGMENT_BYTES,
-            max_wals: 5,
-            unsafe_no_fsync: false,
-            runner: Arc::new(Threads),
-            wal_observer: Arc::new(Unobserved),
-            apply_observer: Arc::new(Unobserved),
-            heartbeat: Duration::from_millis(100),
-            election: Duration::from_millis(1000),
-            lease_reads: false,
-            snapshot_count: 10_000,
-            catchup_entries: 5_000,
-        }
-    }
-
-    pub(crate) fn wal(&self) -> WalOptions {
-        let identity = Identity {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
-        };
-        WalOptions {
-            segment_bytes: self.wal_segment_bytes,
-            max_wals: self.max_wals,
-            unsafe_no_fsync: self.unsafe_no_fsync,
-            observer: Arc::clone(&self.wal_observer),
-            // Recent entries are kept decoded by the log store; here only what is not yet written.
-            cache_bytes: 0,
-            ..WalOptions::new(&self.wal_dir, identity)
-        }
-    }
-
-    /// Nobody is a candidate sooner after it last heard the leader, or began.
-    fn shortest_election_millis(&self) -> u64 {
-        let heartbeat = self.heartbeat.as_millis() as u64;
-        let election = self.election.as_millis() as u64;
-        (election * 2 / 5).max(heartbeat + 1)
-    }
-
-    /// The library elects after a lease of its greatest timeout and then the timeout itself: 0.4 to 0.6 of etcd's figure makes the
-    /// same time without a leader.
-    fn config(&self) -> Config {
-        let heartbeat = self.heartbeat.as_millis() as u64;
-        let election = self.election.as_millis() as u64;
-        let election_timeout_min = self.shortest_election_millis();
-        let election_timeout_max = (election * 3 / 5).max(election_timeout_min + 1);
-        Config {
-            cluster_name: format!("{:x}", self.cluster_id),
-            heartbeat_interval: heartbeat.max(1),
-            election_timeout_min,
-            election_timeout_max,
-            quorum_loss_probe_interval: Some(election_timeout_max * 2 + heartbeat),
-            enable_pre_vote: Some(true),
-            // Leading again without an election would need a state machine that flushes before it answers.
-            enable_leader_restore: Some(false),
-            // The library's loop stands still while this is full, so proposals must be refused first.
-            state_machine_channel_size: Some(2 * APPLY_GAP_MAX),
-            snapshot_policy: SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: self.catchup_entries,
-            replication_lag_threshold: self.catchup_entries,
-            removed_leader_step_down: StepDownPolicy::After(heartbeat),
-            ..Config::default()
-        }
-    }
-}
-
-/// A member could not be started.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    State(#[from] StateError),
-    #[error("raft: {0}")]
-    Raft(String),
-}
-
-pub(super) fn raft_error(error: impl Display) -> StartError {
-    StartError::Raft(error.to_string())
-}
-
-/// Why a member cannot go on.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum End {
-    #[error("{0}")]
-    Failed(String),
-    /// By the others: nothing is wrong here.
-    #[error("the member has been permanently removed from the cluster")]
-    Removed,
-    /// Another member's snapshot is the database now: the process begins anew on it.
-    #[error("a snapshot took the database's place")]
-    Anew,
-}
-
-/// The first error after which this member must stop. Set once.
-#[derive(Clone, Debug)]
-pub(crate) struct Failure(watch::Sender<Option<End>>);
-
-impl Failure {
-    pub(crate) fn new() -> Self {
-        Self(watch::channel(None).0)
-    }
-
-    pub(crate) fn set(&self, error: &impl Display) {
-        self.end(End::Failed(error.to_string()));
-    }
-
-    /// The others say that this member is none of them any more.
-    pub(crate) fn set_removed(&self) {
-        self.end(End::Removed);
-    }
-
-    pub(crate) fn end(&self, end: End) {
-        self.0.send_if_modified(|held| {
-            if held.is_some() {
-                return false;
-            }
-            *held = Some(end);
-            true
-        });
-    }
-}
 
 /// A running member of the group.
 pub struct RaftNode {
@@ -670,7 +459,7 @@ impl RaftNode {
 
     /// Waits for something after which this member must stop, and says what it was.
     pub async fn failed(&self) -> End {
-        let mut failure = self.failure.0.subscribe();
+        let mut failure = self.failure.subscribe();
         let held = failure.wait_for(Option::is_some).await;
         match held.as_deref() {
             Ok(Some(end)) => end.clone(),

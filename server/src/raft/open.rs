@@ -15,10 +15,11 @@ use tokio::sync::oneshot;
 
 use crate::apply::Apply;
 use crate::raft::command::{KIND_MEMBERSHIP, PeerNode, alone};
+use crate::raft::failure::{Failure, raft_error};
 use crate::raft::forward::Waiting;
 use crate::raft::log_store::LogStore;
-use crate::raft::node::{Failure, RaftOptions, StartError, raft_error};
 use crate::raft::state_machine::StateMachine;
+use crate::raft::{RaftOptions, StartError};
 use crate::tasks::blocking;
 
 /// Makes the log of a directory written from a snapshot: it begins behind `at`, which the engine holds.

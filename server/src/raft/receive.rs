@@ -15,8 +15,9 @@ use pb::refusal::Reason;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::raft::ProposeError;
 use crate::raft::command::{TypeConfig, decode_proposal};
-use crate::raft::node::{ProposeError, RaftNode};
+use crate::raft::node::RaftNode;
 use crate::raft::wire::{self, WireError};
 
 /// Answers to a stream of appends that wait to be sent; the library has as many under way.

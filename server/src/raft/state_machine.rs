@@ -22,12 +22,13 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Apply, GroupMember};
+use crate::raft::End;
 use crate::raft::command::{
     CommandError, LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id,
     position,
 };
+use crate::raft::failure::Failure;
 use crate::raft::forward::Waiting;
-use crate::raft::node::{End, Failure};
 use crate::raft::observe::ApplyObserver;
 use crate::tasks::blocking;
 

@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 
 use super::command::{KIND_BLANK, restored_membership};
 use super::members::Change;
-use super::node::RaftOptions;
 use super::open::begin_restored_log;
 use super::{PeerNode, ProposeError, RaftNode};
 use crate::apply::{Answer, Applied, Apply, GroupMember};
+use crate::raft::RaftOptions;
 
 /// Puts, and nothing else.
 #[derive(Debug)]

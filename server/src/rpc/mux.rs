@@ -37,7 +37,7 @@ use crate::context::Context;
 use crate::context::call::{Call, Handling};
 use crate::metrics;
 use crate::metrics::grpc::Kind;
-use crate::raft::node::RaftStatus;
+use crate::raft::RaftStatus;
 use crate::watch::Speaker;
 
 const API_VERSION: &str = "client-api-version";

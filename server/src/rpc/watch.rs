@@ -35,7 +35,7 @@ use tonic::server::NamedService;
 use tonic::{Status, Streaming};
 
 use crate::config::options::WatchConfig;
-use crate::raft::node::RaftStatus;
+use crate::raft::RaftStatus;
 use crate::watch::{Hub, Speaker};
 use session::Session;
 

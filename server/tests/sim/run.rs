@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_api::etcdserverpb::Member;
-use ballast_server::raft::End;
-use ballast_server::raft::node::RaftStatus;
+use ballast_server::raft::{End, RaftStatus};
 use ballast_storage::check::{self, Problems};
 use ballast_storage::wal;
 use rand::rngs::StdRng;

@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::harness::{PATIENCE, Server, TICKS_NEVER, told, watch_range};
 use crate::clock::Clock;
-use crate::raft::node::RaftStatus;
+use crate::raft::RaftStatus;
 
 #[tokio::test]
 async fn events_come_in_order_and_only_of_the_range() {

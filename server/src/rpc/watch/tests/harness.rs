@@ -22,7 +22,7 @@ use tonic::body::Body;
 
 use crate::clock::Clock;
 use crate::config::options::WatchConfig;
-use crate::raft::node::RaftStatus;
+use crate::raft::RaftStatus;
 use crate::rpc::watch::WatchService;
 use crate::watch::{Hub, Speaker, WatchMetrics};
 

@@ -1,0 +1,14 @@
+//! A snapshot of the Raft state, for response headers, Status and metrics.
+
+/// What is known of the group, for headers, Status and metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RaftStatus {
+    /// 0 when unknown.
+    pub leader: u64,
+    pub term: u64,
+    /// Last index in the log.
+    pub last_index: u64,
+    pub committed_index: u64,
+    pub applied_index: u64,
+    pub is_learner: bool,
+}
