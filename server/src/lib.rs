@@ -24,6 +24,7 @@ pub mod net;
 pub mod node;
 pub mod peer;
 pub mod raft;
+pub mod replica;
 pub mod rpc;
 pub mod serve;
 pub mod spans;

@@ -16,11 +16,11 @@ use ballast_server::context::{Context, Limits, MemberRules, RequestIds, WholeRea
 use ballast_server::defrag::Defragmenter;
 use ballast_server::jobs::membership::follow_members;
 use ballast_server::lease::Lessor;
-use ballast_server::node::Parts;
 use ballast_server::peer::identity::Whose;
 use ballast_server::peer::{Peers, probe};
 use ballast_server::raft::members::Change;
 use ballast_server::raft::{End, PeerNode, RaftNode, RaftOptions};
+use ballast_server::replica::Replica;
 use ballast_server::watch::Hub;
 use ballast_storage::LogPosition;
 use ballast_storage::backend::Kind;
@@ -152,13 +152,13 @@ impl Machine {
         tokio::spawn(Arc::clone(&disk).run());
         let store = Store::open_on(options(&self.dir), &*disk)?;
         let lessor = Lessor::new(Clock::default(), None);
-        let parts = Parts::load(&self.identity, Arc::clone(&store), lessor)?;
+        let replica = Replica::load(&self.identity, Arc::clone(&store), lessor)?;
         let _process = Process {
             store,
-            hub: Arc::clone(&parts.hub),
+            hub: Arc::clone(&replica.hub),
         };
-        let raft = self.start_raft(&parts, disk).await?;
-        let context = context(&raft, parts);
+        let raft = self.start_raft(&replica, disk).await?;
+        let context = context(&raft, replica);
         let probed = Arc::clone(&raft);
         tokio::spawn(async move {
             probe::run(Arc::clone(probed.peers()), HEARTBEAT).await;
@@ -191,13 +191,17 @@ impl Machine {
         }
     }
 
-    async fn start_raft(&self, parts: &Parts, disk: Arc<Disk>) -> turmoil::Result<Arc<RaftNode>> {
+    async fn start_raft(
+        &self,
+        replica: &Replica,
+        disk: Arc<Disk>,
+    ) -> turmoil::Result<Arc<RaftNode>> {
         let whose = Whose {
             cluster_id: CLUSTER_ID,
             member_id: self.id,
         };
         let peers = Arc::new(Peers::new(whose, net::dial(), Clock::default()));
-        let members = parts.cluster.members();
+        let members = replica.cluster.members();
         for member in self.identity.known.iter().chain(&members) {
             peers.set(member.id, &member.peer_ur_ls);
         }
@@ -218,11 +222,11 @@ impl Machine {
             ..RaftOptions::new(self.id, CLUSTER_ID, self.dir.join("wal"))
         };
         let watched = Watched {
-            inner: parts.applier(),
+            inner: replica.applier(),
             member: self.name.clone(),
             findings: Arc::clone(&self.findings),
         };
-        Ok(RaftNode::start(options, Arc::clone(&parts.store), Arc::new(watched)).await?)
+        Ok(RaftNode::start(options, Arc::clone(&replica.store), Arc::new(watched)).await?)
     }
 
     async fn carry_out(&self, context: &Context, order: Order) {
@@ -287,11 +291,11 @@ fn options(dir: &std::path::Path) -> StoreOptions {
     }
 }
 
-fn context(raft: &Arc<RaftNode>, parts: Parts) -> Arc<Context> {
+fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
     let second = Duration::from_secs(1);
     Arc::new(Context {
-        headers: Headers::new(raft, &parts.cluster),
-        ids: Arc::new(RequestIds::new(parts.cluster.member_id)),
+        headers: Headers::new(raft, &replica.cluster),
+        ids: Arc::new(RequestIds::new(replica.cluster.member_id)),
         limits: Limits {
             txn_ops_max: 128,
             request_bytes_max: 1 << 20,
@@ -315,17 +319,17 @@ fn context(raft: &Arc<RaftNode>, parts: Parts) -> Arc<Context> {
         },
         wide_reads: WideReads::default(),
         defragmenter: Arc::new(Defragmenter::new(
-            Arc::clone(&parts.store),
+            Arc::clone(&replica.store),
             Clock::default(),
             None,
         )),
         whole_reads: WholeReads::default(),
-        store: parts.store,
+        store: replica.store,
         raft: Arc::clone(raft),
-        lessor: parts.lessor,
-        alarms: parts.alarms,
-        cluster: parts.cluster,
-        hub: parts.hub,
+        lessor: replica.lessor,
+        alarms: replica.alarms,
+        cluster: replica.cluster,
+        hub: replica.hub,
     })
 }
 

@@ -1,0 +1,236 @@
+//! Binds the URLs that the flags name, picks the TLS of each, and starts serving on them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Node, StartError};
+use crate::config::Config;
+use crate::http::{Endpoints, Http};
+use crate::net::connection_limit::Room;
+use crate::net::stream::Security;
+use crate::net::url::{Endpoint, Url};
+use crate::peer::Purpose;
+use crate::rpc::peer::PeerMux;
+use crate::serve::{Connections, Listener, Routes, Served};
+use crate::tls::{Tls, TlsError};
+
+/// Between pings of connections that peers made.
+const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Node {
+    pub(super) fn serve_peers(
+        &self,
+        security: &Securities,
+        config: &Config,
+    ) -> Result<Arc<Http>, StartError> {
+        let http = Arc::new(Http::new(
+            Arc::clone(&self.context),
+            config.request_timeout(),
+            config.http_access.clone(),
+        ));
+        let mux = PeerMux::new(&self.context, Arc::clone(&http));
+        let settings = Connections {
+            concurrent_streams_max: config.concurrent_streams_max,
+            keepalive_interval: Some(PEER_PING_INTERVAL),
+            // Any of these connections may carry a snapshot.
+            keepalive_timeout: config.election * Purpose::Snapshot.patience(),
+            // Peers ping as often as they need to.
+            keepalive_min_time: None,
+        };
+        for url in &config.listen_peer_urls {
+            let listener = Listeners::bind_one(url, config)?;
+            let serving = listener.serve(
+                Served::Peer(Box::new(mux.clone())),
+                security.of(std::slice::from_ref(url), Traffic::Http(Endpoints::Peer)),
+                settings,
+                Room::unbounded(),
+                self.peering.tasks.clone(),
+                self.peering.stop.clone(),
+            );
+            self.peering.tasks.spawn(serving);
+            tracing::info!(address = %url, "serving peer traffic");
+        }
+        Ok(http)
+    }
+
+    pub(super) fn serve(
+        &self,
+        listeners: Listeners,
+        room: &Room,
+        security: &Securities,
+        config: &Config,
+        http: &Arc<Http>,
+    ) {
+        let split = !config.listen_client_http_urls.is_empty();
+        let routes = Routes::new(&self.context, http, config);
+        let settings = Connections {
+            concurrent_streams_max: config.concurrent_streams_max,
+            keepalive_interval: config.keepalive_interval,
+            keepalive_timeout: config.keepalive_timeout,
+            keepalive_min_time: Some(config.keepalive_min_time),
+        };
+        for Bound {
+            listener,
+            urls,
+            traffic,
+        } in listeners.0
+        {
+            let served = match traffic {
+                Traffic::Grpc => Served::Grpc(Arc::clone(&routes)),
+                Traffic::Http(endpoints) => Served::HttpOnly(Arc::clone(&routes), endpoints),
+            };
+            let serving = listener.serve(
+                served,
+                security.of(&urls, traffic),
+                settings,
+                room.clone(),
+                self.serving.tasks.clone(),
+                self.serving.stop.clone(),
+            );
+            self.serving.tasks.spawn(serving);
+            for url in urls {
+                traffic.tell(&url, split);
+            }
+        }
+    }
+}
+
+/// What goes through a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Traffic {
+    /// And HTTP, unless that has listeners of its own.
+    Grpc,
+    Http(Endpoints),
+}
+
+impl Traffic {
+    /// Tells the log what is served where; `split` when HTTP has listeners of its own.
+    fn tell(self, url: &Url, split: bool) {
+        let traffic = match self {
+            Traffic::Grpc if split => "grpc",
+            Traffic::Grpc => "grpc+http",
+            Traffic::Http(Endpoints::Client) => "http",
+            Traffic::Http(Endpoints::Metrics) => {
+                tracing::info!(address = %url, "serving metrics");
+                return;
+            }
+            Traffic::Http(Endpoints::Peer) => {
+                tracing::info!(address = %url, "serving peer traffic");
+                return;
+            }
+        };
+        if url.is_secure() {
+            tracing::info!(address = %url, traffic, "serving client traffic securely");
+        } else {
+            tracing::info!(address = %url, traffic, "serving client traffic insecurely; this is strongly discouraged!");
+        }
+    }
+}
+
+/// TLS of clients and of peers.
+pub(super) struct Securities {
+    client: Arc<Tls>,
+    pub(super) peer: Arc<Tls>,
+}
+
+impl Securities {
+    pub(super) fn load(config: &Config) -> Result<Self, TlsError> {
+        let hosts = |lists: &[&[Url]]| -> Vec<String> {
+            let urls = lists.iter().flat_map(|list| list.iter());
+            urls.filter_map(|url| url.host().map(str::to_owned))
+                .collect()
+        };
+        let clients = hosts(&[&config.listen_client_urls, &config.listen_client_http_urls]);
+        let peers = hosts(&[&config.listen_peer_urls]);
+        let (client, peer) = (config.client_tls.clone(), config.peer_tls.clone());
+        Ok(Self {
+            client: Tls::load(client, &config.data_dir, &clients)?,
+            peer: Tls::load(peer, &config.data_dir, &peers)?,
+        })
+    }
+
+    /// What the URLs of one listener ask for.
+    fn of(&self, urls: &[Url], traffic: Traffic) -> Security {
+        let tls = match traffic {
+            Traffic::Http(Endpoints::Peer) => &self.peer,
+            _ => &self.client,
+        };
+        let secure = urls.iter().filter(|url| url.is_secure()).count();
+        match secure {
+            0 => Security::Plain,
+            all if all == urls.len() => Security::Tls(Arc::clone(tls)),
+            _ => Security::Either(Arc::clone(tls)),
+        }
+    }
+}
+
+/// An open listener, and the URLs it is for: two when one address is given with and without TLS.
+struct Bound {
+    listener: Listener,
+    urls: Vec<Url>,
+    traffic: Traffic,
+}
+
+/// Bound before anything else: an address in use must not cost a start.
+pub(super) struct Listeners(Vec<Bound>);
+
+impl Listeners {
+    pub(super) fn bind(config: &Config) -> Result<Self, StartError> {
+        let mut bound: Vec<Bound> = Vec::new();
+        // For now only to know that they are free: whoever asks for this member is to be refused, not left waiting, until it answers.
+        for url in &config.listen_peer_urls {
+            Self::bind_one(url, config)?;
+        }
+        for (urls, traffic) in [
+            (&config.listen_client_urls, Traffic::Grpc),
+            (
+                &config.listen_client_http_urls,
+                Traffic::Http(Endpoints::Client),
+            ),
+            (
+                &config.listen_metrics_urls,
+                Traffic::Http(Endpoints::Metrics),
+            ),
+        ] {
+            for url in urls {
+                let same = bound
+                    .iter_mut()
+                    .find(|other| other.traffic == traffic && same_address(&other.urls[0], url));
+                if let Some(same) = same {
+                    same.urls.push(url.clone());
+                    continue;
+                }
+                bound.push(Bound {
+                    listener: Self::bind_one(url, config)?,
+                    urls: vec![url.clone()],
+                    traffic,
+                });
+            }
+        }
+        Ok(Self(bound))
+    }
+
+    /// Those for metrics and health alone, and those for clients.
+    pub(super) fn split(self) -> (Self, Self) {
+        let is_metrics = |bound: &Bound| bound.traffic == Traffic::Http(Endpoints::Metrics);
+        let (metrics, clients) = self.0.into_iter().partition(is_metrics);
+        (Self(metrics), Self(clients))
+    }
+
+    fn bind_one(url: &Url, config: &Config) -> Result<Listener, StartError> {
+        Listener::bind(url, config).map_err(|source| StartError::Listen {
+            url: url.clone(),
+            source,
+        })
+    }
+}
+
+/// True for one address with and without TLS. The same URL twice is still an address in use.
+fn same_address(one: &Url, other: &Url) -> bool {
+    // A port of 0 is a new one each time.
+    let named = |url: &Url| match url.endpoint() {
+        Ok(Endpoint::Tcp { port: 0, .. }) | Err(_) => None,
+        Ok(endpoint) => Some(endpoint),
+    };
+    one.is_secure() != other.is_secure() && named(one).is_some_and(|at| named(other) == Some(at))
+}

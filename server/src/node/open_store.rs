@@ -1,0 +1,73 @@
+//! Opens the database as the flags ask, and defragments it first if they ask for that.
+
+use std::sync::Arc;
+
+use ballast_storage::StorageError;
+use ballast_storage::mvcc::{Pace, Store, StoreOptions};
+
+use super::StartError;
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::metrics;
+
+/// The engine's own page cache; current values have a cache of their own. Half of it is for pages not yet written: a batch of the committer's
+/// fits (its `BATCH_BYTES_MAX`).
+const ENGINE_CACHE_BYTES: u64 = 16 * 1024 * 1024;
+
+pub(crate) async fn open_store(
+    config: &Config,
+    data_dir: &DataDir,
+) -> Result<Arc<Store>, StartError> {
+    let options = StoreOptions {
+        dir: data_dir.db.clone(),
+        engine: config.storage_engine,
+        value_cache_bytes: config.value_cache_bytes,
+        engine_cache_bytes: ENGINE_CACHE_BYTES,
+        compaction_batch_limit: config.compaction_batch_limit,
+        compaction_sleep: config.compaction_sleep,
+        batch_interval: config.batch_interval,
+        batch_limit: config.batch_limit,
+    };
+    let freed_min = config.bootstrap_defrag_bytes;
+    let store = tokio::task::spawn_blocking(move || {
+        let store = Store::open(options)?;
+        if let Some(freed_min) = freed_min {
+            defragment_first(&store, freed_min)?;
+        }
+        Ok::<_, StorageError>(store)
+    })
+    .await
+    .map_err(|error| StartError::Stopped(error.to_string()))??;
+    store.set_observer(Arc::new(metrics::disk::StoreMetrics::default()));
+    Ok(store)
+}
+
+/// `--bootstrap-defrag-threshold-megabytes`: nobody is served yet.
+fn defragment_first(store: &Store, freed_min: u64) -> Result<(), StorageError> {
+    let sizes = store.sizes();
+    let free = sizes.allocated.saturating_sub(sizes.in_use);
+    if free < freed_min {
+        tracing::info!(
+            current_db_size_bytes = sizes.allocated,
+            current_db_size_in_use_bytes = sizes.in_use,
+            defrag_threshold_bytes = freed_min,
+            "skipping defragmentation"
+        );
+        return Ok(());
+    }
+    let report = match store.defragment(Pace::Urgent) {
+        Err(error @ StorageError::NoRoom { .. }) => {
+            // It changed nothing, and a member that serves is better than none.
+            tracing::warn!(error = %error, "failed to defragment");
+            return Ok(());
+        }
+        done => done?,
+    };
+    tracing::info!(
+        size_before = report.before.allocated,
+        size_after = report.after.allocated,
+        took = ?report.took,
+        "defragmented the database before serving"
+    );
+    Ok(())
+}

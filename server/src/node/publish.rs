@@ -1,0 +1,87 @@
+//! Publishes this member's name and client URLs through the log, and waits for a leader.
+//!
+//! etcd: publishV3 in server/etcdserver/server.go.
+
+use std::time::Duration;
+
+use ballast_api::{etcdserverpb as pb, membershippb};
+
+use super::{Node, StartError};
+use crate::config::Config;
+use crate::jobs::cluster_version;
+use crate::net::url::Url;
+use crate::raft::ProposeError;
+use crate::version::Version;
+
+/// Between attempts to publish this member's name.
+const PUBLISH_RETRY: Duration = Duration::from_millis(100);
+
+impl Node {
+    /// Tells the cluster this member's name and client URLs, and the version, where they are not known yet.
+    pub(super) async fn publish(&self, config: &Config) -> Result<(), StartError> {
+        self.context.raft.wait_for_first_entry().await;
+        let cluster = &self.context.cluster;
+        let client_urls: Vec<String> = texts(&config.advertise_client_urls);
+        let known = cluster.member(cluster.member_id);
+        if known
+            .is_none_or(|member| member.name != config.name || member.client_ur_ls != client_urls)
+        {
+            let request = membershippb::ClusterMemberAttrSetRequest {
+                member_id: cluster.member_id,
+                member_attributes: Some(membershippb::Attributes {
+                    name: config.name.clone(),
+                    client_urls,
+                }),
+            };
+            self.propose(pb::InternalRaftRequest {
+                cluster_member_attr_set: Some(request),
+                ..Default::default()
+            })
+            .await?;
+            tracing::info!(
+                local_member_id = %format!("{:x}", cluster.member_id),
+                "published local member to cluster through raft"
+            );
+        }
+        // Of several members the leader decides, once it has asked them.
+        if cluster.version().is_none() && cluster.members().len() == 1 {
+            self.wait_for_leader().await?;
+            cluster_version::set(&self.context, Version::own()).await;
+        }
+        self.wait_for_leader().await
+    }
+
+    /// A restart may have nothing to tell. It still is ready only once there is a leader, as etcd, which publishes every time.
+    async fn wait_for_leader(&self) -> Result<(), StartError> {
+        loop {
+            match self.context.raft.read_barrier().await {
+                Ok(()) => return Ok(()),
+                Err(ProposeError::Stopping) => {
+                    return Err(StartError::Stopped(ProposeError::Stopping.to_string()));
+                }
+                Err(_) => tokio::time::sleep(PUBLISH_RETRY).await,
+            }
+        }
+    }
+
+    /// Proposes until there is a leader to take it.
+    async fn propose(&self, mut request: pb::InternalRaftRequest) -> Result<(), StartError> {
+        loop {
+            request.header = Some(self.context.ids.header());
+            match self.context.raft.propose(request.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(ProposeError::Stopping) => {
+                    return Err(StartError::Stopped(ProposeError::Stopping.to_string()));
+                }
+                Err(error) => {
+                    tracing::debug!(error = %error, "cannot publish yet");
+                    tokio::time::sleep(PUBLISH_RETRY).await;
+                }
+            }
+        }
+    }
+}
+
+fn texts(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,76 @@
+//! Connects a loaded replica to its peers, checks it against them if asked to, and starts Raft.
+
+use std::sync::Arc;
+
+use ballast_api::etcdserverpb as pb;
+
+use super::StartError;
+use crate::bootstrap::Identity;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::jobs::corruption_check;
+use crate::metrics;
+use crate::peer::identity::Whose;
+use crate::peer::{Dial, Peers};
+use crate::raft::observe::ApplyMetrics;
+use crate::raft::{PeerNode, RaftNode, RaftOptions};
+use crate::replica::Replica;
+use crate::tls::Tls;
+
+pub(super) async fn start_raft(
+    replica: &Replica,
+    config: &Config,
+    identity: &Identity,
+    tls: &Arc<Tls>,
+    data_dir: &DataDir,
+) -> Result<Arc<RaftNode>, StartError> {
+    let applier = Arc::new(replica.applier());
+    let whose = Whose {
+        cluster_id: replica.cluster.cluster_id,
+        member_id: replica.cluster.member_id,
+    };
+    let dial =
+        Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
+    let peers = Arc::new(Peers::new(whose, dial, Clock::default()));
+    for member in identity.known.iter().chain(&replica.cluster.members()) {
+        peers.set(member.id, &member.peer_ur_ls);
+    }
+    if config.gate("InitialCorruptCheck") && replica.store.applied().index > 0 {
+        let own_id = replica.cluster.member_id;
+        let members = replica.cluster.members();
+        let ids: Vec<u64> = members
+            .iter()
+            .map(|member| member.id)
+            .filter(|id| *id != own_id)
+            .collect();
+        let patience = config.corruption.patience;
+        let checked =
+            corruption_check::check_at_start(own_id, &replica.store, &peers, &ids, patience);
+        checked.await.map_err(StartError::Corrupt)?;
+    }
+    let founders = identity.founds.then(|| {
+        let node = |member: &pb::Member| (member.id, PeerNode::at(member.peer_ur_ls.clone()));
+        replica.cluster.members().iter().map(node).collect()
+    });
+    let options = RaftOptions {
+        founders,
+        peers,
+        max_wals: config.wals_max as usize,
+        unsafe_no_fsync: config.unsafe_no_fsync,
+        heartbeat: config.heartbeat,
+        election: config.election,
+        lease_reads: config.lease_reads,
+        force_alone: config.force_new_cluster,
+        snapshot_count: config.snapshot_count,
+        catchup_entries: config.snapshot_catchup_entries,
+        wal_observer: Arc::new(metrics::disk::WalMetrics::default()),
+        apply_observer: Arc::new(ApplyMetrics::new(config.warn_apply_after)),
+        ..RaftOptions::new(
+            replica.cluster.member_id,
+            replica.cluster.cluster_id,
+            &data_dir.wal,
+        )
+    };
+    Ok(RaftNode::start(options, Arc::clone(&replica.store), applier).await?)
+}

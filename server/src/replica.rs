@@ -1,0 +1,104 @@
+//! Loads the replicated state from the store: leases, alarms, members and the watch hub.
+
+use std::sync::Arc;
+
+use ballast_api::{etcdserverpb as pb, leasepb};
+use ballast_storage::StorageError;
+use ballast_storage::mvcc::Store;
+use ballast_storage::schema::{Table, meta};
+use prost::Message;
+
+use crate::apply::{Alarms, Applier};
+use crate::bootstrap::Identity;
+use crate::cluster::Cluster;
+use crate::lease::Lessor;
+use crate::metrics;
+use crate::version::{TooOld, Version};
+use crate::watch::{Hub, WatchMetrics};
+
+/// Why the stored state cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("cannot decode a record of table {table:?}: {error}")]
+    Unreadable {
+        table: Table,
+        error: prost::DecodeError,
+    },
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
+}
+
+/// The replicated state's parts in memory.
+#[derive(Debug)]
+pub struct Replica {
+    pub store: Arc<Store>,
+    pub lessor: Arc<Lessor>,
+    pub alarms: Arc<Alarms>,
+    pub cluster: Arc<Cluster>,
+    pub hub: Arc<Hub>,
+}
+
+impl Replica {
+    pub fn load(identity: &Identity, store: Arc<Store>, lessor: Lessor) -> Result<Self, LoadError> {
+        lessor.load(
+            decode::<leasepb::Lease>(&store, Table::Lease)?,
+            store.leased_keys(),
+        );
+        let alarms = Alarms::default();
+        alarms.load(&store.table(Table::Alarm)?);
+        let cluster = Cluster::new(identity.cluster_id, identity.member_id);
+        let notes = store.table(Table::Meta)?;
+        let note = |name: &[u8]| {
+            let found = notes.iter().find(|(key, _)| key == name);
+            found.map(|(_, value)| value)
+        };
+        let version = note(meta::CLUSTER_VERSION)
+            .map(|version| String::from_utf8_lossy(version).into_owned());
+        let removed = store
+            .table(Table::MemberRemoved)?
+            .into_iter()
+            .filter_map(|(id, _)| Some(u64::from_be_bytes(id[..].try_into().ok()?)))
+            .collect();
+        let members = decode::<pb::Member>(&store, Table::Member)?;
+        let downgrade = note(meta::DOWNGRADE)
+            .and_then(|json| serde_json::from_slice::<serde_json::Value>(json).ok())
+            .and_then(|json| Some(json.get("target-version")?.as_str()?.to_owned()));
+        cluster.load(members, removed, version, downgrade);
+        if let Some(determined) = cluster
+            .version_parsed()
+            .filter(|known| *known > Version::own())
+        {
+            return Err(TooOld(determined).into());
+        }
+        let watch_metrics = WatchMetrics::default();
+        metrics::register(|registry| watch_metrics.register(registry));
+        Ok(Self {
+            hub: Hub::new(Arc::clone(&store), watch_metrics),
+            lessor: Arc::new(lessor),
+            alarms: Arc::new(alarms),
+            cluster: Arc::new(cluster),
+            store,
+        })
+    }
+
+    /// What changes them.
+    pub fn applier(&self) -> Applier {
+        Applier {
+            store: Arc::clone(&self.store),
+            lessor: Arc::clone(&self.lessor),
+            alarms: Arc::clone(&self.alarms),
+            cluster: Arc::clone(&self.cluster),
+            hub: Arc::clone(&self.hub),
+        }
+    }
+}
+
+fn decode<M: Message + Default>(store: &Store, table: Table) -> Result<Vec<M>, LoadError> {
+    store
+        .table(table)?
+        .into_iter()
+        .map(|(_, value)| M::decode(value).map_err(|error| LoadError::Unreadable { table, error }))
+        .collect()
+}
