@@ -17,11 +17,9 @@ use crate::bootstrap::{self, BootstrapError};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::gates::GATES;
-use crate::context::budget::Budget;
-use crate::context::header::Headers;
-use crate::context::{Context, Limits, MemberRules, RequestIds, WholeReads, WideReads};
+use crate::context::{Context, Limits, MemberRules};
 use crate::data_dir::{DataDir, DataDirError};
-use crate::defrag::{self, Cause, Defragmenter};
+use crate::defrag::{self, Cause};
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{auto_compaction, cluster_version, corruption_check, lease_expiry};
 use crate::lease::Lessor;
@@ -111,40 +109,23 @@ impl Node {
         );
 
         let raft = start_raft(&replica, &config, &identity, &security.peer, &data_dir).await?;
-        let context = Arc::new(Context {
-            headers: Headers::new(&raft, &replica.cluster),
-            ids: Arc::new(RequestIds::new(identity.member_id)),
-            limits: Limits {
-                txn_ops_max: config.txn_ops_max,
-                request_bytes_max: config.request_bytes_max,
-                quota_bytes: config.quota_bytes,
-                quota_told: config.quota_told,
-                request_timeout: config.request_timeout(),
-                lease_ttl_secs_min: config.lease_ttl_secs_min(),
-                slow_request: config.warn_request_after,
-                slow_apply: config.warn_apply_after,
-            },
-            rules: MemberRules {
-                strict: config.strict_reconfig_check,
-                learners_max: config.learners_max,
-                clock,
-            },
-            budget: Budget::new(config.response_memory_bytes),
-            watch: config.watch_config(),
-            wide_reads: WideReads::default(),
-            defragmenter: Arc::new(Defragmenter::new(
-                Arc::clone(&store),
-                clock,
-                config.quota_bytes,
-            )),
-            whole_reads: WholeReads::default(),
-            store,
-            raft,
-            lessor: member.lessor,
-            alarms: member.alarms,
-            cluster: member.cluster,
-            hub: member.hub,
-        });
+        let limits = Limits {
+            response_memory_bytes: config.response_memory_bytes,
+            txn_ops_max: config.txn_ops_max,
+            request_bytes_max: config.request_bytes_max,
+            quota_bytes: config.quota_bytes,
+            quota_told: config.quota_told,
+            request_timeout: config.request_timeout(),
+            lease_ttl_secs_min: config.lease_ttl_secs_min(),
+            slow_request: config.warn_request_after,
+            slow_apply: config.warn_apply_after,
+        };
+        let rules = MemberRules {
+            strict: config.strict_reconfig_check,
+            learners_max: config.learners_max,
+            clock,
+        };
+        let context = Context::new(replica, raft, limits, rules, config.watch_config());
         let node = Self {
             context,
             serving: Group::default(),

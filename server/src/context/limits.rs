@@ -20,6 +20,8 @@ const WIDE_READS_PER_CORE: usize = 4;
 pub struct Limits {
     pub txn_ops_max: usize,
     pub request_bytes_max: usize,
+    /// Memory that large responses may hold together.
+    pub response_memory_bytes: u64,
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
     /// As Status tells it: a negative quota is told as it was given.

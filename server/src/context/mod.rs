@@ -16,6 +16,7 @@ use ballast_storage::mvcc::Store;
 use tonic::Status;
 
 use crate::apply::Alarms;
+use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::config::options::WatchConfig;
 use crate::context::budget::Budget;
@@ -23,6 +24,7 @@ use crate::context::header::Headers;
 use crate::defrag::Defragmenter;
 use crate::lease::Lessor;
 use crate::raft::RaftNode;
+use crate::replica::Replica;
 use crate::watch::Hub;
 pub use limits::{Limits, MemberRules, WholeReads, WideReads};
 pub use request_ids::RequestIds;
@@ -48,6 +50,41 @@ pub struct Context {
 }
 
 impl Context {
+    pub fn new(
+        replica: Replica,
+        raft: Arc<RaftNode>,
+        limits: Limits,
+        rules: MemberRules,
+        watch: WatchConfig,
+    ) -> Arc<Self> {
+        let Replica {
+            store,
+            lessor,
+            alarms,
+            cluster,
+            hub,
+        } = replica;
+        let defragmenter =
+            Defragmenter::new(Arc::clone(&store), Clock::default(), limits.quota_bytes);
+        Arc::new(Self {
+            headers: Headers::new(&raft, &cluster),
+            ids: Arc::new(RequestIds::new(cluster.member_id)),
+            budget: Budget::new(limits.response_memory_bytes),
+            wide_reads: WideReads::default(),
+            whole_reads: WholeReads::default(),
+            defragmenter: Arc::new(defragmenter),
+            store,
+            raft,
+            lessor,
+            alarms,
+            cluster,
+            hub,
+            limits,
+            rules,
+            watch,
+        })
+    }
+
     /// This member leads, a majority says so, and everything that was acknowledged is applied here. `NotLeader` when it does not.
     pub async fn confirm_leads(&self) -> Result<(), Status> {
         if !self.raft.is_leader() {

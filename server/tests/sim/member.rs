@@ -10,10 +10,7 @@ use ballast_server::apply::{Applied, Applier, Apply, GroupMember};
 use ballast_server::bootstrap::{self, Identity};
 use ballast_server::clock::Clock;
 use ballast_server::config::options::WatchConfig;
-use ballast_server::context::budget::Budget;
-use ballast_server::context::header::Headers;
-use ballast_server::context::{Context, Limits, MemberRules, RequestIds, WholeReads, WideReads};
-use ballast_server::defrag::Defragmenter;
+use ballast_server::context::{Context, Limits, MemberRules};
 use ballast_server::jobs::membership::follow_members;
 use ballast_server::lease::Lessor;
 use ballast_server::peer::identity::Whose;
@@ -293,44 +290,28 @@ fn options(dir: &std::path::Path) -> StoreOptions {
 
 fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
     let second = Duration::from_secs(1);
-    Arc::new(Context {
-        headers: Headers::new(raft, &replica.cluster),
-        ids: Arc::new(RequestIds::new(replica.cluster.member_id)),
-        limits: Limits {
-            txn_ops_max: 128,
-            request_bytes_max: 1 << 20,
-            quota_bytes: None,
-            quota_told: 0,
-            request_timeout: 5 * second + 2 * ELECTION,
-            lease_ttl_secs_min: 2,
-            slow_request: second,
-            slow_apply: second,
-        },
-        rules: MemberRules {
-            strict: false,
-            learners_max: 1,
-            clock: Clock::default(),
-        },
-        budget: Budget::new(16 << 20),
-        watch: WatchConfig {
-            progress_interval: 600 * second,
-            fragment_bytes: 1 << 20,
-            election_timeout: ELECTION,
-        },
-        wide_reads: WideReads::default(),
-        defragmenter: Arc::new(Defragmenter::new(
-            Arc::clone(&replica.store),
-            Clock::default(),
-            None,
-        )),
-        whole_reads: WholeReads::default(),
-        store: replica.store,
-        raft: Arc::clone(raft),
-        lessor: replica.lessor,
-        alarms: replica.alarms,
-        cluster: replica.cluster,
-        hub: replica.hub,
-    })
+    let limits = Limits {
+        response_memory_bytes: 16 << 20,
+        txn_ops_max: 128,
+        request_bytes_max: 1 << 20,
+        quota_bytes: None,
+        quota_told: 0,
+        request_timeout: 5 * second + 2 * ELECTION,
+        lease_ttl_secs_min: 2,
+        slow_request: second,
+        slow_apply: second,
+    };
+    let rules = MemberRules {
+        strict: false,
+        learners_max: 1,
+        clock: Clock::default(),
+    };
+    let watch = WatchConfig {
+        progress_interval: 600 * second,
+        fragment_bytes: 1 << 20,
+        election_timeout: ELECTION,
+    };
+    Context::new(replica, Arc::clone(raft), limits, rules, watch)
 }
 
 /// The applier, and a witness of what it is given.
