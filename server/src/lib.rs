@@ -30,6 +30,7 @@ pub mod serve;
 pub mod spans;
 pub mod spool;
 pub mod tasks;
+pub mod test_seams;
 pub mod text_file;
 pub mod tls;
 mod unenforced_auth;

@@ -8,6 +8,8 @@ use std::sync::LazyLock;
 
 use ballast_api::API_VERSION;
 
+use crate::test_seams;
+
 /// The part of a version that matters between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
@@ -30,7 +32,7 @@ impl Version {
     /// This build's.
     pub fn own() -> Self {
         static OWN: LazyLock<Version> = LazyLock::new(|| {
-            let pretended = std::env::var("BALLAST_PRETEND_VERSION").ok();
+            let pretended = test_seams::pretended_version();
             let pretended = pretended.and_then(|text| Version::parse(&text));
             let own = || Version::parse(API_VERSION).expect("the API version is a version");
             pretended.unwrap_or_else(own)

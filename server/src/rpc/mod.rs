@@ -12,7 +12,6 @@ pub mod check;
 pub mod cluster;
 pub mod deadline;
 mod gzip;
-mod http2_debug;
 pub mod kv;
 pub mod lease;
 pub mod limit;

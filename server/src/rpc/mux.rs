@@ -30,15 +30,15 @@ use super::lease::LeaseService;
 use super::limit::LimitedBody;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
-use super::{deadline, gzip, http2_debug};
+use super::{deadline, gzip};
 use crate::cluster::Cluster;
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
 use crate::context::call::{Call, Handling};
-use crate::metrics;
 use crate::metrics::grpc::Kind;
 use crate::raft::RaftStatus;
 use crate::watch::Speaker;
+use crate::{metrics, test_seams};
 
 const API_VERSION: &str = "client-api-version";
 
@@ -123,7 +123,7 @@ impl Mux {
     }
 
     fn answer_plain(&self, request: Request<RequestBody>, remote: Remote) -> Handling {
-        http2_debug::tell(request.uri());
+        test_seams::print_authority(request.uri());
         let path = request.uri().path();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
         else {
