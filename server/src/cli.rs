@@ -43,7 +43,7 @@ pub fn run(args: &[String]) -> ExitCode {
         Some("wal") => wal::run(&args[1..]),
         _ => match configure(args) {
             Ok(config) => serve(config),
-            Err(Stop::Told(text)) => {
+            Err(Stop::PrintAndExit(text)) => {
                 print(&text);
                 ExitCode::SUCCESS
             }
@@ -68,8 +68,8 @@ pub fn run(args: &[String]) -> ExitCode {
 
 fn configure(args: &[String]) -> Result<Config, Stop> {
     let values = match Values::from_args(args)? {
-        Asked::Help => return Err(Stop::Told(usage())),
-        Asked::Version => return Err(Stop::Told(version())),
+        Asked::Help => return Err(Stop::PrintAndExit(usage())),
+        Asked::Version => return Err(Stop::PrintAndExit(version())),
         Asked::Run(values) => values,
     };
     let env: Vec<(String, String)> = std::env::vars_os()
@@ -139,7 +139,7 @@ fn serve(config: Config) -> ExitCode {
                     tracing::error!("{}; its data may be deleted", End::Removed);
                     return Ok(None);
                 }
-                Err(StartError::Ended(End::Anew)) => begin_anew(),
+                Err(StartError::Ended(End::RestartRequired)) => re_exec(),
                 node => node?,
             },
             _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
@@ -158,7 +158,7 @@ fn serve(config: Config) -> ExitCode {
                     node.stop().await?;
                     return Ok(None);
                 }
-                End::Anew => begin_anew(),
+                End::RestartRequired => re_exec(),
             },
         };
         tracing::info!(
@@ -183,7 +183,7 @@ fn serve(config: Config) -> ExitCode {
 const ANEW: &str = "BALLAST_BEGUN_ANEW";
 
 /// The same program with the same arguments, in this process's place: what is in memory is not what the directory holds.
-fn begin_anew() -> ! {
+fn re_exec() -> ! {
     tracing::info!("beginning anew on the database of the snapshot");
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();

@@ -24,7 +24,7 @@ use std::time::Duration;
 use ballast_storage::backend::Kind;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::config::options::{Checks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig};
+use crate::config::options::{CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig};
 use crate::logging::{self, LogFormat, Rotation, Target};
 use crate::net::url::Url;
 use crate::spans::{SAMPLING_RATE_MAX, Tracing};
@@ -99,7 +99,7 @@ pub struct Config {
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
     /// As given, or the default: what Status and metrics tell, a negative one included.
-    pub quota_told: i64,
+    pub quota_reported: i64,
     /// None leaves it to others.
     pub auto_defrag: Option<AutoDefrag>,
     pub batch_interval: Duration,
@@ -128,7 +128,7 @@ pub struct Config {
     /// How often the leader looks whether a downgrade is done; 0 never.
     pub downgrade_check_every: Duration,
     /// How often the leader compares all members' data.
-    pub corruption: Checks,
+    pub corruption: CorruptionChecks,
     /// Beyond these a request, or its applying, is told as slow.
     pub warn_request_after: Duration,
     pub warn_apply_after: Duration,
@@ -256,7 +256,7 @@ impl Config {
                 megabytes => Some(megabytes.saturating_mul(1024 * 1024)),
             },
             quota_bytes,
-            quota_told: match values.i64("quota-backend-bytes") {
+            quota_reported: match values.i64("quota-backend-bytes") {
                 0 => QUOTA_BYTES_DEFAULT as i64,
                 bytes => bytes,
             },
@@ -476,13 +476,13 @@ fn log_outputs(values: &Values) -> Result<(Vec<Target>, Option<Rotation>), Strin
     Ok((targets, Some(rotation)))
 }
 
-fn corruption(values: &Values, election: Duration) -> Result<Checks, String> {
+fn corruption(values: &Values, election: Duration) -> Result<CorruptionChecks, String> {
     let compactions = values.duration("compact-hash-check-time");
     if compactions.is_zero() {
         return Err("--compact-hash-check-time must be >0 (set to 0s)".to_owned());
     }
     let gates = gates::parse(values.text("feature-gates"))?;
-    Ok(Checks {
+    Ok(CorruptionChecks {
         every: Some(values.duration("corrupt-check-time")).filter(|time| !time.is_zero()),
         compactions_every: gates.contains(&"CompactHashCheck").then_some(compactions),
         patience: REQUEST_TIMEOUT_BASE + 2 * election,

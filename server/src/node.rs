@@ -24,7 +24,7 @@ use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{auto_compaction, cluster_version, corruption_check, lease_expiry};
 use crate::lease::Lessor;
 use crate::metrics::{self, GateState};
-use crate::net::connection_limit::{Room, TooFewFiles};
+use crate::net::connection_limit::{ConnectionLimit, TooFewFiles};
 use crate::net::url::Url;
 use crate::raft::{End, command};
 use crate::replica::{LoadError, Replica};
@@ -86,7 +86,7 @@ pub struct Node {
 impl Node {
     /// Opens the data, joins the parts and serves. Returns once clients are answered.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let room = Room::for_clients()?;
+        let room = ConnectionLimit::for_clients()?;
         let listeners = Listeners::bind(&config)?;
         let spans = config.tracing.as_ref().map(Exporting::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
@@ -114,7 +114,7 @@ impl Node {
             txn_ops_max: config.txn_ops_max,
             request_bytes_max: config.request_bytes_max,
             quota_bytes: config.quota_bytes,
-            quota_told: config.quota_told,
+            quota_reported: config.quota_reported,
             request_timeout: config.request_timeout(),
             lease_ttl_secs_min: config.lease_ttl_secs_min(),
             slow_request: config.warn_request_after,

@@ -28,10 +28,10 @@ use crate::metrics::peer::PeerMetrics;
 use crate::net::url::Url;
 use crate::tls::Tls;
 use channel::{Network, OperatingSystem};
-use identity::{Introduce, Whose};
+use identity::{IdentityHeader, MemberIdentity};
 
 /// A member as somebody to ask.
-pub type Client = PeerClient<InterceptedService<Channel, Introduce>>;
+pub type Client = PeerClient<InterceptedService<Channel, IdentityHeader>>;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ const EARLIER_URLS_MAX: usize = 4;
 /// The other members, by id.
 #[derive(Debug)]
 pub struct Peers {
-    pub whose: Whose,
+    pub whose: MemberIdentity,
     dial: Dial,
     clock: Clock,
     known: RwLock<HashMap<u64, Known>>,
@@ -120,7 +120,7 @@ struct Known {
 }
 
 impl Peers {
-    pub fn new(whose: Whose, dial: Dial, clock: Clock) -> Self {
+    pub fn new(whose: MemberIdentity, dial: Dial, clock: Clock) -> Self {
         Self {
             whose,
             dial,
@@ -156,7 +156,7 @@ impl Peers {
                     ..self.dial.clone()
                 };
                 let channel = channel::open(&parsed, &dial);
-                let introduce = Introduce::new(self.whose, id);
+                let introduce = IdentityHeader::new(self.whose, id);
                 PeerClient::with_interceptor(channel, introduce)
                     .max_decoding_message_size(usize::MAX)
                     .max_encoding_message_size(usize::MAX)
@@ -297,7 +297,7 @@ mod tests {
     /// Where one direction alone works, the member would come and go with every message.
     #[tokio::test]
     async fn who_asks_and_does_not_answer_is_not_reachable() {
-        let whose = Whose {
+        let whose = MemberIdentity {
             cluster_id: 1,
             member_id: 2,
         };

@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::net::coalesce::{self, Gather};
-use crate::net::connection_limit::Room;
-use crate::net::ping_limit::Calm;
+use crate::net::coalesce::{self, CoalescingWriter};
+use crate::net::connection_limit::ConnectionLimit;
+use crate::net::ping_limit::PingLimiter;
 use crate::net::stream::{Security, Socket, Stream};
 use crate::net::url::{Endpoint, Url};
 use crate::rpc::mux::Remote;
@@ -83,14 +83,14 @@ impl Listener {
         served: Served,
         security: Security,
         settings: Connections,
-        room: Room,
+        room: ConnectionLimit,
         tasks: Tasks,
         stop: CancellationToken,
     ) {
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => return,
-                accepted = async { (room.place().await, self.accept().await) } => accepted,
+                accepted = async { (room.acquire().await, self.accept().await) } => accepted,
             };
             match accepted {
                 (place, Ok(socket)) => {
@@ -167,8 +167,8 @@ async fn connection(
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
     let service = service_fn(move |request| served.answer(request, &client));
-    let mut stream = Gather::new(stream);
-    let calm = Calm::new(stream.clone(), Clock::default(), ping_min_time);
+    let mut stream = CoalescingWriter::new(stream);
+    let calm = PingLimiter::new(stream.clone(), Clock::default(), ping_min_time);
     let io = TokioIo::new(AnyAuthority::new(calm, !of_peer));
     let connection = builder.serve_connection_with_upgrades(io, service);
     let outcome = coalesce::drive(stream.clone(), async {

@@ -20,8 +20,8 @@ use crate::raft::command::refuse_newer_log;
 #[derive(Debug, Parser)]
 #[command(
     name = "ballast check",
-    about = "Checks the data of a member that does not run, and changes nothing",
-    long_about = "Checks the data of a member that does not run, and changes nothing.\n\n\
+    about = "CorruptionChecks the data of a member that does not run, and changes nothing",
+    long_about = "CorruptionChecks the data of a member that does not run, and changes nothing.\n\n\
         Read are: the log, every record of every segment; the database, its checksums, every record, and that the records\n\
         make sense together (revisions without a gap, versions, leases, counters); and that log and database belong together.\n\
         What is wrong is printed, a line each, with its place. Exit code: 0 nothing is wrong, 1 something is."

@@ -32,7 +32,7 @@ use crate::data_dir::{DataDir, DataDirError};
 use crate::jobs::corruption_check;
 use crate::logging::{self, LogFormat, Outputs};
 use crate::node;
-use crate::peer::identity::Whose;
+use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers, Purpose};
 use crate::raft::snapshot;
 use crate::tls::{Tls, TlsError};
@@ -116,7 +116,9 @@ pub(super) fn run(args: &[String]) -> ExitCode {
 /// By the server's rules. None when help is asked for.
 fn config(args: &[String]) -> Result<Option<Config>, Failure> {
     let stopped = |stop| match stop {
-        Stop::Told(text) | Stop::BadFlag(text) | Stop::BadConfig(text) => Failure::BadArgs(text),
+        Stop::PrintAndExit(text) | Stop::BadFlag(text) | Stop::BadConfig(text) => {
+            Failure::BadArgs(text)
+        }
     };
     match Values::from_args(args).map_err(stopped)? {
         Asked::Run(values) => {
@@ -192,14 +194,14 @@ async fn replace(
     Err(Failure::LeaderBehind)
 }
 
-fn whose(store: &Store, path: &Path) -> Result<Whose, Failure> {
+fn whose(store: &Store, path: &Path) -> Result<MemberIdentity, Failure> {
     let stored = store.table(Table::Meta)?;
     let id = |name: &[u8]| {
         let (_, value) = stored.iter().find(|(key, _)| key == name)?;
         Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
     };
     match (id(meta::CLUSTER_ID), id(meta::MEMBER_ID)) {
-        (Some(cluster_id), Some(member_id)) => Ok(Whose {
+        (Some(cluster_id), Some(member_id)) => Ok(MemberIdentity {
             cluster_id,
             member_id,
         }),

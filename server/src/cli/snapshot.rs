@@ -548,7 +548,7 @@ fn server_config(args: &Restore) -> Result<Config, String> {
         .map(|(name, value)| format!("--{name}={value}"))
         .collect();
     let stopped = |stop| match stop {
-        Stop::Told(text) | Stop::BadFlag(text) | Stop::BadConfig(text) => text,
+        Stop::PrintAndExit(text) | Stop::BadFlag(text) | Stop::BadConfig(text) => text,
     };
     match Values::from_args(&words).map_err(stopped)? {
         Asked::Run(values) => {

@@ -17,7 +17,7 @@ pub struct WatchConfig {
 
 /// Which checks run, and how often.
 #[derive(Clone, Copy, Debug)]
-pub struct Checks {
+pub struct CorruptionChecks {
     /// None: never.
     pub every: Option<Duration>,
     pub compactions_every: Option<Duration>,

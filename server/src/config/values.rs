@@ -17,7 +17,7 @@ use crate::net::url::Url;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// Print this on stdout, exit 0.
-    Told(String),
+    PrintAndExit(String),
     /// A flag, variable or option of a file that is not one, or whose value is none: exit 2.
     BadFlag(String),
     /// Sound flags that do not make a configuration: exit 1.

@@ -25,7 +25,7 @@ pub struct Limits {
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
     /// As Status tells it: a negative quota is told as it was given.
-    pub quota_told: i64,
+    pub quota_reported: i64,
     /// How long a request may wait for its answer.
     pub request_timeout: Duration,
     pub lease_ttl_secs_min: i64,
@@ -46,16 +46,16 @@ pub struct MemberRules {
 
 /// Hands out the right to read the whole database; others wait, and a client that goes away waits no more.
 #[derive(Clone, Debug)]
-pub struct WholeReads(Arc<Semaphore>);
+pub struct FullScanLimit(Arc<Semaphore>);
 
-impl Default for WholeReads {
+impl Default for FullScanLimit {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(WHOLE_READS_MAX)))
     }
 }
 
-impl WholeReads {
-    pub async fn begin(&self) -> Result<OwnedSemaphorePermit, Error> {
+impl FullScanLimit {
+    pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Error> {
         let permit = Arc::clone(&self.0).acquire_owned().await;
         permit.map_err(|_| Error::Stopped)
     }
@@ -64,17 +64,17 @@ impl WholeReads {
 /// Whose turn it is to read many keys. A read that has begun goes to its end whatever its client does meanwhile, so those beyond a
 /// few wait here, and what is given up while it waits is never begun.
 #[derive(Debug)]
-pub struct WideReads(Semaphore);
+pub struct LargeRangeLimit(Semaphore);
 
-impl Default for WideReads {
+impl Default for LargeRangeLimit {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self(Semaphore::new(cores * WIDE_READS_PER_CORE))
     }
 }
 
-impl WideReads {
-    pub async fn turn(&self) -> Result<SemaphorePermit<'_>, Status> {
+impl LargeRangeLimit {
+    pub async fn acquire(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.0.acquire().await.map_err(|_| Error::Stopped.into())
     }
 }

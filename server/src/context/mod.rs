@@ -26,7 +26,7 @@ use crate::lease::Lessor;
 use crate::raft::RaftNode;
 use crate::replica::Replica;
 use crate::watch::Hub;
-pub use limits::{Limits, MemberRules, WholeReads, WideReads};
+pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
 pub use request_ids::RequestIds;
 
 /// What the services share.
@@ -44,9 +44,9 @@ pub struct Context {
     pub rules: MemberRules,
     pub budget: Budget,
     pub watch: WatchConfig,
-    pub wide_reads: WideReads,
+    pub large_ranges: LargeRangeLimit,
     pub defragmenter: Arc<Defragmenter>,
-    pub whole_reads: WholeReads,
+    pub full_scans: FullScanLimit,
 }
 
 impl Context {
@@ -70,8 +70,8 @@ impl Context {
             headers: Headers::new(&raft, &cluster),
             ids: Arc::new(RequestIds::new(cluster.member_id)),
             budget: Budget::new(limits.response_memory_bytes),
-            wide_reads: WideReads::default(),
-            whole_reads: WholeReads::default(),
+            large_ranges: LargeRangeLimit::default(),
+            full_scans: FullScanLimit::default(),
             defragmenter: Arc::new(defragmenter),
             store,
             raft,

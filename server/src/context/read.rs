@@ -65,7 +65,7 @@ impl Context {
         let many = !request.range_end.is_empty() && !request.count_only;
         let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
         let mut answer = if is_wide(request) {
-            let _turn = self.wide_reads.turn().await?;
+            let _turn = self.large_ranges.acquire().await?;
             tokio::task::block_in_place(|| read(bytes_max))
         } else {
             read(bytes_max)
@@ -73,7 +73,7 @@ impl Context {
         let mut share = None;
         if let Err(ReadError::TooLarge { bytes }) = answer {
             share = Some(self.budget.take(bytes).await?);
-            let _turn = self.wide_reads.turn().await?;
+            let _turn = self.large_ranges.acquire().await?;
             answer = tokio::task::block_in_place(|| read(0));
         }
         let mut response = answer.map_err(status::from_read)?;
@@ -120,7 +120,7 @@ impl Context {
             Ok(response)
         };
         let turn = if reads_widely(request) {
-            Some(self.wide_reads.turn().await?)
+            Some(self.large_ranges.acquire().await?)
         } else {
             None
         };
@@ -129,7 +129,7 @@ impl Context {
         let mut share = None;
         if let Err(Failure::TooLarge { bytes }) = answer {
             share = Some(self.budget.take(bytes).await?);
-            let _turn = self.wide_reads.turn().await?;
+            let _turn = self.large_ranges.acquire().await?;
             answer = tokio::task::block_in_place(|| read(0));
         }
         Ok((answer.map_err(status::from_failure)?, share))

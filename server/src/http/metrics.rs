@@ -96,7 +96,7 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
     STATE.is_learner.set(flag(raft.is_learner));
     STATE.committed.set(raft.committed_index as f64);
     STATE.applied.set(raft.applied_index as f64);
-    STATE.quota.set(context.limits.quota_told as f64);
+    STATE.quota.set(context.limits.quota_reported as f64);
     STATE.size.set(sizes.allocated as f64);
     STATE.size_in_use.set(sizes.in_use as f64);
     STATE.revision.set(view.revision() as f64);
@@ -117,7 +117,7 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
             .set(1.0);
     }
     let members: Vec<u64> = context.cluster.members().iter().map(|m| m.id).collect();
-    peer::know(
+    peer::set_members(
         context.cluster.member_id,
         &members,
         &context.cluster.removed(),

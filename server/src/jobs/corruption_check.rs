@@ -20,7 +20,7 @@ use ballast_storage::mvcc::{HashKv, Store};
 use pb::alarm_request::AlarmAction;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::options::Checks;
+use crate::config::options::CorruptionChecks;
 use crate::context::Context;
 use crate::peer::{Peers, Purpose};
 
@@ -195,7 +195,7 @@ pub async fn check_at_start(
 }
 
 /// On the leader, until `stop`.
-pub async fn run(context: Arc<Context>, checks: Checks, stop: CancellationToken) {
+pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: CancellationToken) {
     if let Some(interval) = checks.every {
         tracing::info!(
             local_member_id = %format!("{:x}", context.cluster.member_id),

@@ -249,7 +249,7 @@ impl PeerMetrics {
 }
 
 /// Who is in the cluster, this member too, and who was; as etcd tells it.
-pub fn know(local: u64, members: &[u64], removed: &[u64]) {
+pub fn set_members(local: u64, members: &[u64], removed: &[u64]) {
     let local = format!("{local:x}");
     for (ids, known) in [(members, 1), (removed, 0)] {
         for id in ids {

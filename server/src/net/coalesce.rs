@@ -24,9 +24,9 @@ const KEPT_BYTES_MAX: usize = 4 * 1024;
 
 /// A stream whose writes are gathered. A clone is the same stream: the connection's task has one, [`drive`] the other.
 #[derive(Debug)]
-pub struct Gather<S>(Arc<Mutex<Inner<S>>>);
+pub struct CoalescingWriter<S>(Arc<Mutex<Inner<S>>>);
 
-impl<S> Clone for Gather<S> {
+impl<S> Clone for CoalescingWriter<S> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -44,7 +44,7 @@ struct Inner<S> {
 
 /// Polls a connection over `stream`, and sends what each turn of it wrote.
 pub async fn drive<S, T, E>(
-    stream: Gather<S>,
+    stream: CoalescingWriter<S>,
     connection: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E>
 where
@@ -70,7 +70,7 @@ where
     .await
 }
 
-impl<S> Gather<S> {
+impl<S> CoalescingWriter<S> {
     pub fn new(stream: S) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             stream,
@@ -113,7 +113,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescingWriter<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -123,7 +123,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_written_leaves_after_the_turn_and_not_before() {
         let (ours, mut theirs) = duplex(1024);
-        let mut gather = Gather::new(ours);
+        let mut gather = CoalescingWriter::new(ours);
         let handle = gather.clone();
         let connection = async {
             gather.write_all(b"one ").await?;
@@ -205,7 +205,7 @@ mod tests {
     #[tokio::test]
     async fn a_stream_that_keeps_what_it_is_given_is_flushed_after_the_turn() {
         let (ours, mut theirs) = duplex(1024);
-        let mut gather = Gather::new(tokio::io::BufWriter::new(ours));
+        let mut gather = CoalescingWriter::new(tokio::io::BufWriter::new(ours));
         let handle = gather.clone();
         let connection = async {
             gather.write_all(b"one").await?;
@@ -221,7 +221,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_holds_the_writer_up() {
         let (ours, mut theirs) = duplex(1024);
-        let mut gather = Gather::new(ours);
+        let mut gather = CoalescingWriter::new(ours);
         let handle = gather.clone();
         let sent = vec![7; 3 * GATHERED_BYTES_MAX];
         let all = sent.len();
@@ -241,7 +241,7 @@ mod tests {
     async fn a_socket_that_fails_ends_the_connection() {
         let (ours, theirs) = duplex(1024);
         drop(theirs);
-        let mut gather = Gather::new(ours);
+        let mut gather = CoalescingWriter::new(ours);
         let handle = gather.clone();
         let connection = async {
             gather.write_all(b"lost").await?;

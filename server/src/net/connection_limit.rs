@@ -17,7 +17,7 @@ const FILES_RESERVED: u64 = 150;
 
 /// Room for so many connections, shared by all listeners.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct ConnectionLimit {
     free: Arc<Semaphore>,
     told: Arc<AtomicBool>,
 }
@@ -31,7 +31,7 @@ pub struct TooFewFiles {
     limit: u64,
 }
 
-impl Room {
+impl ConnectionLimit {
     /// As many as this process may have files open, less what it needs itself. Raises the limit as far as it may, as Go's programs do.
     pub fn for_clients() -> Result<Self, TooFewFiles> {
         let limits = getrlimit(Resource::Nofile);
@@ -66,7 +66,7 @@ impl Room {
     }
 
     /// Waits for a place, which is held until the answer is dropped.
-    pub(crate) async fn place(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire(&self) -> OwnedSemaphorePermit {
         if self.free.available_permits() == 0 && !self.told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 "clients have as many connections as the limit of open files leaves them: further ones wait"

@@ -36,7 +36,7 @@ const IDLE_MIN_TIME: Duration = Duration::from_hours(2);
 
 /// A connection whose client may not ping more often than `min_time`; without one, as it likes.
 #[derive(Debug)]
-pub struct Calm<S> {
+pub struct PingLimiter<S> {
     io: S,
     clock: Clock,
     min_time: Option<Duration>,
@@ -99,7 +99,7 @@ impl Frames {
     }
 }
 
-impl<S> Calm<S> {
+impl<S> PingLimiter<S> {
     pub fn new(io: S, clock: Clock, min_time: Option<Duration>) -> Self {
         Self {
             io,
@@ -202,7 +202,7 @@ fn goaway(newest: u32) -> Vec<u8> {
     frame(GOAWAY, 0, 0, &payload.concat())
 }
 
-impl<S: AsyncWrite + Unpin> Calm<S> {
+impl<S: AsyncWrite + Unpin> PingLimiter<S> {
     /// Says the last words and closes our side. Only between two frames.
     fn poll_farewell(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest) = self.farewell.as_mut().filter(|rest| !rest.is_empty()) {
@@ -216,7 +216,7 @@ impl<S: AsyncWrite + Unpin> Calm<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Calm<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingLimiter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -242,7 +242,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Calm<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Calm<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimiter<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -313,7 +313,7 @@ mod tests {
     /// Sends through a limit of `min_time`; gives what the server's side read, and what came back after it.
     async fn exchange(min_time: Duration, sent: &[u8], answers: &[&[u8]]) -> (Vec<u8>, Vec<u8>) {
         let (mut client, server) = tokio::io::duplex(1 << 16);
-        let mut server = Calm::new(server, Clock::default(), Some(min_time));
+        let mut server = PingLimiter::new(server, Clock::default(), Some(min_time));
         let mut read = Vec::new();
         client.write_all(PREFACE).await.unwrap();
         for answer in answers {
@@ -375,7 +375,7 @@ mod tests {
         let (read, got) = exchange(Duration::from_secs(60), &acks, &[]).await;
         assert_eq!((read.len(), got.len()), (PREFACE.len() + acks.len(), 0));
         let (mut client, server) = tokio::io::duplex(1 << 16);
-        let mut server = Calm::new(server, Clock::default(), Some(Duration::from_secs(60)));
+        let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
         let text = [b"GET / HTTP/1.1\r\n\r\n".to_vec(), ping().repeat(9)].concat();
         client.write_all(&text).await.unwrap();
         drop(client);
@@ -387,7 +387,7 @@ mod tests {
     #[tokio::test]
     async fn data_sent_between_forgives_early_pings() {
         let (mut client, server) = tokio::io::duplex(1 << 16);
-        let mut server = Calm::new(server, Clock::default(), Some(Duration::from_secs(60)));
+        let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
         client.write_all(PREFACE).await.unwrap();
         client.write_all(&frame(HEADERS, 4, 1, b"x")).await.unwrap();
         let mut seen = vec![0; PREFACE.len() + FRAME_HEADER_BYTES + 1];
@@ -409,16 +409,17 @@ mod tests {
         let mut cx = Context::from_waker(waker);
         // So narrow that the answer stands in the middle of its frame when the flood comes.
         let (mut client, server) = tokio::io::duplex(128);
-        let mut server = Calm::new(server, Clock::default(), Some(Duration::from_secs(60)));
+        let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
         let answer = frame(DATA, 0, 1, &[9; 200]);
         let opened = [PREFACE.to_vec(), frame(HEADERS, 4, 1, b"x")].concat();
         let mut space = [0; 256];
-        let mut step = |client: &mut tokio::io::DuplexStream, server: &mut Calm<_>, sent: &[u8]| {
-            let sent_whole = Pin::new(client).poll_write(&mut cx, sent);
-            assert!(matches!(sent_whole, Poll::Ready(Ok(n)) if n == sent.len()));
-            let mut buf = ReadBuf::new(&mut space);
-            Pin::new(server).poll_read(&mut cx, &mut buf)
-        };
+        let mut step =
+            |client: &mut tokio::io::DuplexStream, server: &mut PingLimiter<_>, sent: &[u8]| {
+                let sent_whole = Pin::new(client).poll_write(&mut cx, sent);
+                assert!(matches!(sent_whole, Poll::Ready(Ok(n)) if n == sent.len()));
+                let mut buf = ReadBuf::new(&mut space);
+                Pin::new(server).poll_read(&mut cx, &mut buf)
+            };
         assert!(step(&mut client, &mut server, &opened).is_ready());
         let mut cx = Context::from_waker(waker);
         let Poll::Ready(Ok(first)) = Pin::new(&mut server).poll_write(&mut cx, &answer) else {

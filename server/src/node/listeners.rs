@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Node, StartError};
 use crate::config::Config;
 use crate::http::{Endpoints, Http};
-use crate::net::connection_limit::Room;
+use crate::net::connection_limit::ConnectionLimit;
 use crate::net::stream::Security;
 use crate::net::url::{Endpoint, Url};
 use crate::peer::Purpose;
@@ -43,7 +43,7 @@ impl Node {
                 Served::Peer(Box::new(mux.clone())),
                 security.of(std::slice::from_ref(url), Traffic::Http(Endpoints::Peer)),
                 settings,
-                Room::unbounded(),
+                ConnectionLimit::unbounded(),
                 self.peering.tasks.clone(),
                 self.peering.stop.clone(),
             );
@@ -56,7 +56,7 @@ impl Node {
     pub(super) fn serve(
         &self,
         listeners: Listeners,
-        room: &Room,
+        room: &ConnectionLimit,
         security: &Securities,
         config: &Config,
         http: &Arc<Http>,

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::jobs::corruption_check;
 use crate::metrics;
-use crate::peer::identity::Whose;
+use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers};
 use crate::raft::observe::ApplyMetrics;
 use crate::raft::{PeerNode, RaftNode, RaftOptions};
@@ -26,7 +26,7 @@ pub(super) async fn start_raft(
     data_dir: &DataDir,
 ) -> Result<Arc<RaftNode>, StartError> {
     let applier = Arc::new(replica.applier());
-    let whose = Whose {
+    let whose = MemberIdentity {
         cluster_id: replica.cluster.cluster_id,
         member_id: replica.cluster.member_id,
     };

@@ -22,21 +22,21 @@ const SOMEBODY_ELSE: &str = "member ID mismatch";
 
 /// A member of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Whose {
+pub struct MemberIdentity {
     pub cluster_id: u64,
     pub member_id: u64,
 }
 
 /// Puts into each request who asks whom.
 #[derive(Clone, Debug)]
-pub struct Introduce {
+pub struct IdentityHeader {
     cluster: MetadataValue<Ascii>,
     from: MetadataValue<Ascii>,
     to: MetadataValue<Ascii>,
 }
 
-impl Introduce {
-    pub fn new(whose: Whose, to: u64) -> Self {
+impl IdentityHeader {
+    pub fn new(whose: MemberIdentity, to: u64) -> Self {
         let value = |id: u64| {
             MetadataValue::try_from(format!("{id:x}")).expect("hexadecimal digits are ASCII")
         };
@@ -48,7 +48,7 @@ impl Introduce {
     }
 }
 
-impl Interceptor for Introduce {
+impl Interceptor for IdentityHeader {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(CLUSTER, self.cluster.clone());
@@ -61,7 +61,7 @@ impl Interceptor for Introduce {
 /// The asking member, or why it is not answered.
 pub fn check(
     metadata: &MetadataMap,
-    own: Whose,
+    own: MemberIdentity,
     is_removed: impl FnOnce(u64) -> bool,
 ) -> Result<u64, Status> {
     let id = |name: &str| {
@@ -100,12 +100,12 @@ pub fn check(
 }
 
 /// True when the status says that this member was removed.
-pub fn says_removed(status: &Status) -> bool {
+pub fn is_removed_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.message() == REMOVED
 }
 
 /// True when the other side takes us for a stranger: nothing that time mends.
-pub fn says_stranger(status: &Status) -> bool {
+pub fn is_unknown_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition
         && matches!(status.message(), OTHER_CLUSTER | SOMEBODY_ELSE)
 }
@@ -116,22 +116,24 @@ mod tests {
 
     #[test]
     fn strangers_and_the_removed_are_refused() {
-        let own = Whose {
+        let own = MemberIdentity {
             cluster_id: 1,
             member_id: 2,
         };
         let asked = |cluster_id, member_id, to| {
-            let whose = Whose {
+            let whose = MemberIdentity {
                 cluster_id,
                 member_id,
             };
-            let request = Introduce::new(whose, to).call(Request::new(())).unwrap();
+            let request = IdentityHeader::new(whose, to)
+                .call(Request::new(()))
+                .unwrap();
             check(request.metadata(), own, |id| id == 9)
         };
         assert_eq!(asked(1, 7, 2).unwrap(), 7);
-        assert!(says_stranger(&asked(3, 7, 2).unwrap_err()));
-        assert!(says_stranger(&asked(1, 7, 4).unwrap_err()));
-        assert!(says_removed(&asked(1, 9, 2).unwrap_err()));
+        assert!(is_unknown_member(&asked(3, 7, 2).unwrap_err()));
+        assert!(is_unknown_member(&asked(1, 7, 4).unwrap_err()));
+        assert!(is_removed_member(&asked(1, 9, 2).unwrap_err()));
         assert!(check(&MetadataMap::new(), own, |_| false).is_err());
     }
 }

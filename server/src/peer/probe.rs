@@ -8,7 +8,7 @@ use std::time::Duration;
 use ballast_api::ballastpeerpb::{PingReply, PingRequest};
 use tonic::{Response, Status};
 
-use super::identity::says_removed;
+use super::identity::is_removed_member;
 use super::{Client, Peers, Purpose};
 use crate::clock::Clock;
 use crate::logging::Limit;
@@ -71,7 +71,7 @@ async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
         }
         Err(status) => {
             peers.lost(id, &status);
-            says_removed(&status)
+            is_removed_member(&status)
         }
     }
 }

@@ -57,7 +57,7 @@ pub enum End {
     Removed,
     /// Another member's snapshot is the database now: the process begins anew on it.
     #[error("a snapshot took the database's place")]
-    Anew,
+    RestartRequired,
 }
 
 /// The first error after which this member must stop. Set once.

@@ -9,7 +9,7 @@ use ballast_storage::wal::{Identity, SEGMENT_BYTES, Unobserved, WalObserver, Wal
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
 use crate::clock::Clock;
-use crate::peer::identity::Whose;
+use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers};
 use crate::raft::command::{Nodes, PeerNode};
 use crate::raft::observe::ApplyObserver;
@@ -50,7 +50,7 @@ pub struct RaftOptions {
 
 impl RaftOptions {
     pub fn new(member_id: u64, cluster_id: u64, wal_dir: impl Into<PathBuf>) -> Self {
-        let whose = Whose {
+        let whose = MemberIdentity {
             cluster_id,
             member_id,
         };

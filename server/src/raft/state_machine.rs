@@ -262,7 +262,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let failure = self.failure.clone();
         tokio::spawn(async move {
             tokio::time::sleep(RESTART_DELAY).await;
-            failure.end(End::Anew);
+            failure.end(End::RestartRequired);
         });
         Ok(())
     }

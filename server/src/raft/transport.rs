@@ -28,7 +28,7 @@ use tonic::{Status, Streaming};
 
 use crate::clock::Clock;
 use crate::metrics::peer::SnapshotTimer;
-use crate::peer::identity::{says_removed, says_stranger};
+use crate::peer::identity::{is_removed_member, is_unknown_member};
 use crate::peer::{Client, Peers, Purpose, probe};
 use crate::raft::command::{PeerNode, TypeConfig, position};
 use crate::raft::failure::Failure;
@@ -169,9 +169,9 @@ impl Peer {
     /// What a refusal means for the library: all but strangers may answer later.
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
         self.peers.lost(self.target, status);
-        if says_removed(status) {
+        if is_removed_member(status) {
             self.failure.set_removed();
-        } else if says_stranger(status) {
+        } else if is_unknown_member(status) {
             tracing::error!(
                 remote_peer_id = %format!("{:x}", self.target),
                 error = status.message(),

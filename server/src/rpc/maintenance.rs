@@ -82,7 +82,7 @@ impl Maintenance for MaintenanceService {
             db_size_in_use: sizes.in_use as i64,
             is_learner: raft.is_learner,
             storage_version: context.cluster.storage_version(),
-            db_size_quota: context.limits.quota_told,
+            db_size_quota: context.limits.quota_reported,
             downgrade_info: Some(match context.cluster.downgrade_target() {
                 Some(target) => pb::DowngradeInfo {
                     enabled: true,
@@ -109,7 +109,7 @@ impl Maintenance for MaintenanceService {
         _request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
         let store = Arc::clone(&self.0.store);
-        let turn = self.0.whole_reads.begin().await?;
+        let turn = self.0.full_scans.acquire().await?;
         let started = Clock::default().now();
         let (hash, revision) = super::blocking(move || {
             let _turn = turn;
@@ -145,7 +145,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let store = Arc::clone(&self.0.store);
         let version = self.0.cluster.storage_version();
-        let turn = self.0.whole_reads.begin().await?;
+        let turn = self.0.full_scans.acquire().await?;
         Ok(Response::new(Box::pin(snapshot::stream(
             store, version, turn,
         ))))
@@ -245,7 +245,7 @@ impl Context {
         revision: i64,
     ) -> Result<ballast_storage::mvcc::HashKv, Status> {
         let store = Arc::clone(&self.store);
-        let turn = self.whole_reads.begin().await?;
+        let turn = self.full_scans.acquire().await?;
         let started = Clock::default().now();
         let hashed = tokio::task::spawn_blocking(move || {
             let _turn = turn;

@@ -25,7 +25,7 @@ use super::{lease, members};
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
-use crate::peer::identity::{self, Whose};
+use crate::peer::identity::{self, MemberIdentity};
 use crate::raft::snapshot;
 use crate::version::Version;
 
@@ -57,7 +57,7 @@ impl PeerService {
 
     fn who<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let cluster = &self.0.cluster;
-        let own = Whose {
+        let own = MemberIdentity {
             cluster_id: cluster.cluster_id,
             member_id: cluster.member_id,
         };

@@ -22,7 +22,7 @@ pub(super) async fn send_parts(
 ) {
     let mut reading = Parts::new(request);
     loop {
-        let part = match context.wide_reads.turn().await {
+        let part = match context.large_ranges.acquire().await {
             Ok(_turn) => tokio::task::block_in_place(|| reading.next(context)),
             Err(error) => Err(error),
         };

@@ -13,7 +13,7 @@ use ballast_server::config::options::WatchConfig;
 use ballast_server::context::{Context, Limits, MemberRules};
 use ballast_server::jobs::membership::follow_members;
 use ballast_server::lease::Lessor;
-use ballast_server::peer::identity::Whose;
+use ballast_server::peer::identity::MemberIdentity;
 use ballast_server::peer::{Peers, probe};
 use ballast_server::raft::members::Change;
 use ballast_server::raft::{End, PeerNode, RaftNode, RaftOptions};
@@ -193,7 +193,7 @@ impl Machine {
         replica: &Replica,
         disk: Arc<Disk>,
     ) -> turmoil::Result<Arc<RaftNode>> {
-        let whose = Whose {
+        let whose = MemberIdentity {
             cluster_id: CLUSTER_ID,
             member_id: self.id,
         };
@@ -295,7 +295,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
         txn_ops_max: 128,
         request_bytes_max: 1 << 20,
         quota_bytes: None,
-        quota_told: 0,
+        quota_reported: 0,
         request_timeout: 5 * second + 2 * ELECTION,
         lease_ttl_secs_min: 2,
         slow_request: second,

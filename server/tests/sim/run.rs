@@ -304,7 +304,7 @@ impl World {
             let ended = machine.ended.lock().clone();
             match ended {
                 None => {}
-                Some(End::Anew) => {
+                Some(End::RestartRequired) => {
                     self.note(format!("{} begins anew", machine.name));
                     self.counts.snapshots += 1;
                     self.end_process(number, false);
