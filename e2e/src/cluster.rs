@@ -92,12 +92,14 @@ impl Cluster {
         progress.stage("Packages");
         packages::ensure(progress)?;
         progress.stage("Tools");
-        let needed: &[&str] = if options.node {
-            &["etcd", "pods", "kubernetes", "coredns"]
-        } else {
-            &["etcd", "kubernetes"]
-        };
-        tools::ensure(needed, progress)?;
+        let mut needed = vec!["etcdctl", "kubernetes"];
+        if options.store == StoreKind::Etcd {
+            needed.push("etcd");
+        }
+        if options.node {
+            needed.extend(["pods", "coredns"]);
+        }
+        tools::ensure(&needed, progress)?;
         Self::down_by_name(&options.name)?;
         fs::create_dir_all(&state)?;
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
+use sha2::{Digest as _, Sha256};
 
 use crate::image::Image;
 use crate::{paths, tools};
@@ -60,8 +61,7 @@ pub fn products() -> Result<Vec<PathBuf>> {
 
 /// A copy without debug information, which is most of the program and of no use in a pod.
 fn stripped(program: &Path, name: &str) -> Result<PathBuf> {
-    let folder = paths::cache()?.join("images");
-    fs::create_dir_all(&folder)?;
+    let folder = cache_dir(program)?;
     let copy = folder.join(name);
     if newer(&copy, program)? {
         return Ok(copy);
@@ -83,8 +83,7 @@ fn stripped(program: &Path, name: &str) -> Result<PathBuf> {
 
 /// An archive in the cache, written again when its program is newer.
 fn cached(name: &str, image: &Image, program: &Path) -> Result<PathBuf> {
-    let folder = paths::cache()?.join("images");
-    fs::create_dir_all(&folder)?;
+    let folder = cache_dir(program)?;
     let tag = image.reference.replace(['/', ':'], "_");
     let archive = folder.join(format!("{name}-{tag}.tar"));
     if newer(&archive, program)? {
@@ -92,6 +91,14 @@ fn cached(name: &str, image: &Image, program: &Path) -> Result<PathBuf> {
     }
     image.write(&archive)?;
     Ok(archive)
+}
+
+/// Each program path has its own directory, so that one profile's image never passes for another's.
+fn cache_dir(program: &Path) -> Result<PathBuf> {
+    let hash = Sha256::digest(program.as_os_str().as_encoded_bytes());
+    let dir = paths::cache()?.join("images").join(hex::encode(&hash[..8]));
+    fs::create_dir_all(&dir)?;
+    Ok(dir)
 }
 
 /// Whether a file is there and was written after its source.

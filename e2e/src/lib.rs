@@ -19,6 +19,7 @@ pub mod bench_size;
 pub mod bench_table;
 pub mod bench_workload;
 pub mod cluster;
+pub mod command;
 pub mod control_plane;
 pub mod diff;
 pub mod forward;

@@ -65,6 +65,8 @@ enum Command {
     Tools { modules: Vec<String> },
     /// Install the packages a node needs.
     Packages,
+    /// Install the packages and tools that `up` needs.
+    Prepare,
     /// Mount a file system that forgets what was not synced.
     #[command(hide = true)]
     Lossy(lossy::Args),
@@ -136,11 +138,12 @@ fn run(command: Command) -> Result<()> {
         }
         Command::Tools { modules } => {
             let progress = Progress::new();
-            let all: Vec<&str> = tools::MODULES.iter().map(|module| module.name).collect();
+            let all = tools::names();
             let named: Vec<&str> = modules.iter().map(String::as_str).collect();
             tools::ensure(if named.is_empty() { &all } else { &named }, &progress)
         }
         Command::Packages => packages::ensure(&Progress::new()),
+        Command::Prepare => up::prepare(&Progress::new()),
         Command::Lossy(arguments) => lossy::run(&arguments),
         Command::NodeInit { spec } => node_init::run(&spec),
         Command::Provision { kubeconfig, folder } => {

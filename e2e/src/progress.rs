@@ -1,69 +1,75 @@
-//! What a person sees while the harness works: one line per stage, with its time.
+//! Prints what the harness is waiting for, and for how long.
 
 use std::io::Write as _;
 use std::sync::Mutex;
-use std::time::Instant;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
 
 use crate::wait::now;
 
-/// Prints stages to standard error. Cheap to share; quiet in tests that ask for it.
+/// How often a long step reports that it is still running.
+const REMINDER_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Prints stages and their durations to standard error.
 pub struct Progress {
     start: Instant,
-    quiet: bool,
-    open: Mutex<Option<(String, Instant)>>,
+    /// The title and start time of the current stage.
+    stage: Mutex<Option<(String, Instant)>>,
 }
 
 impl Progress {
     pub fn new() -> Self {
         Self {
             start: now(),
-            quiet: false,
-            open: Mutex::new(None),
+            stage: Mutex::new(None),
         }
     }
 
-    /// Says nothing.
-    pub fn quiet() -> Self {
-        Self {
-            quiet: true,
-            ..Self::new()
-        }
-    }
-
-    /// Ends the stage before, if one is open, and begins the next.
+    /// Finishes the current stage, if there is one, and starts the next.
     pub fn stage(&self, title: &str) {
         self.finish();
         self.line(&format!("{title} ..."));
-        *self.open.lock().expect("no holder panics") = Some((title.to_owned(), now()));
+        *self.stage.lock().expect("no holder panics") = Some((title.to_owned(), now()));
     }
 
-    /// A detail below the open stage.
+    /// Prints an indented line under the current stage.
     pub fn detail(&self, text: &str) {
         self.line(&format!("    {text}"));
     }
 
-    /// Ends the open stage with its time.
+    /// Runs and times one step of the current stage. Steps may run concurrently.
+    pub fn step<T>(&self, title: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.detail(title);
+        let start = now();
+        let (running, finished) = mpsc::channel::<()>();
+        let value = std::thread::scope(|scope| {
+            let _running = running;
+            scope.spawn(move || {
+                while finished.recv_timeout(REMINDER_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    self.detail(&format!("{title}, {} s so far", start.elapsed().as_secs()));
+                }
+            });
+            work()
+        })?;
+        self.detail(&format!("{title} took {} s", start.elapsed().as_secs()));
+        Ok(value)
+    }
+
+    /// Finishes the current stage and prints its duration.
     pub fn finish(&self) {
-        if let Some((title, began)) = self.open.lock().expect("no holder panics").take() {
-            self.line(&format!(
-                "{title}: done in {:.1} s",
-                began.elapsed().as_secs_f64()
-            ));
+        if let Some((title, start)) = self.stage.lock().expect("no holder panics").take() {
+            let seconds = start.elapsed().as_secs_f64();
+            self.line(&format!("{title}: done in {seconds:.1} s"));
         }
     }
 
     fn line(&self, text: &str) {
-        if self.quiet {
-            return;
-        }
         let total = self.start.elapsed().as_secs();
-        // A closed standard error is no reason to stop working.
-        let _ = writeln!(
-            std::io::stderr(),
-            "[{:>2}:{:02}] {text}",
-            total / 60,
-            total % 60
-        );
+        let line = format!("[{:>2}:{:02}] {text}\n", total / 60, total % 60);
+        // The work continues even if standard error is closed.
+        let _ = std::io::stderr().write_all(line.as_bytes());
     }
 }
 

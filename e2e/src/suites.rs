@@ -19,7 +19,7 @@ use sha2::Digest as _;
 use crate::cluster::Cluster;
 use crate::progress::Progress;
 use crate::up::say;
-use crate::{packages, paths, tools, wait};
+use crate::{packages, paths, tools, up, wait};
 
 /// Which part of the product a suite needs running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -42,8 +42,8 @@ impl Group {
             }
             Group::Peers => tools::ensure(&["etcd"], progress),
             Group::Kube => {
-                packages::ensure(progress)?;
-                tools::ensure(&["pods", "etcd", "kubernetes", "coredns", "helm"], progress)
+                up::prepare(progress)?;
+                tools::ensure(&["etcd"], progress)
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, Options};
 use crate::control_plane::{self, StoreKind};
 use crate::operator::{self, Sample};
 use crate::progress::Progress;
-use crate::{paths, process, tools};
+use crate::{packages, paths, process, tools};
 
 /// What `up` was asked for.
 pub struct UpOptions {
@@ -22,6 +22,18 @@ pub struct UpOptions {
 pub fn say(text: &str) {
     // A closed standard output is no reason to fail.
     let _ = writeln!(std::io::stdout(), "{text}");
+}
+
+/// Installs the Debian packages and the tools that [`up`] needs, both at the same time.
+pub fn prepare(progress: &Progress) -> Result<()> {
+    std::thread::scope(|scope| {
+        let packages = scope.spawn(|| packages::ensure(progress));
+        tools::ensure(
+            &["pods", "etcdctl", "coredns", "kubernetes", "helm"],
+            progress,
+        )?;
+        packages.join().expect("installing packages does not panic")
+    })
 }
 
 /// Stands everything up and says what there is. A cluster that already runs is kept.
@@ -84,7 +96,7 @@ fn tell(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> {
     say("");
     say(&format!(
         "A Kubernetes {} whose control plane is stored in {}:",
-        tools::KUBERNETES_VERSION,
+        tools::kubernetes_version()?,
         cluster.options.store
     ));
     say(&format!("  export PATH={}:$PATH", bin.display()));
