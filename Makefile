@@ -10,7 +10,16 @@ export BALLAST_CACHE ?= $(HOME)/.cache/ballast
 export CARGO_TARGET_DIR ?= $(BALLAST_CACHE)/target
 export CARGO_TERM_COLOR ?= auto
 
-export BALLAST_BIN ?= $(CARGO_TARGET_DIR)/release/ballast
+# The build that `make run` and `make up` start: quick, release or dist (see Cargo.toml).
+PROFILE = quick
+SERVER = $(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/$(PROFILE)/ballast)
+# With --workspace all programs get the same features, so no crate is compiled twice. The other
+# profiles leave out the harness and the test features that it enables.
+BUILD_QUICK = cargo build --locked --profile quick --workspace
+BUILD_PRODUCTS = cargo build --locked -p ballast-server -p ballast-operator
+BUILD = $(if $(filter quick,$(PROFILE)),$(BUILD_QUICK),$(BUILD_PRODUCTS) --profile $(PROFILE))
+
+QUICK_E2E := $(CARGO_TARGET_DIR)/quick/ballast-e2e
 # The dev build of the harness, which `check` needs anyway, is quick enough where nothing is measured.
 E2E := $(CARGO_TARGET_DIR)/debug/ballast-e2e
 
@@ -33,18 +42,35 @@ help: ## this list
 
 # ---- run ---------------------------------------------------------------------------------------------------------------------
 
-.PHONY: up down status run
-up: build ## a real Kubernetes stored in Ballast, the operator, and a store of its making under a second control plane
-	$(E2E) up
+.PHONY: run up down status
+run: packages ## a store on 127.0.0.1:2379 with its data in ./data; MEMBERS=3 for a cluster
+	$(BUILD) --bin ballast
+	$(if $(filter quick,$(PROFILE)),@echo "This is the quick build. To benchmark: make run PROFILE=release")
+	exec ./.ci/run-members $(SERVER) $(MEMBERS)
 
-down: build ## remove every trace of `make up`
-	$(E2E) down
+up: packages ## a Kubernetes stored in Ballast, the operator, and a sample StoreCluster
+	$(BUILD_QUICK) --bin ballast-e2e
+	@$(MAKE) --no-print-directory --jobs=2 up-tools up-products
+	BALLAST_BIN=$(SERVER) $(QUICK_E2E) up
 
-status: build ## what runs and where its kubeconfigs are
-	$(E2E) status
+# These two run side by side, so that neither core waits for a download or for a single crate.
+.PHONY: up-tools up-products
+up-tools:
+	$(QUICK_E2E) prepare
+up-products:
+	MAKEFLAGS= MFLAGS= $(BUILD) --bin ballast --bin ballast-operator
 
-run: build-server ## only a store on 127.0.0.1:2379, data in ./data, for etcdctl; MEMBERS=3 for a cluster on 2379, 12379, 22379
-	exec ./.ci/run-members $(BALLAST_BIN) $(MEMBERS)
+# Any harness that is already built will do for these.
+ANY_E2E := $(firstword $(wildcard $(QUICK_E2E) $(E2E)) $(QUICK_E2E))
+$(QUICK_E2E):
+	./.ci/packages
+	$(BUILD_QUICK) --bin ballast-e2e
+
+down: $(ANY_E2E) ## stop what `make up` started and delete its state
+	$(ANY_E2E) down
+
+status: $(ANY_E2E) ## the processes of `make up` and their logs
+	$(ANY_E2E) status
 
 # ---- build -------------------------------------------------------------------------------------------------------------------
 
@@ -56,7 +82,7 @@ build-server: packages
 	cargo build --release --locked -p ballast-server
 
 build: packages
-	cargo build --release --locked -p ballast-server -p ballast-operator
+	$(BUILD_PRODUCTS) --release
 	cargo build --locked --workspace
 
 # ---- check: the inner loop. Never writes into the tree -----------------------------------------------------------------------
@@ -76,7 +102,7 @@ fix: ## what `check` would complain of, where a tool can mend it
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
 crds: ## regenerate crds/ and the chart's copy from the Rust types
-	cargo run --release --locked -p ballast-operator -- crds --write
+	cargo run --locked --bin ballast-operator -- crds --write
 
 # ---- test: check, then the wire, peer and Kubernetes suites ------------------------------------------------------------------
 
