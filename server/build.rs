@@ -1,14 +1,15 @@
-//! Chooses how the server is linked, so that OpenSSL adds little to a member that has no certificates.
+//! Chooses how the server is linked, so that OpenSSL costs a member without TLS little memory.
 //!
-//! As a shared library OpenSSL keeps 1.6 MiB resident even when unused, mostly tables of symbols and relocations. Linked
-//! statically, with packed relocations, it has none of those. Each step is taken only where the building machine supports it.
-//! `OPENSSL_STATIC=0` keeps the shared library, for packages that follow a distribution's updates.
+//! As a shared library OpenSSL keeps 1.6 MiB resident even when unused, mostly symbol and
+//! relocation tables. Static linking and packed relocations avoid that. Each is used only if the
+//! build machine supports it. `OPENSSL_STATIC=0` keeps the shared library, for packages that follow
+//! a distribution's updates.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// With one of these the crate openssl-sys decides alone.
+/// If one of these variables is set, the crate openssl-sys decides how to link.
 const OVERRIDES: [&str; 3] = ["OPENSSL_STATIC", "OPENSSL_DIR", "OPENSSL_LIB_DIR"];
 /// The first release of glibc 2 that loads packed relocations.
 const GLIBC_MINOR_MIN: u32 = 36;

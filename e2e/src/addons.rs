@@ -1,13 +1,11 @@
-//! What a bare cluster lacks before ordinary workloads run on it: a default StorageClass and the
-//! name server.
+//! Holds the add-on manifests (default StorageClass, CoreDNS), and runs kubectl and Helm.
 
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::Result;
 
-use crate::tools;
+use crate::{command, tools};
 
 /// The name of the default StorageClass.
 pub const STORAGE_CLASS_NAME: &str = "node-local";
@@ -26,7 +24,7 @@ pub fn apply(kubeconfig: &Path, manifest: &str) -> Result<()> {
 
 /// Runs kubectl with this input, and returns what it prints.
 pub fn kubectl(kubeconfig: &Path, arguments: &[&str], input: &str) -> Result<String> {
-    run(
+    command::stdout_with_input(
         Command::new(tools::path("kubectl")?)
             .env("KUBECONFIG", kubeconfig)
             .args(arguments),
@@ -36,31 +34,10 @@ pub fn kubectl(kubeconfig: &Path, arguments: &[&str], input: &str) -> Result<Str
 
 /// Runs helm, and returns what it prints.
 pub fn helm(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
-    run(
+    command::stdout_with_input(
         Command::new(tools::path("helm")?)
             .env("KUBECONFIG", kubeconfig)
             .args(arguments),
         "",
     )
-}
-
-fn run(command: &mut Command, input: &str) -> Result<String> {
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("{command:?}"))?;
-    let mut stdin = child.stdin.take().expect("standard input is a pipe");
-    // A program that ends without reading says why on its standard error.
-    let _ = stdin.write_all(input.as_bytes());
-    drop(stdin);
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        bail!(
-            "{command:?} failed:\n{}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -1,4 +1,4 @@
-//! A whole cluster: what a test stands up, uses and takes down.
+//! Starts, attaches to and removes a whole test cluster.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,27 +21,27 @@ use crate::progress::Progress;
 use crate::wait::wait_for;
 use crate::{addons, forward, images, packages, paths, tools};
 
-/// The node's address inside its network namespace. Every cluster has its own, so all use the same.
+/// The node's address inside its network namespace. It is the same for every cluster.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 250, 0, 1);
 const FIRST_API_PORT: u16 = 6443;
 
-/// What to stand up.
+/// The shape of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Options {
     /// Names the state folder, the network namespace and the cgroups.
     pub name: String,
     pub store: StoreKind,
-    /// Members of the store.
+    /// The number of store members.
     #[serde(default = "one")]
     pub store_members: u16,
-    /// A node with a kubelet, the controllers and the add-ons; without it only the API.
+    /// Whether to start a node, the controllers and the add-ons as well as the API servers.
     pub node: bool,
     pub api_servers: u16,
-    /// Further flags of every kube-apiserver.
+    /// Extra flags for every kube-apiserver.
     pub api_flags: Vec<String>,
 }
 
-/// Of a cluster that was recorded before stores had several.
+/// The member count of a `cluster.json` that does not state one.
 fn one() -> u16 {
     1
 }
@@ -69,7 +69,7 @@ impl Options {
     }
 }
 
-/// A cluster that runs. It keeps running when this value is dropped; [`Cluster::down`] ends it, and
+/// A running cluster. It keeps running when this value is dropped; [`Cluster::down`] ends it, and
 /// [`Guard`] does so at the end of a test.
 pub struct Cluster {
     pub options: Options,
@@ -79,14 +79,14 @@ pub struct Cluster {
     pki: Pki,
 }
 
-/// What is written down for a later `attach`.
+/// The content of `cluster.json`, which [`Cluster::attach`] reads.
 #[derive(Serialize, Deserialize)]
-struct Facts {
+struct SavedCluster {
     options: Options,
 }
 
 impl Cluster {
-    /// Stands a cluster up. Remains of an earlier one of this name are removed first.
+    /// Starts a cluster, after removing any earlier cluster of the same name.
     pub async fn up(options: Options, progress: &Progress) -> Result<Self> {
         let state = paths::state(&options.name)?;
         progress.stage("Packages");
@@ -117,23 +117,23 @@ impl Cluster {
             pki,
         };
         cluster.start(progress).await?;
-        let facts = Facts {
+        let saved = SavedCluster {
             options: cluster.options.clone(),
         };
         fs::write(
             cluster.state.join("cluster.json"),
-            serde_json::to_vec_pretty(&facts)?,
+            serde_json::to_vec_pretty(&saved)?,
         )?;
         progress.finish();
         Ok(cluster)
     }
 
-    /// A cluster an earlier run left running.
+    /// Attaches to a cluster that an earlier run left running.
     pub fn attach(name: &str) -> Result<Self> {
         let state = paths::state(name)?;
-        let facts = fs::read(state.join("cluster.json"))
+        let saved = fs::read(state.join("cluster.json"))
             .with_context(|| format!("no cluster named {name} is up"))?;
-        let facts: Facts = serde_json::from_slice(&facts)?;
+        let saved: SavedCluster = serde_json::from_slice(&saved)?;
         let processes = process::recorded(&state)?;
         for process in &processes {
             process.check()?;
@@ -141,10 +141,10 @@ impl Cluster {
         let init = processes
             .into_iter()
             .find(|process| process.name() == "node-init");
-        let node = init.map(|init| Node::attach(&facts.options.node_name(), &state, init));
+        let node = init.map(|init| Node::attach(&saved.options.node_name(), &state, init));
         Ok(Self {
             namespace: NetworkNamespace::named(&format!("ballast-{name}")),
-            options: facts.options,
+            options: saved.options,
             pki: Pki::open(&state.join("pki")),
             state,
             node,
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// Starts an API server on the given store, with a door to it and a kubeconfig.
+    /// Starts an API server on the given store, with a port forwarder and a kubeconfig.
     pub fn start_api_server(&self, name: &str, index: u16, store: &str) -> Result<Process> {
         let port = FIRST_API_PORT + index;
         let server = ApiServer {
@@ -181,27 +181,31 @@ impl Cluster {
         };
         let process = server.start(&self.pki, &self.state, &self.namespace)?;
         let to = SocketAddr::from((ADDRESS, port));
-        let (_, door) = forward::start(&self.state, &format!("door-{name}"), &self.namespace, to)?;
-        let config = self.pki.kubeconfig("admin", &format!("https://{door}"))?;
+        let (_, forwarded) =
+            forward::start(&self.state, &format!("forward-{name}"), &self.namespace, to)?;
+        let config = self
+            .pki
+            .kubeconfig("admin", &format!("https://{forwarded}"))?;
         fs::write(self.kubeconfig(index), config)?;
         Ok(process)
     }
 
-    /// Starts a member of the store that has ended, on its data, and returns when it serves.
+    /// Restarts a stopped store member on its data, and waits until it is healthy.
     pub fn restart_store_member(&self, index: u16) -> Result<()> {
-        let place = (index, self.options.store_members);
+        let members = self.options.store_members;
         let (kind, state) = (&self.options.store, &self.state);
-        let process = control_plane::start_store_member(kind, state, &self.namespace, place)?;
+        let process =
+            control_plane::start_store_member(kind, state, &self.namespace, index, members)?;
         control_plane::wait_store_member(&process, &self.namespace, index)
     }
 
     /// Starts the controller manager; a cluster with a node has it already.
     pub fn start_controllers(&self, extra: &[&str]) -> Result<Process> {
         let (pki, state) = (&self.pki, &self.state);
-        control_plane::start_controllers(pki, state, &self.namespace, &inside(), extra)
+        control_plane::start_controllers(pki, state, &self.namespace, &internal_api_url(), extra)
     }
 
-    /// Waits until an API server calls itself ready.
+    /// Waits until an API server passes `/readyz`.
     pub async fn wait_ready(&self, index: u16, server: &Process) -> Result<()> {
         let client = self.client(index).await?;
         wait_for(
@@ -217,11 +221,11 @@ impl Cluster {
     }
 
     async fn start_node(&mut self, progress: &Progress) -> Result<()> {
-        let inside = inside();
+        let api_url = internal_api_url();
         let pki = &self.pki;
         progress.stage("Controllers and scheduler");
         self.start_controllers(&[])?;
-        control_plane::start_scheduler(pki, &self.state, &self.namespace, &inside)?;
+        control_plane::start_scheduler(pki, &self.state, &self.namespace, &api_url)?;
         progress.stage("Node: containerd, kubelet, kube-proxy");
         let node = Node::start(&NodeOptions {
             name: &self.options.node_name(),
@@ -230,7 +234,7 @@ impl Cluster {
             address: ADDRESS,
             cgroup: &self.options.cgroup(),
             pki,
-            server: &inside,
+            server: &api_url,
         })?;
         progress.stage("Images");
         for archive in images::base()? {
@@ -268,7 +272,7 @@ impl Cluster {
         addons::apply(&self.kubeconfig(0), addons::COREDNS)?;
         self.wait_available("kube-system", "coredns", Duration::from_mins(2))
             .await?;
-        // Pods made before their namespace's account is there are refused.
+        // The API server rejects pods until their namespace has its ServiceAccount.
         let accounts: Api<ServiceAccount> = Api::namespaced(client, "default");
         wait_for(
             "the default ServiceAccount",
@@ -278,18 +282,18 @@ impl Cluster {
         .await
     }
 
-    /// Waits until a Deployment has its pods ready; the error tells what the pods say.
+    /// Waits until a Deployment is available. On timeout the error includes the pods' status.
     pub async fn wait_available(
         &self,
         namespace: &str,
         name: &str,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<()> {
         let client = self.client(0).await?;
         let deployments: Api<Deployment> = Api::namespaced(client.clone(), namespace);
         let ready = wait_for(
             &format!("{namespace}/{name} is available"),
-            deadline,
+            timeout,
             || async {
                 let deployment = deployments.get(name).await?;
                 let wanted = deployment.spec.and_then(|spec| spec.replicas).unwrap_or(1);
@@ -315,14 +319,14 @@ impl Cluster {
         ready
     }
 
-    /// A client of the API server of this number.
+    /// A client of API server `index`.
     pub async fn client(&self, index: u16) -> Result<Client> {
         let config = Kubeconfig::read_from(self.kubeconfig(index))?;
         let config = Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
         Ok(Client::try_from(config)?)
     }
 
-    /// The kubeconfig of the API server of this number, for use from outside.
+    /// The kubeconfig of API server `index`, for use from the host.
     pub fn kubeconfig(&self, index: u16) -> PathBuf {
         let number = if index == 0 {
             String::new()
@@ -353,16 +357,16 @@ impl Cluster {
         found.with_context(|| format!("no {name} runs in {}", self.options.name))
     }
 
-    /// Ends everything and removes every trace.
+    /// Stops the cluster's processes and removes its cgroups, namespace and state.
     pub fn down(self) -> Result<()> {
         Self::down_by_name(&self.options.name)
     }
 
-    /// [`Cluster::down`] for a cluster of which only the name is known. Nothing to do is no error.
+    /// [`Cluster::down`] by name. It succeeds if there is no such cluster.
     pub fn down_by_name(name: &str) -> Result<()> {
         let state = paths::state(name)?;
         let mut processes = process::recorded(&state)?;
-        // Clients first, the store last: nobody waits for a server that is gone.
+        // Stop the store last, so that no client waits for a server that is gone.
         processes.reverse();
         for process in &processes {
             let stopped = match process.name() {
@@ -381,7 +385,7 @@ impl Cluster {
             }
             _ => {}
         }
-        // Goes only with the last cluster: a folder with another's state in it stays.
+        // This fails, as it should, while another cluster has its state there.
         let _ = fs::remove_dir(paths::state_root());
         Ok(())
     }
@@ -397,8 +401,8 @@ impl Options {
     }
 }
 
-/// The first API server, as seen inside the namespace.
-fn inside() -> String {
+/// The first API server's URL inside the namespace.
+fn internal_api_url() -> String {
     format!("https://{ADDRESS}:{FIRST_API_PORT}")
 }
 
@@ -406,7 +410,7 @@ fn cgroup(name: &str) -> String {
     format!("/ballast-{name}")
 }
 
-/// The record's name of the API server of this number.
+/// The process name of API server `index`.
 pub fn api_server_name(index: u16) -> String {
     if index == 0 {
         "kube-apiserver".to_owned()
@@ -415,8 +419,8 @@ pub fn api_server_name(index: u16) -> String {
     }
 }
 
-/// Takes the cluster of this name down when a test ends, whichever way it ends. With
-/// `BALLAST_E2E_KEEP` set it is left for a look.
+/// Removes the named cluster when a test ends, even by a panic. `BALLAST_E2E_KEEP` keeps the
+/// cluster for debugging.
 pub struct Guard(pub String);
 
 impl Drop for Guard {
@@ -425,7 +429,7 @@ impl Drop for Guard {
             return;
         }
         if let Err(error) = Cluster::down_by_name(&self.0) {
-            tracing::error!("taking {} down: {error:#}", self.0);
+            tracing::error!("failed to remove cluster {}: {error:#}", self.0);
         }
     }
 }

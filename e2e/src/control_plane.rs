@@ -1,7 +1,6 @@
-//! The control plane: a store of one or several members, one or several kube-apiservers on it, the
-//! controller manager and the scheduler.
+//! Starts the control plane: the store, kube-apiserver, the controller manager and the scheduler.
 //!
-//! The store is a parameter: any program that takes etcd's flags and serves etcd's API.
+//! The store can be any program that takes etcd's flags and serves etcd's API.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -18,24 +17,24 @@ use crate::node::POD_NETWORK;
 use crate::pki::Pki;
 use crate::process::{Process, Program};
 use crate::wait::wait_for_blocking;
-use crate::{paths, tools};
+use crate::{command, paths, tools};
 
 pub const SERVICE_NETWORK: &str = "10.96.0.0/16";
 pub const SERVICE_ADDRESS: &str = "10.96.0.1";
 pub const DNS_ADDRESS: &str = "10.96.0.10";
 pub const DOMAIN: &str = "cluster.local";
-/// The record's name of the store, or of its first member.
+/// The process name of the store's first member, and the prefix of the other members' names.
 pub const STORE_NAME: &str = "store";
 const STORE_PORT: u16 = 2379;
-/// From one member's ports to the next one's.
+/// The distance between the ports of consecutive members.
 const STORE_PORTS_STEP: u16 = 10;
 
-/// What lies under the API servers.
+/// The store that the API servers use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoreKind {
-    /// The real etcd, to tell a fault of the harness from one of the store.
+    /// Real etcd, to tell a bug in the harness from a bug in Ballast.
     Etcd,
-    /// Our server, as built at this path.
+    /// The Ballast server at this path.
     Ballast(PathBuf),
 }
 
@@ -49,7 +48,7 @@ impl std::fmt::Display for StoreKind {
 }
 
 impl StoreKind {
-    /// What `BALLAST_STORE` names: `etcd`, or the path of a server. Unset it is our server; see
+    /// Reads `BALLAST_STORE`: `etcd`, or the path of a server. The default is
     /// [`paths::server_binary`].
     pub fn from_environment() -> Result<Self> {
         match std::env::var_os("BALLAST_STORE") {
@@ -77,18 +76,18 @@ pub fn store_url() -> String {
     format!("http://{}", store_address(0))
 }
 
-/// The client addresses of so many members, as `--etcd-servers` takes them.
+/// The client URLs of all members, as `--etcd-servers` takes them.
 pub fn store_urls(members: u16) -> String {
     let urls = (0..members).map(|index| format!("http://{}", store_address(index)));
     urls.collect::<Vec<_>>().join(",")
 }
 
-/// Where the member of this place serves clients, inside the namespace.
+/// The client address of member `index` inside the namespace.
 pub fn store_address(index: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, STORE_PORT + index * STORE_PORTS_STEP))
 }
 
-/// The record's name of the store's member of this place.
+/// The process name of member `index`.
 pub fn store_name(index: u16) -> String {
     if index == 0 {
         STORE_NAME.to_owned()
@@ -105,7 +104,7 @@ pub fn start_store(
     members: u16,
 ) -> Result<()> {
     let started: Vec<Process> = (0..members)
-        .map(|index| start_store_member(kind, state, namespace, (index, members)))
+        .map(|index| start_store_member(kind, state, namespace, index, members))
         .collect::<Result<_>>()?;
     for (index, process) in (0..).zip(&started) {
         wait_store_member(process, namespace, index)?;
@@ -113,12 +112,13 @@ pub fn start_store(
     Ok(())
 }
 
-/// Starts the member of this place among so many, on what its directory holds.
+/// Starts member `index` of `members`, on its existing data if it has any.
 pub fn start_store_member(
     kind: &StoreKind,
     state: &Path,
     namespace: &NetworkNamespace,
-    (index, members): (u16, u16),
+    index: u16,
+    members: u16,
 ) -> Result<Process> {
     let peer = |index| {
         let mut address = store_address(index);
@@ -144,7 +144,7 @@ pub fn start_store_member(
         .start(state)
 }
 
-/// Waits until the member of this place serves.
+/// Waits until member `index` reports that it is healthy.
 pub fn wait_store_member(
     process: &Process,
     namespace: &NetworkNamespace,
@@ -159,18 +159,21 @@ pub fn wait_store_member(
     })
 }
 
-/// One GET without a client library: the answer's whole text.
+/// Sends a blocking GET and returns the body. Any status but 200 is an error.
 pub fn http_get(address: SocketAddr, path: &str) -> Result<String> {
-    let limit = Duration::from_secs(5);
-    let mut stream = TcpStream::connect_timeout(&address, limit)?;
-    stream.set_read_timeout(Some(limit))?;
+    let timeout = Duration::from_secs(5);
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
     )?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    let status = answer.split_whitespace().nth(1).context("no answer")?;
+    let status = answer
+        .split_whitespace()
+        .nth(1)
+        .context("empty HTTP response")?;
     if status != "200" {
         bail!(
             "{path} answered {}",
@@ -183,7 +186,7 @@ pub fn http_get(address: SocketAddr, path: &str) -> Result<String> {
         .unwrap_or_default())
 }
 
-/// The certificates and keys every API server of the cluster shares.
+/// Issues the certificates and keys that all API servers of the cluster share.
 pub fn prepare(pki: &Pki, address: Ipv4Addr) -> Result<()> {
     let address = address.to_string();
     pki.api_server_extras()?;
@@ -236,7 +239,7 @@ impl ApiServer<'_> {
             .argument("--requestheader-username-headers=X-Remote-User")
             .argument("--requestheader-group-headers=X-Remote-Group")
             .argument("--requestheader-extra-headers-prefix=X-Remote-Extra-")
-            // A crash of a client leaves watches behind; the test must not wait for their end.
+            // A crashed client leaves watches open, and a test must not wait for them to end.
             .argument("--shutdown-delay-duration=0s")
             .argument(file("tls-cert-file", "apiserver.crt"))
             .argument(file("tls-private-key-file", "apiserver.key"))
@@ -254,8 +257,8 @@ impl ApiServer<'_> {
     }
 }
 
-/// Makes a component's certificate and kubeconfig; gives the flag that names it.
-fn component(pki: &Pki, name: &str, server: &str) -> Result<String> {
+/// Writes a component's certificate and kubeconfig, and returns its `--kubeconfig` flag.
+fn kubeconfig_flag(pki: &Pki, name: &str, server: &str) -> Result<String> {
     pki.client(name, &format!("system:{name}"), &[])?;
     let path = pki.file(&format!("{name}.kubeconfig"));
     fs::write(&path, pki.kubeconfig(name, server)?)?;
@@ -275,7 +278,7 @@ pub fn start_controllers(
         "kube-controller-manager",
         tools::path("kube-controller-manager")?,
     )
-    .argument(component(pki, "kube-controller-manager", server)?)
+    .argument(kubeconfig_flag(pki, "kube-controller-manager", server)?)
     .argument(file("root-ca-file", "ca.crt"))
     .argument(file("service-account-private-key-file", "sa.key"))
     .argument(file("cluster-signing-cert-file", "ca.crt"))
@@ -301,7 +304,7 @@ pub fn start_scheduler(
     server: &str,
 ) -> Result<Process> {
     Program::new("kube-scheduler", tools::path("kube-scheduler")?)
-        .argument(component(pki, "kube-scheduler", server)?)
+        .argument(kubeconfig_flag(pki, "kube-scheduler", server)?)
         .arguments(["--bind-address=127.0.0.1", "--leader-elect=false"])
         .inside(namespace)
         .start(state)
@@ -309,20 +312,12 @@ pub fn start_scheduler(
 
 /// Runs etcdctl against the store under the control plane, and returns what it prints.
 pub fn etcdctl(namespace: &NetworkNamespace, arguments: &[&str]) -> Result<String> {
-    let output = Command::new("nsenter")
-        .arg(namespace.nsenter())
-        .arg("--")
-        .arg(tools::path("etcdctl")?)
-        .arg(format!("--endpoints={}", store_url()))
-        .args(arguments)
-        .output()
-        .context("nsenter")?;
-    if !output.status.success() {
-        bail!(
-            "etcdctl {}: {}",
-            arguments.join(" "),
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    command::stdout(
+        Command::new("nsenter")
+            .arg(namespace.nsenter())
+            .arg("--")
+            .arg(tools::path("etcdctl")?)
+            .arg(format!("--endpoints={}", store_url()))
+            .args(arguments),
+    )
 }

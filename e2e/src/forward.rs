@@ -1,7 +1,7 @@
-//! A door from the machine's loopback into a cluster's network namespace.
+//! Forwards a loopback port of the host into a cluster's network namespace.
 //!
-//! A socket belongs to the namespace it was made in, so one process can listen outside and connect
-//! inside. Nothing is added to the machine's own network.
+//! A socket belongs to the namespace in which it was created, so one process can listen outside and
+//! connect inside. The host's network configuration stays untouched.
 
 use std::net::{SocketAddr, TcpListener as StdListener};
 use std::path::Path;
@@ -15,15 +15,15 @@ use crate::paths;
 use crate::process::{Process, Program};
 use crate::store_server::free_port;
 
-/// Starts a forwarder from a free loopback port to an address inside, and returns the port.
+/// Starts a forwarder from a free loopback port to `to`, and returns its process and address.
 pub fn start(
     state: &Path,
     name: &str,
     namespace: &NetworkNamespace,
     to: SocketAddr,
 ) -> Result<(Process, SocketAddr)> {
-    // The port is chosen here and bound again by the forwarder: it must be known beforehand, and a
-    // forwarder that cannot have it ends with a message in its log.
+    // The caller needs the port, so it is chosen here. A forwarder that cannot bind it logs the
+    // error and exits.
     let listen = SocketAddr::from(([127, 0, 0, 1], free_port()?));
     let process = Program::new(name, paths::harness_binary()?)
         .argument("forward")
@@ -52,9 +52,9 @@ pub fn run(namespace: &Path, listen: SocketAddr, to: SocketAddr) -> Result<()> {
         loop {
             let (mut client, _) = outside.accept().await?;
             tokio::spawn(async move {
-                // A server that is away is the client's to notice: its connection closes.
+                // If the server is down, the client sees its connection close.
                 if let Ok(mut server) = TcpStream::connect(to).await {
-                    // Or a small message would wait for the acknowledgement of the one before it.
+                    // Nagle's algorithm would delay small messages.
                     let _ = (client.set_nodelay(true), server.set_nodelay(true));
                     let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
                 }

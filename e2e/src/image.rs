@@ -1,5 +1,7 @@
-//! Container images made without an engine: a from-scratch image is one layer of files, written as
-//! an OCI layout in a tar file that `ctr images import` reads.
+//! Writes single-layer container images without a container engine.
+//!
+//! An archive is an OCI image layout plus Docker's `manifest.json`, so `ctr images import`,
+//! `docker load` and skopeo all read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,7 +27,9 @@ impl Image {
     /// An image that runs one program, with the shared libraries the program needs. A static
     /// program brings none.
     pub fn of_program(reference: &str, program: &Path, entrypoint: &[&str]) -> Result<Self> {
-        let name = program.file_name().context("a program has a file name")?;
+        let name = program
+            .file_name()
+            .context("the program's path has no file name")?;
         let inside = Path::new("/usr/local/bin").join(name);
         let mut files = BTreeMap::new();
         for library in shared_libraries(program)? {
@@ -56,7 +60,7 @@ impl Image {
 
     /// Writes the image. The same files give the same bytes.
     pub fn write(&self, path: &Path) -> Result<()> {
-        let layer = self.layer().context("the image's files")?;
+        let layer = self.layer().context("packing the image's files")?;
         let config = serde_json::to_vec(&json!({
             "architecture": architecture(),
             "os": "linux",
@@ -141,7 +145,7 @@ fn shared_libraries(program: &Path) -> Result<Vec<PathBuf>> {
         }
         bail!("ldd {}: {errors}", program.display());
     }
-    // A line is `name => /path (address)`, `/path (address)` or, for the kernel's own, no path.
+    // A line is `name => /path (address)` or `/path (address)`. The vDSO has no path.
     let path = |line: &str| {
         let target = line
             .split_once("=>")

@@ -1,14 +1,14 @@
-//! The images pods use here, each made from a program that was built before.
+//! Builds and caches the container images of the test cluster and of Ballast itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use sha2::{Digest as _, Sha256};
 
 use crate::image::Image;
-use crate::{paths, tools};
+use crate::{command, paths, tools};
 
 /// Holds a pod's namespaces.
 pub const PAUSE: &str = "ballast.dev/e2e/pause:1";
@@ -32,7 +32,7 @@ pub fn base() -> Result<Vec<PathBuf>> {
             &pods,
         )?,
         cached("web", &Image::of_program(WEB, &pods, &["web"])?, &pods)?,
-        // It binds port 53, which an ordinary user may not.
+        // CoreDNS binds port 53, which needs root.
         cached(
             "coredns",
             &Image::of_program(COREDNS, &coredns, &[])?.user("0:0"),
@@ -44,7 +44,7 @@ pub fn base() -> Result<Vec<PathBuf>> {
 /// Writes the images of this project's own programs.
 pub fn products() -> Result<Vec<PathBuf>> {
     let product = |repository: &str, program: PathBuf| {
-        // What a pod calls `name:tag` containerd knows by its full reference.
+        // containerd expands a pod's `name:tag` to this reference.
         let reference = format!("docker.io/library/{repository}:{RELEASE}");
         let small = stripped(&program, repository)?;
         cached(
@@ -59,29 +59,26 @@ pub fn products() -> Result<Vec<PathBuf>> {
     ])
 }
 
-/// A copy without debug information, which is most of the program and of no use in a pod.
+/// Returns a copy of the program without debug information.
 fn stripped(program: &Path, name: &str) -> Result<PathBuf> {
     let folder = cache_dir(program)?;
     let copy = folder.join(name);
     if newer(&copy, program)? {
         return Ok(copy);
     }
-    let fresh = folder.join(format!("{name}.new-{}", std::process::id()));
-    let output = Command::new("strip")
-        .arg("--strip-debug")
-        .arg("-o")
-        .arg(&fresh)
-        .arg(program)
-        .output()
-        .context("strip")?;
-    if !output.status.success() {
-        bail!("strip: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    fs::rename(&fresh, &copy)?;
+    let temporary = folder.join(format!("{name}.new-{}", std::process::id()));
+    command::stdout(
+        Command::new("strip")
+            .arg("--strip-debug")
+            .arg("-o")
+            .arg(&temporary)
+            .arg(program),
+    )?;
+    fs::rename(&temporary, &copy)?;
     Ok(copy)
 }
 
-/// An archive in the cache, written again when its program is newer.
+/// Returns the image's cached archive, after rewriting it if the program is newer.
 fn cached(name: &str, image: &Image, program: &Path) -> Result<PathBuf> {
     let folder = cache_dir(program)?;
     let tag = image.reference.replace(['/', ':'], "_");
@@ -101,7 +98,7 @@ fn cache_dir(program: &Path) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Whether a file is there and was written after its source.
+/// Whether a file exists and was written after its source.
 fn newer(file: &Path, source: &Path) -> Result<bool> {
     let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified());
     let source = modified(source).with_context(|| source.display().to_string())?;

@@ -1,4 +1,4 @@
-//! The harness's command line. `up` and `down` are what `make up` and `make down` call.
+//! Parses the command line of `ballast-e2e`, which most Makefile targets call.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use ballast_e2e::{addons, forward, node_init, packages, paths, provisioner, suit
 use ballast_e2e::{bench, diff, latency, lossy, nemesis, peers, planted};
 use clap::{Parser, Subcommand};
 
-/// A real Kubernetes on a store under test, on one machine.
+/// Runs Ballast's test cluster, suites and benchmarks on one machine.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -22,12 +22,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Stand up a one-node Kubernetes with the operator and a sample cluster on it.
+    /// Start a one-node Kubernetes with the operator and a sample cluster on it.
     Up {
-        /// Names the cluster; several can stand side by side.
+        /// Names the cluster; several can run side by side.
         #[arg(long, default_value = "up")]
         name: String,
-        /// What lies under kube-apiserver: `ballast` or `etcd`.
+        /// kube-apiserver's store: `ballast` or `etcd`.
         #[arg(long, default_value = "ballast")]
         store: String,
         /// The server to use for `ballast`; by default the release build's.
@@ -37,12 +37,12 @@ enum Command {
         #[arg(long)]
         without_operator: bool,
     },
-    /// Take a cluster down and remove every trace of it.
+    /// Stop a cluster and delete its state.
     Down {
         #[arg(long, default_value = "up")]
         name: String,
     },
-    /// Tell what runs.
+    /// List a cluster's processes.
     Status {
         #[arg(long, default_value = "up")]
         name: String,
@@ -53,21 +53,21 @@ enum Command {
     Peers(peers::Args),
     /// Run the same random scripts on real etcd and on the server under test.
     Diff(diff::Args),
-    /// Plant the bugs of `e2e/planted`, one at a time, and see who finds them.
+    /// Plant the bugs of `e2e/planted`, one at a time, and report which tests catch them.
     Planted(planted::Args),
-    /// Faults on a cluster under load, and judges of what its clients saw.
+    /// Inject faults into a cluster under load, and check the clients' histories.
     Nemesis(nemesis::Args),
     /// Measure the server under test against real etcd.
     Bench(bench::Args),
-    /// Measure what requests notice of compaction and defragmentation.
+    /// Measure request latency during compaction and defragmentation.
     Latency(latency::Args),
-    /// Build the tools, or only those of the named modules below `e2e/go`.
-    Tools { modules: Vec<String> },
+    /// Build or install the named Go tools, or all of them.
+    Tools { names: Vec<String> },
     /// Install the packages a node needs.
     Packages,
     /// Install the packages and tools that `up` needs.
     Prepare,
-    /// Mount a file system that forgets what was not synced.
+    /// Mount a file system that can drop unsynced writes.
     #[command(hide = true)]
     Lossy(lossy::Args),
     #[command(hide = true)]
@@ -136,10 +136,10 @@ fn run(command: Command) -> Result<()> {
         Command::Latency(arguments) => {
             tokio::runtime::Runtime::new()?.block_on(latency::run(&arguments))
         }
-        Command::Tools { modules } => {
+        Command::Tools { names } => {
             let progress = Progress::new();
             let all = tools::names();
-            let named: Vec<&str> = modules.iter().map(String::as_str).collect();
+            let named: Vec<&str> = names.iter().map(String::as_str).collect();
             tools::ensure(if named.is_empty() { &all } else { &named }, &progress)
         }
         Command::Packages => packages::ensure(&Progress::new()),

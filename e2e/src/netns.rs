@@ -1,13 +1,14 @@
-//! Network namespaces by name, as `ip netns` keeps them, and work done inside one.
+//! Creates named network namespaces (`ip netns`) and runs commands and closures inside them.
 
 use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use rustix::fd::AsFd as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::command;
 
 /// A named network namespace.
 #[derive(Clone, Debug)]
@@ -31,8 +32,8 @@ impl NetworkNamespace {
         self.path().exists()
     }
 
-    /// Makes the namespace with a bridge that carries the node's address and the default route, so
-    /// that the node has an address that is not loopback. The kernel has no `dummy` device type.
+    /// Creates the namespace with a non-loopback address and a default route, as a node needs. The
+    /// device is a bridge, because some kernels lack the `dummy` type.
     pub fn create(&self, address: &str, prefix: u8) -> Result<()> {
         run("ip", &["netns", "add", &self.name])?;
         self.ip(&["link", "set", "lo", "up"])?;
@@ -51,7 +52,7 @@ impl NetworkNamespace {
         })?
     }
 
-    /// Makes the namespace with nothing in it but loopback.
+    /// Creates the namespace with only a loopback device.
     pub fn add(&self) -> Result<()> {
         run("ip", &["netns", "add", &self.name])?;
         self.ip(&["link", "set", "lo", "up"])
@@ -61,7 +62,7 @@ impl NetworkNamespace {
         &self.name
     }
 
-    /// Deletes the name; the namespace goes when its last process has.
+    /// Deletes the name. The kernel removes the namespace when its last process exits.
     pub fn delete(&self) -> Result<()> {
         if self.exists() {
             run("ip", &["netns", "delete", &self.name])?;
@@ -69,37 +70,24 @@ impl NetworkNamespace {
         Ok(())
     }
 
-    /// `ip` on the devices inside.
+    /// Runs `ip` in the namespace.
     pub fn ip(&self, arguments: &[&str]) -> Result<()> {
         let mut all = vec!["-n", &self.name];
         all.extend(arguments);
         run("ip", &all)
     }
 
-    /// `tc` on the devices inside.
+    /// Runs `tc` in the namespace.
     pub fn tc(&self, arguments: &[&str]) -> Result<()> {
         let mut all = vec!["-n", &self.name];
         all.extend(arguments);
         run("tc", &all)
     }
 
-    /// A whole file of nftables rules, taken at once.
+    /// Applies an nftables script atomically.
     pub fn nft(&self, rules: &str) -> Result<()> {
         self.inside(|| {
-            let mut child = Command::new("nft")
-                .args(["-f", "-"])
-                .stdin(Stdio::piped())
-                .stderr(Stdio::piped())
-                .spawn()
-                .context("nft")?;
-            let mut input = child.stdin.take().expect("it is piped");
-            input.write_all(rules.as_bytes())?;
-            drop(input);
-            let output = child.wait_with_output()?;
-            if !output.status.success() {
-                bail!("nft: {}", String::from_utf8_lossy(&output.stderr));
-            }
-            Ok(())
+            command::stdout_with_input(Command::new("nft").args(["-f", "-"]), rules).map(drop)
         })?
     }
 
@@ -118,8 +106,8 @@ impl NetworkNamespace {
         })
     }
 
-    /// The command line prefix that starts a program inside. Not `ip netns exec`: that remounts
-    /// `/sys` and hides the cgroups.
+    /// The argument with which `nsenter` enters the namespace. `ip netns exec` would remount `/sys`
+    /// and hide the cgroups.
     pub fn nsenter(&self) -> String {
         format!("--net={}", self.path().display())
     }
@@ -133,16 +121,5 @@ pub fn enter(path: &Path) -> Result<()> {
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<()> {
-    let output = Command::new(program)
-        .args(arguments)
-        .output()
-        .with_context(|| program.to_owned())?;
-    if !output.status.success() {
-        bail!(
-            "{program} {} failed: {}",
-            arguments.join(" "),
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-    }
-    Ok(())
+    command::stdout(Command::new(program).args(arguments)).map(drop)
 }

@@ -1,7 +1,7 @@
-//! One node: containerd, the kubelet and kube-proxy behind a process 1 of their own.
+//! Configures and starts a Kubernetes node: containerd, the kubelet and kube-proxy.
 //!
-//! The settings are those a machine without an image registry, without cgroup v2 and without the
-//! capability to lower a process's OOM score needs.
+//! The settings suit a machine that has no image registry, no cgroup v2, and no permission to lower
+//! a process's OOM score.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -17,8 +17,8 @@ use crate::netns::NetworkNamespace;
 use crate::node_init::{NodeProgram, NodeSpec};
 use crate::pki::Pki;
 use crate::process::{Process, Program};
-use crate::tools;
 use crate::wait::wait_for_blocking;
+use crate::{command, tools};
 use crate::{control_plane, paths};
 
 /// The addresses pods get.
@@ -26,7 +26,7 @@ pub const POD_NETWORK: &str = "10.244.0.0/16";
 const POD_SUBNET: &str = "10.244.0.0/24";
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 
-/// A node of a cluster.
+/// A running node.
 pub struct Node {
     pub name: String,
     folder: PathBuf,
@@ -41,7 +41,7 @@ pub struct NodeOptions<'a> {
     pub address: Ipv4Addr,
     pub cgroup: &'a str,
     pub pki: &'a Pki,
-    /// Where the node finds the API.
+    /// The API server's URL inside the network namespace.
     pub server: &'a str,
 }
 
@@ -98,9 +98,11 @@ impl Node {
         }
     }
 
-    /// Makes an image known to the node, unless this very archive was imported before.
+    /// Imports an image archive, unless it is unchanged since its last import.
     pub fn import(&self, archive: &Path) -> Result<()> {
-        let name = archive.file_name().context("an archive has a name")?;
+        let name = archive
+            .file_name()
+            .context("the archive's path has no file name")?;
         let written = fs::metadata(archive)?
             .modified()?
             .duration_since(UNIX_EPOCH)?;
@@ -118,7 +120,7 @@ impl Node {
         Ok(fs::write(mark, stamp)?)
     }
 
-    /// Containerd's own client, for the namespace in which the kubelet's containers are.
+    /// Runs `ctr` in the containerd namespace that holds the kubelet's containers.
     pub fn ctr(&self, arguments: &[&str]) -> Result<String> {
         let mut all = vec!["ctr", "--namespace=k8s.io"];
         all.extend(arguments);
@@ -128,29 +130,21 @@ impl Node {
     /// Runs a program in the node's namespaces and returns what it prints.
     pub fn run(&self, command: &[&str]) -> Result<String> {
         let pid = self.inner_pid()?;
-        let output = Command::new("nsenter")
-            .args([
-                &format!("--target={pid}"),
-                "--mount",
-                "--net",
-                "--uts",
-                "--ipc",
-                "--",
-            ])
-            .args(command)
-            .output()
-            .context("nsenter")?;
-        if !output.status.success() {
-            bail!(
-                "{} failed: {}",
-                command.join(" "),
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
-        }
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        command::stdout(
+            Command::new("nsenter")
+                .args([
+                    &format!("--target={pid}"),
+                    "--mount",
+                    "--net",
+                    "--uts",
+                    "--ipc",
+                    "--",
+                ])
+                .args(command),
+        )
     }
 
-    /// The node's process 1, seen from outside: the only child of `unshare`.
+    /// The host's PID for the node's PID 1, which is the only child of `unshare`.
     fn inner_pid(&self) -> Result<u32> {
         let id = self.init.id();
         let path = format!("/proc/{id}/task/{id}/children");
@@ -166,7 +160,7 @@ impl Node {
         &self.folder
     }
 
-    /// As pulling the plug: everything in the node is killed at once.
+    /// Kills every process of the node at once, like a power cut.
     pub fn power_off(&self) -> Result<()> {
         self.init.kill()
     }
@@ -237,8 +231,8 @@ impl NodeOptions<'_> {
             ],
         });
         fs::write(cni.join("10-pods.conflist"), network.to_string())?;
-        // restrict_oom_score_adj: without it runc dies where the score may not be lowered.
-        // netns_mounts_under_state_dir: the pods' namespaces stay in the node's own /run.
+        // Without restrict_oom_score_adj, runc fails where it may not lower the score.
+        // netns_mounts_under_state_dir keeps the pods' namespaces in the node's own /run.
         let config = format!(
             r#"version = 2
 root = "/var/lib/containerd"
@@ -290,7 +284,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "clusterDNS": [control_plane::DNS_ADDRESS],
             "clusterDomain": control_plane::DOMAIN,
             "volumePluginDir": folder.join("volume-plugins"),
-            // The machine is shared with builds: its disk must not decide over pods.
+            // Builds share this disk, and filling it must not evict pods.
             "evictionHard": { "memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%" },
             "imageGCHighThresholdPercent": 100,
             "imageGCLowThresholdPercent": 99,
@@ -315,7 +309,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "hostnameOverride": self.name,
             "clusterCIDR": POD_NETWORK,
             "oomScoreAdj": 0,
-            // It may not raise the machine's limits, and need not.
+            // kube-proxy is not permitted to raise the host's conntrack limits.
             "conntrack": { "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s" },
         });
         let path = folder.join("kube-proxy.json");
@@ -327,7 +321,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
 /// The cgroup hierarchies in use: one folder per v1 controller, or the single v2 one.
 pub fn cgroup_controllers() -> Result<Vec<PathBuf>> {
     let mut folders = cgroup_mounts()?;
-    // Beside v1 controllers the v2 hierarchy has none, and nothing is placed in it.
+    // Next to v1 hierarchies, the v2 hierarchy has no controllers and is not used.
     if folders.len() > 1 {
         folders.retain(|folder| !folder.ends_with("unified"));
     }
@@ -352,8 +346,8 @@ fn cgroup_mounts() -> Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Makes the node's cgroup in every hierarchy, with one part for its programs and one for its pods:
-/// a kubelet kills what it does not know below its root.
+/// Creates the node's cgroup in every hierarchy. The node's programs and its pods get separate
+/// children, because the kubelet kills unknown processes under its cgroup root.
 fn make_cgroups(cgroup: &str) -> Result<()> {
     for controller in cgroup_controllers()? {
         for part in ["", "/system", "/pods"] {
@@ -369,7 +363,7 @@ fn make_cgroups(cgroup: &str) -> Result<()> {
                     fs::write(folder.join(file), fs::read(inherited)?)?;
                 }
             }
-            // In v2 a child has the controllers its parent hands down.
+            // In v2 the parent must enable each controller for its children.
             if part.is_empty() && parent.join("cgroup.subtree_control").exists() {
                 for level in [parent, &folder] {
                     let all = fs::read_to_string(level.join("cgroup.controllers"))?;
@@ -385,7 +379,7 @@ fn make_cgroups(cgroup: &str) -> Result<()> {
 
 /// Removes the node's cgroups once nothing runs in them.
 pub fn remove_cgroups(cgroup: &str) -> Result<()> {
-    // The kubelet leaves its folders in a v2 hierarchy it makes no use of, too.
+    // The kubelet creates directories in an unused v2 hierarchy too.
     for controller in cgroup_mounts()? {
         let folder = controller.join(cgroup.trim_start_matches('/'));
         wait_for_blocking(

@@ -1,10 +1,9 @@
-//! Process 1 of a node: the hidden subcommand `node-init`, started in mount, process, host name and
-//! network namespaces of its own.
+//! Runs as PID 1 of a node and supervises its programs: the hidden subcommand `node-init`.
 //!
-//! It gives the node the folders a node has at the places where they are expected, starts
-//! containerd, the kubelet and what else the node runs, starts each again when it ends, and reaps.
-//! When this process is killed the kernel ends everything in the node and drops its mounts: that is
-//! the power switch.
+//! It starts in its own mount, PID, UTS and network namespaces. It mounts the node's directories at
+//! their usual paths, starts containerd, the kubelet and kube-proxy, restarts each when it exits,
+//! and reaps orphans. When it is killed, the kernel kills the node's processes and drops its
+//! mounts.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -22,15 +21,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::wait::now;
 
-/// What a node is told when it starts; a JSON file.
+/// The node's configuration, passed as a JSON file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeSpec {
     pub host_name: String,
-    /// The node's own folders; see [`set_up_mounts`] for what appears where.
+    /// Holds the directories that [`set_up_mounts`] mounts.
     pub folder: PathBuf,
     /// The cgroup of the node's own programs, below each controller.
     pub cgroup: String,
-    /// In the order in which they are started.
+    /// The programs, in start order.
     pub programs: Vec<NodeProgram>,
 }
 
@@ -40,7 +39,7 @@ pub struct NodeProgram {
     pub name: String,
     pub path: PathBuf,
     pub arguments: Vec<String>,
-    /// It is started when this file exists.
+    /// The program is not started until this file exists.
     pub needs: Option<PathBuf>,
     pub log: PathBuf,
 }
@@ -48,8 +47,8 @@ pub struct NodeProgram {
 /// Runs the node. Returns only with an error.
 pub fn run(spec: &Path) -> Result<()> {
     let spec: NodeSpec =
-        serde_json::from_slice(&fs::read(spec)?).context("the node's description")?;
-    rustix::system::sethostname(spec.host_name.as_bytes()).context("the host name")?;
+        serde_json::from_slice(&fs::read(spec)?).context("parsing the node's configuration")?;
+    rustix::system::sethostname(spec.host_name.as_bytes()).context("setting the host name")?;
     join_cgroups(&spec.cgroup)?;
     set_up_mounts(&spec.folder)?;
     supervise(&spec.programs)
@@ -60,29 +59,29 @@ fn join_cgroups(cgroup: &str) -> Result<()> {
         let procs = controller
             .join(cgroup.trim_start_matches('/'))
             .join("cgroup.procs");
-        // Zero is the writer itself, whatever its id is called outside.
+        // Zero means the writing process, whatever its PID is on the host.
         fs::write(&procs, "0").with_context(|| procs.display().to_string())?;
     }
     Ok(())
 }
 
-/// Mounts, all private to the node: /proc and /sys of its own namespaces with the cgroups put back;
-/// empty /run, /tmp, /var/lib and /var/log; in these the node's own folders.
+/// Sets up the node's private mounts: its own /proc and /sys with the host's cgroups, empty /run,
+/// /tmp, /var/lib and /var/log, and the node's persistent directories inside those.
 fn set_up_mounts(folder: &Path) -> Result<()> {
     mount_change(
         "/",
         MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
     )
     .context("making the mounts private")?;
-    let hold = folder.join("cgroup");
-    fs::create_dir_all(&hold)?;
-    mount_bind_recursive("/sys/fs/cgroup", &hold).context("holding the cgroups")?;
+    let saved = folder.join("cgroup");
+    fs::create_dir_all(&saved)?;
+    mount_bind_recursive("/sys/fs/cgroup", &saved).context("holding the cgroups")?;
     let plain = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount("sysfs", "/sys", "sysfs", plain, None).context("/sys")?;
-    mount_move(&hold, "/sys/fs/cgroup").or_else(|_| -> Result<()> {
+    mount_move(&saved, "/sys/fs/cgroup").or_else(|_| -> Result<()> {
         // A kernel may refuse to move a mount with submounts; binding does the same.
-        mount_bind_recursive(&hold, "/sys/fs/cgroup").context("the cgroups")?;
-        unmount(&hold, UnmountFlags::DETACH).context("the held cgroups")
+        mount_bind_recursive(&saved, "/sys/fs/cgroup").context("the cgroups")?;
+        unmount(&saved, UnmountFlags::DETACH).context("unmounting the saved cgroups")
     })?;
     mount("proc", "/proc", "proc", plain, None).context("/proc")?;
 
@@ -101,16 +100,16 @@ fn set_up_mounts(folder: &Path) -> Result<()> {
         )
         .with_context(|| path.to_owned())?;
     }
-    for (own, place) in [
+    for (source, target) in [
         ("containerd", "/var/lib/containerd"),
         ("kubelet", "/var/lib/kubelet"),
         ("cni", "/var/lib/cni"),
         ("pod-logs", "/var/log/pods"),
     ] {
-        let own = folder.join(own);
-        fs::create_dir_all(&own)?;
-        fs::create_dir_all(place)?;
-        mount_bind_recursive(&own, place).with_context(|| place.to_owned())?;
+        let source = folder.join(source);
+        fs::create_dir_all(&source)?;
+        fs::create_dir_all(target)?;
+        mount_bind_recursive(&source, target).with_context(|| target.to_owned())?;
     }
     // Volumes mounted by the kubelet must appear in containers that are already running.
     mount_change(
@@ -120,7 +119,7 @@ fn set_up_mounts(folder: &Path) -> Result<()> {
     .context("making the mounts shared")
 }
 
-/// Never returns without an error: a node runs until it is killed.
+/// Returns only with an error: a node runs until it is killed.
 fn supervise(programs: &[NodeProgram]) -> Result<()> {
     let mut running: BTreeMap<u32, usize> = BTreeMap::new();
     let mut not_before: Vec<Instant> = vec![now(); programs.len()];
@@ -131,10 +130,10 @@ fn supervise(programs: &[NodeProgram]) -> Result<()> {
             }
         }
         for (index, program) in programs.iter().enumerate() {
-            let waits = running.values().any(|&other| other == index)
+            let skip = running.values().any(|&other| other == index)
                 || now() < not_before[index]
                 || program.needs.as_ref().is_some_and(|needs| !needs.exists());
-            if !waits {
+            if !skip {
                 running.insert(start(program)?, index);
             }
         }

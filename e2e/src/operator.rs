@@ -1,7 +1,6 @@
-//! The operator on a cluster of this harness: its images, its chart, the sample StoreCluster, and a
-//! second control plane on the store the operator makes of it.
+//! Installs the operator, the sample StoreCluster, and a second API server stored in the sample.
 //!
-//! Each step does nothing when its result is already there, so `up` may be called again.
+//! Every step is idempotent, so `up` can run again.
 
 use std::fs;
 use std::time::Duration;
@@ -18,21 +17,21 @@ use crate::progress::Progress;
 use crate::wait::wait_for;
 use crate::{addons, paths, tools};
 
-/// The number of the API server that runs on the sample's store.
+/// The index of the API server that is stored in the sample.
 pub const SECOND: u16 = 1;
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";
 const CHART: &str = "charts/ballast-operator";
 const SAMPLE: &str = "docs/samples/storecluster.yaml";
 
-/// The sample StoreCluster, as it runs.
+/// The running sample StoreCluster.
 pub struct Sample {
     pub name: String,
     /// Its client URL inside the cluster's network namespace.
     pub url: String,
 }
 
-/// Installs the operator and everything that follows from it.
+/// Installs the operator and the sample, waits for a backup, and starts the second API server.
 pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<Sample> {
     progress.stage("Operator");
     install_chart(cluster, progress)?;
@@ -46,7 +45,7 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<Sample> {
     let manifest: Value = serde_yaml_ng::from_str(&manifest).context(SAMPLE)?;
     let name = manifest["metadata"]["name"]
         .as_str()
-        .context("the sample has a name")?
+        .context("the sample has no name")?
         .to_owned();
     let client = cluster.client(0).await?;
     wait_cluster_ready(&client, &name, Duration::from_mins(3)).await?;
@@ -60,7 +59,7 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<Sample> {
     Ok(Sample { name, url })
 }
 
-/// Brings the images to the node and installs the chart. Also what tests of the operator call.
+/// Imports the images into the node and installs the chart.
 pub fn install_chart(cluster: &Cluster, progress: &Progress) -> Result<()> {
     tools::ensure(&["helm"], progress)?;
     for archive in images::products()? {
@@ -100,12 +99,12 @@ pub fn condition(object: &DynamicObject, kind: &str, status: &str) -> bool {
         .any(|c| c["type"] == kind && c["status"] == status)
 }
 
-/// Waits until a StoreCluster is Ready; the error tells its status.
-pub async fn wait_cluster_ready(client: &Client, name: &str, deadline: Duration) -> Result<()> {
+/// Waits until a StoreCluster is Ready. On timeout the error includes its status.
+pub async fn wait_cluster_ready(client: &Client, name: &str, timeout: Duration) -> Result<()> {
     let clusters = api(client.clone(), "StoreCluster");
     wait_for(
         &format!("StoreCluster {name} is Ready"),
-        deadline,
+        timeout,
         || async {
             let object = clusters.get(name).await?;
             anyhow::ensure!(
@@ -120,11 +119,11 @@ pub async fn wait_cluster_ready(client: &Client, name: &str, deadline: Duration)
 }
 
 /// Waits until a StoreCluster has a backup that succeeded, and returns the backup's name.
-pub async fn wait_backup(client: &Client, cluster: &str, deadline: Duration) -> Result<String> {
+pub async fn wait_backup(client: &Client, cluster: &str, timeout: Duration) -> Result<String> {
     let backups = api(client.clone(), "StoreBackup");
     wait_for(
         &format!("StoreCluster {cluster} has a backup"),
-        deadline,
+        timeout,
         || async {
             let listed = backups.list(&ListParams::default()).await?;
             let mut ours = listed
@@ -135,7 +134,7 @@ pub async fn wait_backup(client: &Client, cluster: &str, deadline: Duration) -> 
             let found = ours.next().map(kube::ResourceExt::name_any);
             anyhow::ensure!(
                 found.is_some(),
-                "the backups there are: {:?}",
+                "existing backups: {:?}",
                 listed
                     .items
                     .iter()
@@ -148,7 +147,8 @@ pub async fn wait_backup(client: &Client, cluster: &str, deadline: Duration) -> 
     .await
 }
 
-/// The store's client Service by address: a program outside of pods does not use cluster names.
+/// The URL of the store's client Service. It uses the IP address: only pods can resolve cluster
+/// names.
 pub async fn service_url(client: &Client, cluster: &str) -> Result<String> {
     use k8s_openapi::api::core::v1::Service;
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
@@ -156,11 +156,11 @@ pub async fn service_url(client: &Client, cluster: &str) -> Result<String> {
     let address = service
         .spec
         .and_then(|spec| spec.cluster_ip)
-        .context("the Service has an address")?;
+        .context("the Service has no cluster IP")?;
     Ok(format!("http://{address}:2379"))
 }
 
-/// Starts an API server on the sample's store, unless it runs, and proves that it answers.
+/// Starts an API server on the sample, unless it is running, and checks that it serves requests.
 async fn start_second(cluster: &Cluster, store: &str) -> Result<()> {
     let name = api_server_name(SECOND);
     let process = match cluster.process(&name) {

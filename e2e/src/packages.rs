@@ -1,10 +1,11 @@
-//! The Debian packages a node is made of. Nothing is touched when all are there.
+//! Installs the missing Debian packages that a node or a suite needs.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 
+use crate::command;
 use crate::progress::Progress;
 
 /// What a one-node cluster needs beyond a bare Debian 12.
@@ -19,12 +20,12 @@ const PACKAGES: [&str; 8] = [
     "util-linux",
 ];
 
-/// Installs what is missing of a node's packages. Needs root; starts no service of theirs, since none is needed.
+/// Installs a node's missing packages, which needs root. The harness does not use their services.
 pub fn ensure(progress: &Progress) -> Result<()> {
     install(&PACKAGES, progress)
 }
 
-/// Installs what is missing of these, for a suite that needs more than a node does.
+/// Installs those of `packages` that are missing.
 pub fn ensure_named(packages: &[&str]) -> Result<()> {
     install(packages, &Progress::new())
 }
@@ -47,33 +48,23 @@ fn install(packages: &[&str], progress: &Progress) -> Result<()> {
     apt(&arguments)
 }
 
-/// Those of the packages that are there.
+/// The subset of `packages` that is installed.
 fn installed(packages: &[&str]) -> Result<BTreeSet<String>> {
     let output = Command::new("dpkg-query")
         .args(["-W", "-f=${db:Status-Status} ${Package}\\n"])
         .args(packages)
         .output()
         .context("dpkg-query: this harness runs on Debian 12")?;
-    // It fails when it does not know one of them, and still tells of the others.
+    // dpkg-query fails if one package is unknown, but still lists the others.
     let text = String::from_utf8_lossy(&output.stdout);
-    let there = text
+    let names = text
         .lines()
         .filter_map(|line| line.strip_prefix("installed "));
-    Ok(there.map(str::to_owned).collect())
+    Ok(names.map(str::to_owned).collect())
 }
 
 fn apt(arguments: &[&str]) -> Result<()> {
-    let output = Command::new("apt-get")
-        .args(arguments)
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .output()
-        .context("apt-get: this harness runs on Debian 12")?;
-    if !output.status.success() {
-        bail!(
-            "apt-get {} failed:\n{}",
-            arguments.join(" "),
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
-    Ok(())
+    let mut apt = Command::new("apt-get");
+    apt.args(arguments).env("DEBIAN_FRONTEND", "noninteractive");
+    command::stdout(&mut apt).map(drop)
 }

@@ -1,5 +1,4 @@
-//! Where the harness keeps its things: a cache that outlives everything, and one folder of state
-//! per cluster that `down` deletes.
+//! Locates the harness's cache, each cluster's state, the sources, and the binaries under test.
 
 use std::path::{Path, PathBuf};
 
@@ -14,12 +13,12 @@ pub fn cache() -> Result<PathBuf> {
     Ok(Path::new(&home).join(".cache/ballast"))
 }
 
-/// The folder above all clusters' state: `$BALLAST_STATE`, or `/var/tmp/ballast-e2e`.
+/// The parent of all state directories: `$BALLAST_STATE`, or `/var/tmp/ballast-e2e`.
 pub fn state_root() -> PathBuf {
     std::env::var_os("BALLAST_STATE").map_or_else(|| "/var/tmp/ballast-e2e".into(), PathBuf::from)
 }
 
-/// The state of the cluster of this name.
+/// The state directory of the named cluster, which `down` deletes.
 pub fn state(name: &str) -> Result<PathBuf> {
     let dir = state_root().join(name);
     // A node mounts its own folders over these, which would hide the state from it.
@@ -34,8 +33,8 @@ pub fn state(name: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// The root of the project's sources: Go modules, charts and samples are read from it at run time.
-/// It is the clone the caller stands in, or else the one this program was built from.
+/// The repository's root, from which Go modules, charts and samples are read at run time. It is the
+/// clone that contains the working directory, or else the one this program was built from.
 pub fn repository() -> PathBuf {
     let here = std::env::current_dir().unwrap_or_default();
     let clone = here
@@ -47,8 +46,8 @@ pub fn repository() -> PathBuf {
 
 /// The `ballast-e2e` binary: this program, or the one built beside the test that is running.
 pub fn harness_binary() -> Result<PathBuf> {
-    let me = std::env::current_exe().context("the path of this program")?;
-    let folder = me.parent().context("a program lies in a folder")?;
+    let me = std::env::current_exe().context("locating this program")?;
+    let folder = me.parent().context("this program's path has no parent")?;
     let candidates = [folder.join("ballast-e2e"), folder.join("../ballast-e2e")];
     for candidate in candidates {
         if candidate.is_file() {
@@ -68,7 +67,7 @@ pub fn server_binary() -> PathBuf {
     std::env::var_os("BALLAST_BIN").map_or_else(|| release_binary("ballast"), PathBuf::from)
 }
 
-/// The operator: beside the server.
+/// The operator under test, in the same directory as the server.
 pub fn operator_binary() -> PathBuf {
     server_binary().with_file_name("ballast-operator")
 }

@@ -1,5 +1,7 @@
-//! Certificates and kubeconfigs of one cluster: an authority, a second one for the API
-//! aggregation layer, and a certificate per component, valid for the cluster's short life.
+//! Issues the certificates and kubeconfigs of one test cluster.
+//!
+//! There is a cluster CA, a second CA for the API aggregation layer, and a certificate for each
+//! component.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +15,10 @@ use rcgen::{
 };
 use serde_json::json;
 
-/// A folder of PEM files: `<name>.crt` and `<name>.key` for each certificate.
+/// A directory of PEM files: `<name>.crt` and `<name>.key` for each certificate.
 pub struct Pki {
     folder: PathBuf,
-    /// Only where it was made: who finds the folder later reads certificates, and issues none.
+    /// `None` after [`Pki::open`]: only the process that created the CA issues certificates.
     authority: Option<CertifiedIssuer<'static, KeyPair>>,
 }
 
@@ -27,7 +29,7 @@ struct Identity {
 }
 
 impl Pki {
-    /// Makes the authority and writes `ca.crt` and `ca.key`.
+    /// Creates the CA and writes `ca.crt` and `ca.key`.
     pub fn create(folder: &Path) -> Result<Self> {
         fs::create_dir_all(folder)?;
         let authority = authority("ballast-e2e")?;
@@ -43,7 +45,7 @@ impl Pki {
         self.folder.join(name)
     }
 
-    /// The files an earlier run made.
+    /// Opens the files that an earlier run wrote.
     pub fn open(folder: &Path) -> Self {
         Self {
             folder: folder.to_path_buf(),
@@ -51,17 +53,17 @@ impl Pki {
         }
     }
 
-    /// A certificate for a client of the API: its user is `user`, its groups are `groups`.
+    /// Issues a client certificate for a Kubernetes user and its groups.
     pub fn client(&self, name: &str, user: &str, groups: &[&str]) -> Result<()> {
         self.write(name, &issue(self.authority()?, user, groups, &[])?)
     }
 
-    /// A certificate for a server that is known by these names and addresses.
+    /// Issues a server certificate for these host names and addresses.
     pub fn server(&self, name: &str, names: &[&str]) -> Result<()> {
         self.write(name, &issue(self.authority()?, name, &[], names)?)
     }
 
-    /// A kubeconfig for the client of this name, with everything in it.
+    /// A kubeconfig that embeds the client certificate `name` and its key.
     pub fn kubeconfig(&self, name: &str, server: &str) -> Result<String> {
         let read = |name: String| {
             fs::read(self.file(&name))
@@ -80,11 +82,11 @@ impl Pki {
     fn authority(&self) -> Result<&CertifiedIssuer<'static, KeyPair>> {
         self.authority
             .as_ref()
-            .context("an earlier run made this authority, and no other may issue")
+            .context("cannot issue certificates: an earlier run created this CA")
     }
 
-    /// The aggregation layer's authority and client, and the key pair that signs the tokens of
-    /// ServiceAccounts: `front-proxy-ca.crt`, `front-proxy.{crt,key}`, `sa.{pub,key}`.
+    /// Writes the aggregation layer's CA and client certificate, and the key pair that signs
+    /// ServiceAccount tokens: `front-proxy-ca.crt`, `front-proxy.{crt,key}`, `sa.{pub,key}`.
     pub fn api_server_extras(&self) -> Result<()> {
         let front = authority("ballast-e2e-front-proxy")?;
         fs::write(self.file("front-proxy-ca.crt"), front.pem())?;
@@ -101,7 +103,7 @@ impl Pki {
     }
 }
 
-/// JSON is YAML, so every client reads it.
+/// Returns JSON, which every client accepts as YAML.
 fn kubeconfig(server: &str, authority: &str, certificate: &str, key: &str) -> String {
     json!({
         "apiVersion": "v1",
@@ -127,7 +129,7 @@ fn authority(name: &str) -> Result<CertifiedIssuer<'static, KeyPair>> {
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::DigitalSignature,
     ];
-    CertifiedIssuer::self_signed(params, KeyPair::generate()?).context("an authority")
+    CertifiedIssuer::self_signed(params, KeyPair::generate()?).context("creating a CA")
 }
 
 fn issue(

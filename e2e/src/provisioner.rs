@@ -1,7 +1,8 @@
-//! A provisioner of node-local volumes: the hidden subcommand `provision`.
+//! Provisions node-local volumes: the hidden subcommand `provision`.
 //!
-//! Each claim gets a folder of the node as a `local` volume bound to it. Kubernetes' own host-path
-//! provisioner would make folders that only root may write to, and volumes without a node.
+//! Each claim gets a directory on the node as a `local` volume. Kubernetes' own host-path
+//! provisioner would create directories that only root can write to, and volumes without node
+//! affinity.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,26 +15,27 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config, ResourceExt as _};
 use serde_json::json;
 
-/// The name under which StorageClasses call this provisioner.
-pub const PROVISIONER: &str = "ballast.dev/e2e-local";
-const STEP: Duration = Duration::from_millis(500);
+/// The `provisioner` field of the StorageClass.
+const PROVISIONER: &str = "ballast.dev/e2e-local";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Serves claims until it is killed. Volumes lie below `folder`, which the node sees at the same path.
+/// Serves claims until it is killed. Volumes go under `folder`, which has the same path on the
+/// node.
 pub async fn run(kubeconfig: &Path, class: &str, folder: &Path) -> Result<()> {
     let config = Kubeconfig::read_from(kubeconfig)?;
     let config = Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
     let client = Client::try_from(config)?;
     loop {
-        // Asking twice a second is simpler than watching, and cannot miss anything. The API may be
-        // away for a while: a test may have killed it.
-        if let Err(error) = pass(&client, class, folder).await {
-            tracing::warn!("{error:#}");
+        // Polling is simpler than watching and cannot miss a change. Errors are expected, because
+        // tests kill the API server.
+        if let Err(error) = reconcile(&client, class, folder).await {
+            tracing::warn!("failed to reconcile volumes; retrying: {error:#}");
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn pass(client: &Client, class: &str, folder: &Path) -> Result<()> {
+async fn reconcile(client: &Client, class: &str, folder: &Path) -> Result<()> {
     let claims: Api<PersistentVolumeClaim> = Api::all(client.clone());
     for claim in claims.list(&ListParams::default()).await? {
         let spec = claim.spec.clone().unwrap_or_default();
@@ -55,7 +57,7 @@ async fn pass(client: &Client, class: &str, folder: &Path) -> Result<()> {
             == Some("Released");
         let ours = spec.storage_class_name.as_deref() == Some(class);
         if ours && released && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
-            let path = spec.local.context("our volumes are local")?.path;
+            let path = spec.local.context("the volume is not local")?.path;
             match fs::remove_dir_all(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     return Err(error.into());
@@ -86,7 +88,7 @@ async fn provision(
     claim: &PersistentVolumeClaim,
     node: &str,
 ) -> Result<()> {
-    let uid = claim.uid().context("a claim has a uid")?;
+    let uid = claim.uid().context("the claim has no uid")?;
     let name = format!("pvc-{uid}");
     let path: PathBuf = folder.join(&name);
     fs::create_dir_all(&path)?;
@@ -94,7 +96,7 @@ async fn provision(
     let size = spec.resources.and_then(|resources| resources.requests);
     let size = size
         .and_then(|requests| requests.get("storage").cloned())
-        .context("a size")?;
+        .context("the claim requests no storage size")?;
     let volume: PersistentVolume = serde_json::from_value(json!({
         "metadata": {
             "name": name,
@@ -120,8 +122,8 @@ async fn provision(
     }))?;
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
     match volumes.create(&PostParams::default(), &volume).await {
-        // Made in an earlier pass, and not bound yet.
+        // An earlier pass created the volume, and it is not bound yet.
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        result => result.map(|_| ()).context("the volume"),
+        result => result.map(|_| ()).context("creating the volume"),
     }
 }

@@ -1,10 +1,9 @@
-//! The suites beyond `cargo test`: what they are, in which order, how long each may take, and how the last run ended.
+//! Lists the suites that `cargo test` does not run, runs them, and records their results.
 //!
-//! Promises: a suite that overruns its budget is ended with everything it started in its process group, and counts as failed; with
-//! `--full` a suite that passed on the same commit and tree is not run again, so an interrupted run resumes where it stopped.
-//! Not here: what the suites test (`e2e/tests`, `peers`).
+//! A suite that exceeds its timeout is killed with its process group and counts as failed. With
+//! `--full`, a suite that passed on the same working tree is skipped, so an interrupted run
+//! resumes. The suites themselves are in `e2e/tests` and `peers`.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt as _;
@@ -19,7 +18,7 @@ use sha2::Digest as _;
 use crate::cluster::Cluster;
 use crate::progress::Progress;
 use crate::up::say;
-use crate::{packages, paths, tools, up, wait};
+use crate::{command, packages, paths, tools, up, wait};
 
 /// Which part of the product a suite needs running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -33,7 +32,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// Builds and installs what its suites use. It takes minutes on a fresh machine, which no suite's budget has room for.
+    /// Builds and installs what the group needs. This can take minutes, so no timeout covers it.
     fn prepare(self, progress: &Progress) -> Result<()> {
         match self {
             Group::Wire => {
@@ -54,8 +53,8 @@ impl Group {
 struct Suite {
     name: &'static str,
     group: Group,
-    /// More than it takes on two busy cores, less than what would hide a hang.
-    budget_secs: u64,
+    /// Long enough for two busy cores, and short enough to expose a hang.
+    timeout_secs: u64,
     /// Only in `make test-full`.
     full_only: bool,
     run: Run,
@@ -68,45 +67,45 @@ enum Run {
     /// The test of this name, with more rounds.
     Long(&'static str),
     /// A subcommand of this binary.
-    Own(&'static [&'static str]),
-    /// A target of the Makefile: what is measured is built for it.
+    Subcommand(&'static [&'static str]),
+    /// A Makefile target, for a measurement that needs an optimised build.
     Make(&'static [&'static str]),
 }
 
-const fn test(name: &'static str, group: Group, budget_secs: u64) -> Suite {
+const fn test(name: &'static str, group: Group, timeout_secs: u64) -> Suite {
     Suite {
         name,
         group,
-        budget_secs,
+        timeout_secs,
         full_only: false,
         run: Run::Test,
     }
 }
 
-/// A suite of `make test` again, for as long as the issue asks.
-const fn long(name: &'static str, test: &'static str, budget_secs: u64) -> Suite {
+/// A test with more rounds, for `make test-full`.
+const fn long(name: &'static str, test: &'static str, timeout_secs: u64) -> Suite {
     Suite {
         name,
         group: Group::Wire,
-        budget_secs,
+        timeout_secs,
         full_only: true,
         run: Run::Long(test),
     }
 }
 
-/// The budget covers compiling the suite too, once; the suite's own budget covers its run.
-const fn own(
+/// A subcommand. Its timeout must also cover the first compilation of a Go suite.
+const fn subcommand(
     name: &'static str,
     group: Group,
-    budget_secs: u64,
+    timeout_secs: u64,
     arguments: &'static [&'static str],
 ) -> Suite {
     Suite {
         name,
         group,
-        budget_secs,
+        timeout_secs,
         full_only: false,
-        run: Run::Own(arguments),
+        run: Run::Subcommand(arguments),
     }
 }
 
@@ -127,32 +126,37 @@ const SUITES: &[Suite] = &[
     test("cases", Group::Wire, 240),
     test("cases_cluster", Group::Wire, 240),
     full_only(test("cluster_growth", Group::Wire, 300)),
-    own(
+    subcommand(
         "nemesis_short",
         Group::Wire,
         300,
         &["nemesis", "--minutes", "1"],
     ),
-    full_only(own(
+    full_only(subcommand(
         "nemesis_lease_reads",
         Group::Wire,
         900,
         &["nemesis", "--minutes", "5", "--flag=--leader-lease-reads"],
     )),
-    full_only(own(
+    full_only(subcommand(
         "nemesis",
         Group::Wire,
         4_500,
         &["nemesis", "--minutes", "60"],
     )),
     test("diff_kv", Group::Wire, 240),
-    full_only(own(
+    full_only(subcommand(
         "diff",
         Group::Wire,
         3_000,
         &["diff", "--seeds", "50", "--ops", "2000"],
     )),
-    full_only(own("planted", Group::Wire, 7_200, &["planted", "--resume"])),
+    full_only(subcommand(
+        "planted",
+        Group::Wire,
+        7_200,
+        &["planted", "--resume"],
+    )),
     test("fault_kill", Group::Wire, 300),
     long("fault_kill_long", "fault_kill", 1_800),
     test("fault_power_cut", Group::Wire, 300),
@@ -169,52 +173,49 @@ const SUITES: &[Suite] = &[
     test("fault_clock", Group::Wire, 240),
     test("snapshot_hundred", Group::Wire, 240),
     long("snapshot_hundred_long", "snapshot_hundred", 1_800),
-    // Standing a cluster up takes half a minute when the machine is idle, and three when it is not.
+    // Starting a cluster takes half a minute when the machine is idle, and three when it is not.
     test("kube_objects", Group::Kube, 300),
     test("kube_compaction", Group::Kube, 400),
     test("kube_leader_kill", Group::Kube, 400),
     test("kube_pods", Group::Kube, 400),
     test("operator_storecluster", Group::Kube, 1_000),
-    own("etcd-common", Group::Peers, 900, &["peers", "etcd-common"]),
-    own("etcd-e2e", Group::Peers, 900, &["peers", "etcd-e2e"]),
-    full_only(own(
+    subcommand("etcd-common", Group::Peers, 900, &["peers", "etcd-common"]),
+    subcommand("etcd-e2e", Group::Peers, 900, &["peers", "etcd-e2e"]),
+    full_only(subcommand(
         "etcd-common-long",
         Group::Peers,
         3_000,
         &["peers", "etcd-common", "--long"],
     )),
-    full_only(own(
+    full_only(subcommand(
         "etcd-e2e-long",
         Group::Peers,
         3_000,
         &["peers", "etcd-e2e", "--long"],
     )),
-    own(
+    subcommand(
         "k8s-storage",
         Group::Peers,
         1_500,
         &["peers", "k8s-storage"],
     ),
-    own(
+    subcommand(
         "k8s-storage-138",
         Group::Peers,
         1_500,
         &["peers", "k8s-storage-138"],
     ),
-    // Two builds that are optimised, then about a quarter of an hour.
+    // The timeout covers two optimised builds and a run of about a quarter of an hour.
     Suite {
         full_only: true,
         run: Run::Make(&["latency", "LATENCY_TABLE="]),
-        ..own("latency", Group::Wire, 3_600, &[])
+        ..subcommand("latency", Group::Wire, 3_600, &[])
     },
 ];
 
-/// Of a commit, in the report.
-const COMMIT_DIGITS: usize = 10;
-
 const ROUNDS_VARIABLE: &str = "BALLAST_ROUNDS";
 
-/// How many rounds a suite does: the first number, or the second in `make test-full`.
+/// A suite's number of rounds: `short`, or `long` in `make test-full`.
 pub fn rounds(short: usize, long: usize) -> usize {
     match std::env::var(ROUNDS_VARIABLE).as_deref() {
         Ok("long") => long,
@@ -232,10 +233,10 @@ pub struct Args {
     /// Only the suites whose name contains this.
     #[arg(long)]
     name: Option<String>,
-    /// Also what does not fit into CI; suites that passed on this very tree are not run again.
+    /// Include the long suites, and skip suites that already passed on this working tree.
     #[arg(long)]
     full: bool,
-    /// Write the result there, as Markdown.
+    /// Write the results to this file, as Markdown.
     #[arg(long)]
     report: Option<PathBuf>,
 }
@@ -245,18 +246,18 @@ struct Outcome {
     suite: String,
     passed: bool,
     secs: u64,
-    /// Commit and state of the tree it ran on.
+    /// The [`tree_id`] of the sources that the suite ran on.
     tree: String,
 }
 
 /// Runs the suites one after the other and prints `N passed, N failed` at the end.
 pub fn run(args: &Args) -> Result<()> {
-    let root = root()?;
-    // Asked before any suite is compiled: that may link this program anew, and the file it was started from is then gone.
+    let root = paths::repository();
+    // Look this up first: compiling a suite may relink this program and delete the running file.
     let program = std::env::current_exe()?;
     let tree = tree_id(&root)?;
     let cache = paths::cache()?;
-    std::fs::create_dir_all(&cache).with_context(|| format!("make {}", cache.display()))?;
+    std::fs::create_dir_all(&cache).with_context(|| format!("create {}", cache.display()))?;
     let record = Record(cache.join("suites.json"));
     let known = record.read()?;
     let mut outcomes = Vec::new();
@@ -287,9 +288,9 @@ pub fn run(args: &Args) -> Result<()> {
     }
     let failed = outcomes.iter().filter(|o| !o.passed).count();
     if let Some(path) = &args.report {
-        let before = std::fs::read_to_string(path).unwrap_or_default();
-        std::fs::write(path, report(&record.read()?, &before))
+        std::fs::write(path, report(&tree, &outcomes))
             .with_context(|| format!("write {}", path.display()))?;
+        say(&format!("report: {}", path.display()));
     }
     for outcome in &outcomes {
         let word = if outcome.passed { "passed" } else { "FAILED" };
@@ -311,7 +312,7 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The last outcome of every suite on this machine. Two runs may go on at once.
+/// The last outcome of every suite on this machine. Concurrent runs share the file.
 struct Record(PathBuf);
 
 impl Record {
@@ -321,8 +322,7 @@ impl Record {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error).with_context(|| format!("read {}", self.0.display())),
         };
-        serde_json::from_slice(&bytes)
-            .with_context(|| format!("make sense of {}", self.0.display()))
+        serde_json::from_slice(&bytes).with_context(|| format!("parse {}", self.0.display()))
     }
 
     fn add(&self, outcome: &Outcome) -> Result<()> {
@@ -340,8 +340,8 @@ impl Record {
 
 fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Outcome> {
     say(&format!(
-        "== {} (budget {} s)",
-        suite.name, suite.budget_secs
+        "== {} (timeout {} s)",
+        suite.name, suite.timeout_secs
     ));
     let mut command = match suite.run {
         Run::Test | Run::Long(_) => {
@@ -349,9 +349,11 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
                 Run::Long(test) => test,
                 _ => suite.name,
             };
-            // The whole workspace, so that features resolve as in `make check` and nothing is compiled twice.
+            // Select the whole workspace, so that features resolve as in `make check` and nothing
+            // is compiled twice.
             let arguments = ["test", "--workspace", "--locked", "--test", test];
-            // Compiling, or waiting for another build's lock, is not part of the budget. A failure shows again in the run.
+            // Compiling, or waiting for another build's lock, is not part of the timeout. A failure
+            // shows again in the run.
             Command::new("cargo")
                 .args(arguments)
                 .arg("--no-run")
@@ -366,7 +368,7 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
             command.args(["--nocapture", "--test-threads=1"]);
             command
         }
-        Run::Own(arguments) => {
+        Run::Subcommand(arguments) => {
             let mut command = Command::new(program);
             command.args(arguments);
             command
@@ -381,20 +383,20 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
         .current_dir(root)
         .stdin(Stdio::null())
         .process_group(0);
-    let begun = wait::now();
+    let start = wait::now();
     let mut child = command
         .spawn()
         .with_context(|| format!("start {}", suite.name))?;
     let group = rustix::process::Pid::from_child(&child);
-    let deadline = begun + Duration::from_secs(suite.budget_secs);
+    let deadline = start + Duration::from_secs(suite.timeout_secs);
     let passed = loop {
         if let Some(status) = child.try_wait()? {
             break status.success();
         }
         if wait::now() >= deadline {
             say(&format!(
-                "{}: over its budget of {} s",
-                suite.name, suite.budget_secs
+                "{}: timed out after {} s",
+                suite.name, suite.timeout_secs
             ));
             rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
             child.wait()?;
@@ -408,45 +410,26 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
     Ok(Outcome {
         suite: suite.name.to_owned(),
         passed,
-        secs: begun.elapsed().as_secs(),
+        secs: start.elapsed().as_secs(),
         tree: tree.to_owned(),
     })
 }
 
-/// A suite that was killed could not take its cluster down, and the next would share the machine
-/// with it.
+/// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
 fn remove_clusters() {
     for name in ["objects", "compaction", "members", "pods", "operator"] {
         if let Err(error) = Cluster::down_by_name(name) {
-            say(&format!("taking {name} down: {error:#}"));
+            say(&format!("failed to remove cluster {name}: {error:#}"));
         }
     }
 }
 
-/// Of every suite the last outcome on this machine, whenever it ran.
-/// `before`: the report so far, perhaps of another machine, whose rows stay for what was not run here.
-fn report(known: &[Outcome], before: &str) -> String {
-    let mut text = String::from(
-        "# The last full run\n\nWritten by `make test-full`, which leaves out what passed before on the same tree. Each row says of which commit it is; a `+` stands for \
-         changes beside it.\n\n| suite | result | seconds | commit |\n|---|---|---|---|\n",
-    );
-    for suite in SUITES {
-        let Some(o) = known.iter().find(|o| o.suite == suite.name) else {
-            let _ = match row_of(before, suite.name) {
-                Some(row) => writeln!(text, "{row}"),
-                None => writeln!(text, "| {} | not run | | |", suite.name),
-            };
-            continue;
-        };
-        let word = if o.passed { "passed" } else { "failed" };
-        let (commit, changes) = o.tree.split_once('+').unwrap_or((&o.tree, ""));
-        let short = &commit[..commit.len().min(COMMIT_DIGITS)];
-        let mark = if changes.is_empty() { "" } else { "+" };
-        let _ = writeln!(
-            text,
-            "| {} | {word} | {} | {short}{mark} |",
-            o.suite, o.secs
-        );
+/// Formats the outcomes of one run, all on `tree`, as Markdown.
+fn report(tree: &str, outcomes: &[Outcome]) -> String {
+    let mut text = format!("# Suites on {tree}\n\n| suite | result | seconds |\n|---|---|---|\n");
+    for outcome in outcomes {
+        let result = if outcome.passed { "passed" } else { "failed" };
+        text += &format!("| {} | {result} | {} |\n", outcome.suite, outcome.secs);
     }
     text
 }
@@ -459,23 +442,9 @@ pub fn row_of<'a>(report: &'a str, name: &str) -> Option<&'a str> {
 
 /// The commit and, if the tree differs from it, a hash of the difference.
 pub fn tree_id(root: &Path) -> Result<String> {
-    let git = |arguments: &[&str]| -> Result<Vec<u8>> {
-        let output = Command::new("git")
-            .args(arguments)
-            .current_dir(root)
-            .output()?;
-        if !output.status.success() {
-            bail!(
-                "git {}: {}",
-                arguments.join(" "),
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
-        }
-        Ok(output.stdout)
-    };
-    let head = String::from_utf8(git(&["rev-parse", "HEAD"])?)?
-        .trim()
-        .to_owned();
+    let git =
+        |arguments: &[&str]| command::stdout(Command::new("git").args(arguments).current_dir(root));
+    let head = git(&["rev-parse", "HEAD"])?.trim().to_owned();
     let difference = git(&["diff", "HEAD"])?;
     if difference.is_empty() {
         return Ok(head);
@@ -486,42 +455,23 @@ pub fn tree_id(root: &Path) -> Result<String> {
     ))
 }
 
-fn root() -> Result<PathBuf> {
-    // The manifest's folder at build time would be wrong for a binary used from another clone.
-    let mut folder = std::env::current_dir()?;
-    loop {
-        if folder.join("Cargo.toml").exists() && folder.join("e2e").is_dir() {
-            return Ok(folder);
-        }
-        if !folder.pop() {
-            bail!("run this inside a clone of the project");
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_report_keeps_the_rows_of_what_was_not_run_here() {
-        let [first, second, third] = [0, 1, 2].map(|number| SUITES[number].name);
-        let here = Outcome {
-            suite: first.to_owned(),
-            passed: true,
+    fn a_report_names_the_tree_and_has_a_row_for_each_outcome() {
+        let outcomes = [("cases", true), ("diff", false)].map(|(suite, passed)| Outcome {
+            suite: suite.to_owned(),
+            passed,
             secs: 7,
-            tree: "0123456789abcdef".to_owned(),
-        };
-        let before = format!(
-            "| {first} | failed | 1 | aaaaaaaaaa |\n| {second} | passed | 2 | bbbbbbbbbb |\n"
+            tree: "0123abcd".to_owned(),
+        });
+        let text = report("0123abcd", &outcomes);
+        assert!(text.starts_with("# Suites on 0123abcd\n"), "{text}");
+        assert!(
+            text.ends_with("| cases | passed | 7 |\n| diff | failed | 7 |\n"),
+            "{text}"
         );
-        let rows = report(&[here], &before);
-        for row in [
-            format!("| {first} | passed | 7 | 0123456789 |\n"),
-            format!("| {second} | passed | 2 | bbbbbbbbbb |\n"),
-            format!("| {third} | not run | | |\n"),
-        ] {
-            assert!(rows.contains(&row), "no {row} in {rows}");
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! `up`, `down` and `status`: a cluster kept running for a person.
+//! Implements `up`, `down` and `status`: a test cluster that keeps running for interactive use.
 
 use std::io::Write as _;
 
@@ -10,7 +10,7 @@ use crate::operator::{self, Sample};
 use crate::progress::Progress;
 use crate::{packages, paths, process, tools};
 
-/// What `up` was asked for.
+/// The arguments of `up`.
 pub struct UpOptions {
     pub name: String,
     pub store: StoreKind,
@@ -18,7 +18,7 @@ pub struct UpOptions {
     pub operator: bool,
 }
 
-/// Prints a line for the person at the terminal.
+/// Prints a line to standard output.
 pub fn say(text: &str) {
     // A closed standard output is no reason to fail.
     let _ = writeln!(std::io::stdout(), "{text}");
@@ -36,7 +36,7 @@ pub fn prepare(progress: &Progress) -> Result<()> {
     })
 }
 
-/// Stands everything up and says what there is. A cluster that already runs is kept.
+/// Starts the cluster, unless it is running, and prints how to use it.
 pub async fn up(options: UpOptions) -> Result<()> {
     let progress = Progress::new();
     let cluster = if let Ok(cluster) = Cluster::attach(&options.name) {
@@ -59,10 +59,10 @@ pub async fn up(options: UpOptions) -> Result<()> {
         None
     };
     progress.finish();
-    tell(&cluster, sample.as_ref())
+    print_instructions(&cluster, sample.as_ref())
 }
 
-/// Takes everything down.
+/// Stops the cluster and deletes its state.
 pub fn down(name: &str) -> Result<()> {
     let progress = Progress::new();
     progress.stage(&format!("Taking {name} down"));
@@ -71,7 +71,7 @@ pub fn down(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Says what runs.
+/// Prints the cluster's processes and their log files.
 pub fn status(name: &str) -> Result<()> {
     let processes = process::recorded(&paths::state(name)?)?;
     if processes.is_empty() {
@@ -89,7 +89,7 @@ pub fn status(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn tell(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> {
+fn print_instructions(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> {
     say("");
     status(&cluster.options.name)?;
     let bin = paths::cache()?.join("bin");
@@ -120,9 +120,7 @@ fn tell(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> {
     }
     let namespace = cluster.namespace().nsenter();
     say("");
-    say(
-        "The store under the first, and any Service or pod address, from inside its network namespace:",
-    );
+    say("The store, Services and pods are reachable inside the cluster's network namespace:");
     say(&format!(
         "  nsenter {namespace} etcdctl --endpoints={} endpoint status -w table",
         control_plane::store_url()

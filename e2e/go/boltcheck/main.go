@@ -1,10 +1,10 @@
-// Command boltcheck is the judge of our bbolt files: bbolt itself.
+// Command boltcheck checks Ballast's snapshot files with bbolt itself.
 //
 //	boltcheck check FILE    runs Tx.Check; exit code 1 and the errors when there are any
-//	boltcheck churn FILE    writes to, deletes from and again checks a copy's every bucket
+//	boltcheck churn FILE    writes to and deletes from every bucket, then checks again
 //	boltcheck dump FILE     prints "bucket/bucket hex(key) hex(value)" per entry, in order
-//	boltcheck make FILE     makes a file with everything a reader must cope with: nested buckets, inline and
-//	                        not, overflow pages, free pages, and no free list when FILE ends in ".nofreelist"
+//	boltcheck make FILE     writes a file with nested and inline buckets, overflow pages and
+//	                        free pages; with no free list if FILE ends in ".nofreelist"
 package main
 
 import (
@@ -24,13 +24,13 @@ func main() {
 	path := os.Args[2]
 	switch os.Args[1] {
 	case "check":
-		fail(with(path, &bolt.Options{ReadOnly: true}, check))
+		fail(withDB(path, &bolt.Options{ReadOnly: true}, check))
 	case "churn":
-		fail(with(path, nil, churn))
+		fail(withDB(path, nil, churn))
 	case "dump":
-		fail(with(path, &bolt.Options{ReadOnly: true}, dump))
+		fail(withDB(path, &bolt.Options{ReadOnly: true}, dump))
 	case "make":
-		fail(with(path, &bolt.Options{NoFreelistSync: strings.HasSuffix(path, ".nofreelist")}, fill))
+		fail(withDB(path, &bolt.Options{NoFreelistSync: strings.HasSuffix(path, ".nofreelist")}, fill))
 	default:
 		fail(fmt.Errorf("unknown command %q", os.Args[1]))
 	}
@@ -43,7 +43,7 @@ func fail(err error) {
 	}
 }
 
-func with(path string, options *bolt.Options, do func(*bolt.DB) error) error {
+func withDB(path string, options *bolt.Options, do func(*bolt.DB) error) error {
 	db, err := bolt.Open(path, 0o600, options)
 	if err != nil {
 		return err
@@ -70,12 +70,12 @@ func churn(db *bolt.DB) error {
 	for round := range 4 {
 		err := db.Update(func(tx *bolt.Tx) error {
 			return tx.ForEach(func(_ []byte, b *bolt.Bucket) error {
-				var doomed [][]byte
+				var toDelete [][]byte
 				i := 0
 				err := b.ForEach(func(k, _ []byte) error {
 					// Runs of deletes empty whole pages.
 					if (i/200)%4 == round {
-						doomed = append(doomed, append([]byte(nil), k...))
+						toDelete = append(toDelete, append([]byte(nil), k...))
 					}
 					i++
 					return nil
@@ -83,7 +83,7 @@ func churn(db *bolt.DB) error {
 				if err != nil {
 					return err
 				}
-				for _, k := range doomed {
+				for _, k := range toDelete {
 					if err := b.Delete(k); err != nil {
 						return err
 					}
@@ -126,7 +126,7 @@ func dumpBucket(path string, b *bolt.Bucket) error {
 
 func fill(db *bolt.DB) error {
 	err := db.Update(func(tx *bolt.Tx) error {
-		// etcdutl wants the second.
+		// etcdutl requires the bucket "meta".
 		for _, name := range []string{"empty", "meta"} {
 			if _, err := tx.CreateBucket([]byte(name)); err != nil {
 				return err
@@ -137,7 +137,7 @@ func fill(db *bolt.DB) error {
 			if err != nil {
 				return err
 			}
-			if err := numbers(b, size, 40); err != nil {
+			if err := putNumbered(b, size, 40); err != nil {
 				return err
 			}
 		}
@@ -145,7 +145,7 @@ func fill(db *bolt.DB) error {
 		if err != nil {
 			return err
 		}
-		if err := numbers(large, 30, 30000); err != nil {
+		if err := putNumbered(large, 30, 30000); err != nil {
 			return err
 		}
 		for _, name := range []string{"inner-few", "inner-many"} {
@@ -153,7 +153,7 @@ func fill(db *bolt.DB) error {
 			if err != nil {
 				return err
 			}
-			if err := numbers(inner, map[string]int{"inner-few": 2, "inner-many": 3000}[name], 30); err != nil {
+			if err := putNumbered(inner, map[string]int{"inner-few": 2, "inner-many": 3000}[name], 30); err != nil {
 				return err
 			}
 		}
@@ -174,7 +174,7 @@ func fill(db *bolt.DB) error {
 	})
 }
 
-func numbers(b *bolt.Bucket, count, valueSize int) error {
+func putNumbered(b *bolt.Bucket, count, valueSize int) error {
 	for i := range count {
 		value := make([]byte, valueSize+i%7)
 		binary.BigEndian.PutUint32(value, uint32(i))

@@ -1,3 +1,5 @@
+// Turns a recorded window into the steps that porcupine checks.
+
 package main
 
 import (
@@ -35,9 +37,9 @@ type op struct {
 	Deleted   int64  `json:"deleted"`
 	Kvs       []kv   `json:"kvs"`
 
-	// found: its outcome was read from the changes, so that only these are held against it.
-	found bool
-	// keys that a step of nobody in particular deletes.
+	// inferred is set if the outcome was derived from watch events. There is no response to check.
+	inferred bool
+	// keys are the keys that an unattributed step deletes.
 	keys []string
 }
 
@@ -57,13 +59,14 @@ type window struct {
 	Ended    int64   `json:"ended"`
 }
 
-// nobody is the client of steps that no request is known to have made. Porcupine draws a line for each.
-const nobody = 1000
+// unknownClient is the client ID of steps that cannot be attributed to a request.
+const unknownClient = 1000
 
-// expiring is what keys begin with whose leases are left to run out.
+// expiring is the prefix of keys whose leases are left to expire.
 const expiring = "ttl/"
 
-// steps are the operations with known outcomes, and those whose effects were seen; beside them, how many were not.
+// steps returns the operations whose outcome is known or visible in the watch events, and the
+// number of remaining operations.
 func (w *window) steps() ([]op, int, error) {
 	puts := map[string]int64{}
 	byRevision := map[int64][]event{}
@@ -86,13 +89,13 @@ func (w *window) steps() ([]op, int, error) {
 			}
 			steps = append(steps, o)
 		case o.Kind == "put" || o.Kind == "cas" || o.Kind == "pair":
-			revision, there := puts[o.Value]
-			if !there {
+			revision, exists := puts[o.Value]
+			if !exists {
 				unseen++
 				continue
 			}
 			claimed[revision] = true
-			o.Known, o.found, o.Succeeded, o.Revision, o.Back = true, true, true, revision, end
+			o.Known, o.inferred, o.Succeeded, o.Revision, o.Back = true, true, true, revision, end
 			steps = append(steps, o)
 		case o.Kind == "delete" || o.Kind == "cas_delete" || o.Kind == "revoke":
 			unseen++
@@ -118,7 +121,7 @@ func (w *window) steps() ([]op, int, error) {
 	return steps, unseen, nil
 }
 
-// effective tells whether a known operation made a revision of its own, which its answer names.
+// effective reports whether a completed operation created the revision in its response.
 func (o *op) effective() bool {
 	switch o.Kind {
 	case "put":
@@ -133,22 +136,22 @@ func (o *op) effective() bool {
 	return false
 }
 
-// unclaimed is the step that made a revision which no answer names.
+// unclaimed builds the step for a revision that appears in no response.
 func (w *window) unclaimed(revision int64, events []event, lost []op, end int64) (op, error) {
-	step := op{Client: nobody, Kind: "gone", Known: true, Revision: revision, Call: end, Back: end}
+	step := op{Client: unknownClient, Kind: "gone", Known: true, Revision: revision, Call: end, Back: end}
 	leases := map[int64]bool{}
-	runsOut := true
+	expires := true
 	for _, e := range events {
 		if !e.Deleted {
-			return step, fmt.Errorf("invented: nobody put %+v", e.Kv)
+			return step, fmt.Errorf("invented: no client put %+v", e.Kv)
 		}
 		step.keys = append(step.keys, e.Kv.Key)
 		if e.Prev != nil {
 			leases[e.Prev.Lease] = true
 		}
-		runsOut = runsOut && strings.HasPrefix(e.Kv.Key, expiring)
+		expires = expires && strings.HasPrefix(e.Kv.Key, expiring)
 	}
-	if runsOut {
+	if expires {
 		step.Call = w.Begun
 	}
 	consider := func(o op) {
@@ -170,7 +173,7 @@ func (w *window) unclaimed(revision int64, events []event, lost []op, end int64)
 		}
 	}
 	if step.Call == end {
-		return step, fmt.Errorf("invented: nobody deleted %q at revision %d", step.keys, revision)
+		return step, fmt.Errorf("invented: no client deleted %q at revision %d", step.keys, revision)
 	}
 	return step, nil
 }

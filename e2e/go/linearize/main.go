@@ -1,14 +1,14 @@
-// Command linearize is the judge of histories: porcupine, with a model of a store of revisions.
+// Command linearize checks histories for linearizability, with porcupine and an MVCC model.
 //
 //	linearize [-timeout 60s] FILE...
 //
-// Each file is a window of a run (e2e/src/nemesis/record.rs). One line of JSON is printed per file; the exit code is 1 unless all of them
-// are linearizable. Beside a file that is not, FILE.html shows where it went wrong.
+// Each file is one window of a nemesis run. The command prints one line of JSON per file, and exits
+// with 1 unless all are linearizable. For a violation it writes a visualization to FILE.html.
 //
-// The model holds the whole store, so that an answer's revision says after how many changes it was given. What a request whose outcome
-// nobody knows did is read from the changes that watches were told: a put by its value, which is unlike all others. A deletion that no known
-// answer claims is a step of its own, which can come from any request of unknown outcome that could have made it, and after a lease
-// ran out.
+// The model holds the whole store, so the revision in a response fixes its position among the
+// writes. The effect of a request with an unknown outcome is inferred from the watch events: every
+// put has a unique value. A deletion that no response accounts for becomes a step of its own, which
+// a lease expiry or any matching request with an unknown outcome may explain.
 package main
 
 import (
@@ -30,11 +30,11 @@ type verdict struct {
 }
 
 func main() {
-	timeout := flag.Duration("timeout", time.Minute, "after which a history stays unknown")
+	timeout := flag.Duration("timeout", time.Minute, "time limit for each history")
 	flag.Parse()
 	bad := false
 	for _, file := range flag.Args() {
-		v := judge(file, *timeout)
+		v := checkFile(file, *timeout)
 		bad = bad || v.Result != "ok"
 		line, err := json.Marshal(v)
 		if err != nil {
@@ -47,7 +47,7 @@ func main() {
 	}
 }
 
-func judge(file string, timeout time.Duration) verdict {
+func checkFile(file string, timeout time.Duration) verdict {
 	v := verdict{File: file, Result: "illegal"}
 	text, err := os.ReadFile(file)
 	if err != nil {

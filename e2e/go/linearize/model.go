@@ -1,3 +1,5 @@
+// The sequential model of the store: keys, revisions and leases.
+
 package main
 
 import (
@@ -8,7 +10,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// store is the state. Its maps are never changed, only replaced.
+// store is the model's state. Its maps are copied on write.
 type store struct {
 	revision int64
 	kvs      map[string]kv
@@ -46,7 +48,7 @@ func model(w window) porcupine.Model {
 }
 
 func (s store) step(o *op) (bool, store) {
-	before, there := s.kvs[o.Key]
+	before, exists := s.kvs[o.Key]
 	switch o.Kind {
 	case "grant":
 		if s.leases[o.Lease] {
@@ -58,7 +60,7 @@ func (s store) step(o *op) (bool, store) {
 		if s.leases[o.Lease] == o.NoLease {
 			return false, s
 		}
-		// Its keys are gone by a step of their own.
+		// A separate, earlier step must have deleted the lease's keys.
 		for _, item := range s.kvs {
 			if item.Lease == o.Lease {
 				return false, s
@@ -75,12 +77,12 @@ func (s store) step(o *op) (bool, store) {
 		if o.NoLease {
 			return true, s
 		}
-		if o.Revision != s.revision+1 || !o.before(before, there) {
+		if o.Revision != s.revision+1 || !o.matchesPrev(before, exists) {
 			return false, s
 		}
 		return true, s.put(o)
 	case "delete":
-		if !o.before(before, there) || (o.Deleted == 1) != there {
+		if !o.matchesPrev(before, exists) || (o.Deleted == 1) != exists {
 			return false, s
 		}
 		return s.remove(o)
@@ -92,7 +94,7 @@ func (s store) step(o *op) (bool, store) {
 			return s.revision == o.Revision && equal(s.scan(o.Key, ""), o.Kvs), s
 		}
 		if o.Kind == "cas_delete" {
-			if (o.Deleted == 1) != there {
+			if (o.Deleted == 1) != exists {
 				return false, s
 			}
 			return s.remove(o)
@@ -105,7 +107,7 @@ func (s store) step(o *op) (bool, store) {
 		if o.Revision != s.revision+1 {
 			return false, s
 		}
-		if _, other := s.kvs[o.Other]; !o.found && (o.Deleted == 1) != other {
+		if _, other := s.kvs[o.Other]; !o.inferred && (o.Deleted == 1) != other {
 			return false, s
 		}
 		s.kvs = without(s.kvs, o.Other)
@@ -115,7 +117,7 @@ func (s store) step(o *op) (bool, store) {
 			return false, s
 		}
 		for _, key := range o.keys {
-			if _, there := s.kvs[key]; !there {
+			if _, exists := s.kvs[key]; !exists {
 				return false, s
 			}
 			s.kvs = without(s.kvs, key)
@@ -126,12 +128,12 @@ func (s store) step(o *op) (bool, store) {
 	return false, s
 }
 
-// before tells whether the key before the change is as the answer has it.
-func (o *op) before(before kv, there bool) bool {
-	if !o.Prev || o.found {
+// matchesPrev reports whether the response's previous key-value matches the model's.
+func (o *op) matchesPrev(before kv, exists bool) bool {
+	if !o.Prev || o.inferred {
 		return true
 	}
-	if !there {
+	if !exists {
 		return len(o.Kvs) == 0
 	}
 	return len(o.Kvs) == 1 && o.Kvs[0] == before
@@ -140,7 +142,7 @@ func (o *op) before(before kv, there bool) bool {
 func (s store) put(o *op) store {
 	s.revision++
 	item := kv{Key: o.Key, Value: o.Value, Create: s.revision, Modified: s.revision, Version: 1, Lease: o.Lease}
-	if before, there := s.kvs[o.Key]; there {
+	if before, exists := s.kvs[o.Key]; exists {
 		item.Create, item.Version = before.Create, before.Version+1
 	}
 	s.kvs = with(s.kvs, o.Key, item)
@@ -161,7 +163,7 @@ func (s store) remove(o *op) (bool, store) {
 
 func (s store) scan(key, end string) []kv {
 	if end == "" {
-		if item, there := s.kvs[key]; there {
+		if item, exists := s.kvs[key]; exists {
 			return []kv{item}
 		}
 		return nil
@@ -195,7 +197,7 @@ func with[K comparable, V any](m map[K]V, key K, value V) map[K]V {
 }
 
 func without[K comparable, V any](m map[K]V, key K) map[K]V {
-	if _, there := m[key]; !there {
+	if _, exists := m[key]; !exists {
 		return m
 	}
 	m = maps.Clone(m)

@@ -1,10 +1,10 @@
 // Command pods is what the harness runs inside its pods.
 //
-//	pods pause                holds a pod's namespaces until it is told to stop
+//	pods pause                holds a pod's namespaces until SIGINT or SIGTERM
 //	pods web [ADDRESS]        answers HTTP: / names the pod, /lookup?name= resolves a name from
 //	                          inside the pod, /get?url= fetches an address from inside the pod
 //
-// Kubernetes' pause image and a web server's would come from a registry; none is needed here.
+// It replaces the pause image and a web server image, so that the tests need no registry.
 package main
 
 import (
@@ -43,7 +43,7 @@ func usage() {
 	os.Exit(2)
 }
 
-// pause waits for a signal to stop, and reaps: it is process 1 where containers share its namespace.
+// pause waits for a stop signal. It reaps orphans, because it is PID 1 in a shared PID namespace.
 func pause() {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGCHLD)
@@ -89,7 +89,7 @@ func web(address string) {
 		w.WriteHeader(response.StatusCode)
 		_, _ = io.Copy(w, response.Body)
 	})
-	// A pod asked to go answers nothing more, so that its Service moves on at once.
+	// Exit immediately on a signal, so that the Service switches to another pod.
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGINT, syscall.SIGTERM)
 	go func() {

@@ -1,9 +1,8 @@
-// Package testserver stands in for the package of the same name in Kubernetes' storage tests. The server is a
-// process, the program named by BALLAST_BIN, and not an etcd linked into the test.
+// Package testserver runs Kubernetes' storage tests against the program named by BALLAST_BIN.
 //
-// The harness copies this folder over the original in a copy of the module made when the suite runs. Every test gets
-// an empty store of its own; settings travel as flags, derived from the embed.Config the tests fill in. This file
-// serves every release of Kubernetes; run.go has what differs between them.
+// The harness copies this directory over the package of the same name, which embeds etcd, in a copy
+// of the module. Every test gets its own empty store, with flags derived from the test's
+// embed.Config. This file suits every Kubernetes release; run.go holds the differences.
 package testserver
 
 import (
@@ -34,14 +33,14 @@ import (
 const BinaryEnv = "BALLAST_BIN"
 
 const (
-	startDeadline = 60 * time.Second
-	stopDeadline  = 20 * time.Second
+	startTimeout = 60 * time.Second
+	stopTimeout  = 20 * time.Second
 )
 
-// ports hands out free ports one caller at a time; it is held until the server listens on them.
+// ports is held from choosing free ports until the server listens on them.
 var ports sync.Mutex
 
-// NewTestConfig is a configuration with free ports and a directory that goes away with the test.
+// NewTestConfig returns a configuration with free ports and a temporary data directory.
 func NewTestConfig(t testing.TB) *embed.Config {
 	t.Helper()
 	found, err := freePorts(2)
@@ -60,7 +59,8 @@ func NewTestConfig(t testing.TB) *embed.Config {
 	return cfg
 }
 
-// startAndConnect starts the program under test and returns a client. The server is stopped when the test ends.
+// startAndConnect starts the program under test and returns a client. The server is stopped when
+// the test ends.
 func startAndConnect(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
 	startServer(t, cfg)
@@ -72,18 +72,18 @@ func startAndConnect(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	client, err := kubernetes.New(clientv3.Config{
 		TLS:         tls,
 		Endpoints:   strings.Split(joinURLs(cfg.AdvertiseClientUrls), ","),
-		DialTimeout: startDeadline,
+		DialTimeout: startTimeout,
 		DialOptions: []grpc.DialOption{grpc.WithBlock()},
 		Logger:      zaptest.NewLogger(t, zaptest.Level(zapcore.ErrorLevel)).Named("client"),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A connection is not yet a leader: the first linearizable read is.
-	ctx, cancel := context.WithTimeout(context.Background(), startDeadline)
+	// A linearizable read succeeds only after a leader is elected.
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	if _, err := client.KV.Get(ctx, "health"); err != nil {
-		t.Fatalf("no linearizable read within %v of the start: %v", startDeadline, err)
+		t.Fatalf("no linearizable read within %v of the start: %v", startTimeout, err)
 	}
 	return client
 }
@@ -97,7 +97,7 @@ func startServer(t testing.TB, cfg *embed.Config) {
 	var output bytes.Buffer
 	server := exec.Command(binary, flags(cfg)...)
 	server.Stdout, server.Stderr = &output, &output
-	// A test that dies takes its server along.
+	// Kill the server if the test process dies.
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
@@ -107,17 +107,17 @@ func startServer(t testing.TB, cfg *embed.Config) {
 	t.Cleanup(func() {
 		select {
 		case err := <-exited:
-			t.Errorf("the server ended during the test: %v\n%s", err, output.String())
+			t.Errorf("the server exited during the test: %v\n%s", err, output.String())
 			return
 		default:
 		}
 		_ = server.Process.Signal(syscall.SIGTERM)
 		select {
 		case <-exited:
-		case <-time.After(stopDeadline):
+		case <-time.After(stopTimeout):
 			_ = server.Process.Kill()
 			<-exited
-			t.Errorf("the server did not end within %v of SIGTERM", stopDeadline)
+			t.Errorf("the server did not exit within %v of SIGTERM", stopTimeout)
 		}
 		if t.Failed() {
 			t.Logf("output of the server:\n%s", output.String())

@@ -1,3 +1,5 @@
+// The entry point that Kubernetes' storage tests call.
+
 package testserver
 
 import (
@@ -8,7 +10,8 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// RunEtcd has the signature of Kubernetes 1.38: tests pass changes to NewTestConfig. The client's reads are recorded.
+// RunEtcd has the signature of Kubernetes 1.38: tests pass changes to NewTestConfig. The client's
+// reads are recorded.
 func RunEtcd(t testing.TB, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
 	ports.Lock()
