@@ -86,6 +86,23 @@ build: packages ## the release builds of the server and the operator, and the ha
 	$(BUILD_PRODUCTS) --release
 	cargo build --locked --workspace
 
+# ---- package: see docs/install.md ----------------------------------------------------------------
+
+OUT = $(BALLAST_CACHE)/packages
+
+.PHONY: packages-deb images
+packages-deb images: PROFILE = dist
+
+packages-deb: ## a Debian package of the server, in OUT
+	./.ci/packages dpkg-dev
+	$(BUILD) --bin ballast
+	./server/packaging/build-deb $(SERVER) $(OUT)
+
+images: packages ## container image archives of the server and the operator, in OUT
+	$(BUILD) --bin ballast --bin ballast-operator
+	$(BUILD_QUICK) --bin ballast-e2e
+	BALLAST_BIN=$(SERVER) $(QUICK_E2E) images $(OUT)
+
 # ---- check: the inner loop. Never writes into the tree -------------------------------------------
 
 .PHONY: check fix crds
@@ -107,7 +124,7 @@ crds: ## regenerate crds/ and the chart's copy from the Rust types
 
 # ---- test: check, then the wire, peer and Kubernetes suites --------------------------------------
 
-.PHONY: test test-full test-wire test-peers test-kube
+.PHONY: test test-full test-wire test-peers test-kube test-install
 test: check build ## everything that CI runs
 	$(E2E) test
 
@@ -123,6 +140,9 @@ test-peers: build ## Kubernetes' storage tests, etcd's own black-box tests
 test-kube: build ## the suites that need the Kubernetes of `make up`
 	$(E2E) test --only kube
 
+test-install: build ## the Debian package and the image archives
+	$(E2E) test --only install
+
 # ---- measure -------------------------------------------------------------------------------------
 
 LATENCY_TABLE ?= --write docs/latency.md
@@ -132,7 +152,7 @@ MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(CARGO_TARGET_DIR)/relea
 
 .PHONY: bench latency build-measure diff nemesis planted sim
 build-measure: packages
-	cargo build --profile dist --locked -p ballast-server
+	$(BUILD_PRODUCTS) --profile dist --bin ballast
 	cargo build --release --locked -p ballast-e2e
 
 bench: build-measure ## compare with etcd, to docs/bench*.md; takes ROUNDS, MEMBERS=3, ROWS=a,b

@@ -13,6 +13,9 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+/// The default user and group.
+const NONROOT_ID: u64 = 65532;
+
 /// An image to write.
 pub struct Image {
     /// The full reference pods use, such as `ballast.dev/e2e/web:1`.
@@ -21,6 +24,7 @@ pub struct Image {
     /// The user and group it runs as, such as `65532:65532`.
     pub user: String,
     files: BTreeMap<PathBuf, PathBuf>,
+    data_dir: Option<PathBuf>,
 }
 
 impl Image {
@@ -47,14 +51,22 @@ impl Image {
         Ok(Self {
             reference: reference.to_owned(),
             entrypoint: entry,
-            user: "65532:65532".to_owned(),
+            user: format!("{NONROOT_ID}:{NONROOT_ID}"),
             files,
+            data_dir: None,
         })
     }
 
     #[must_use]
     pub fn user(mut self, user: &str) -> Self {
         user.clone_into(&mut self.user);
+        self
+    }
+
+    /// Adds an empty directory that the default user owns. A Docker volume inherits that owner.
+    #[must_use]
+    pub fn data_dir(mut self, path: &str) -> Self {
+        self.data_dir = Some(path.into());
         self
     }
 
@@ -79,9 +91,21 @@ impl Image {
             "layers": [descriptor("application/vnd.oci.image.layer.v1.tar", &layer)],
         }))?;
         let mut entry = descriptor("application/vnd.oci.image.manifest.v1+json", &manifest);
-        entry["annotations"] = json!({ "io.containerd.image.name": self.reference });
+        let (_, tag) = self
+            .reference
+            .rsplit_once(':')
+            .context("the image reference has no tag")?;
+        entry["annotations"] = json!({
+            "io.containerd.image.name": self.reference,
+            "org.opencontainers.image.ref.name": tag,
+        });
         entry["platform"] = json!({ "architecture": architecture(), "os": "linux" });
         let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;
+        let docker_manifest = serde_json::to_vec(&json!([{
+            "Config": blob_path(&config),
+            "RepoTags": [self.reference],
+            "Layers": [blob_path(&layer)],
+        }]))?;
 
         let partial = path.with_extension("partial");
         let mut archive = tar::Builder::new(fs::File::create(&partial)?);
@@ -92,13 +116,9 @@ impl Image {
             0o644,
         )?;
         append(&mut archive, "index.json", &index, 0o644)?;
+        append(&mut archive, "manifest.json", &docker_manifest, 0o644)?;
         for blob in [&layer, &config, &manifest] {
-            append(
-                &mut archive,
-                &digest(blob).replace("sha256:", "blobs/sha256/"),
-                blob,
-                0o644,
-            )?;
+            append(&mut archive, &blob_path(blob), blob, 0o644)?;
         }
         archive.into_inner()?.flush()?;
         fs::rename(&partial, path).with_context(|| path.display().to_string())
@@ -107,7 +127,8 @@ impl Image {
     fn layer(&self) -> Result<Vec<u8>> {
         let mut archive = tar::Builder::new(Vec::new());
         let mut folders = BTreeSet::from([PathBuf::from("/tmp")]);
-        for inside in self.files.keys() {
+        folders.extend(self.data_dir.clone());
+        for inside in self.files.keys().chain(&self.data_dir) {
             folders.extend(inside.ancestors().skip(1).map(Path::to_path_buf));
         }
         for folder in folders.iter().filter(|folder| folder.parent().is_some()) {
@@ -118,6 +139,10 @@ impl Image {
             };
             let mut header = header(0, mode);
             header.set_entry_type(tar::EntryType::Directory);
+            if self.data_dir.as_ref() == Some(folder) {
+                header.set_uid(NONROOT_ID);
+                header.set_gid(NONROOT_ID);
+            }
             archive.append_data(&mut header, folder.strip_prefix("/")?, std::io::empty())?;
         }
         for (inside, source) in &self.files {
@@ -177,6 +202,10 @@ fn header(size: usize, mode: u32) -> tar::Header {
 
 fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+}
+
+fn blob_path(blob: &[u8]) -> String {
+    digest(blob).replace("sha256:", "blobs/sha256/")
 }
 
 fn descriptor(media_type: &str, bytes: &[u8]) -> serde_json::Value {

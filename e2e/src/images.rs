@@ -41,22 +41,37 @@ pub fn base() -> Result<Vec<PathBuf>> {
     ])
 }
 
-/// Writes the images of this project's own programs.
+/// Writes the images of the store and of the operator, and returns their archives in that order.
 pub fn products() -> Result<Vec<PathBuf>> {
     let product = |repository: &str, program: PathBuf| {
         // containerd expands a pod's `name:tag` to this reference.
         let reference = format!("docker.io/library/{repository}:{RELEASE}");
-        let small = stripped(&program, repository)?;
-        cached(
-            repository,
-            &Image::of_program(&reference, &small, &[])?,
-            &small,
-        )
+        let program = stripped(&program, repository)?;
+        let mut image = Image::of_program(&reference, &program, &[])?;
+        if repository == STORE_REPOSITORY {
+            image = image.data_dir("/var/lib/ballast");
+        }
+        cached(repository, &image, &program)
     };
     Ok(vec![
         product(STORE_REPOSITORY, paths::server_binary())?,
         product(OPERATOR_REPOSITORY, paths::operator_binary())?,
     ])
+}
+
+/// Copies the archives of [`products`] to `<dir>/<name>-<version>.tar`, and returns those paths.
+pub fn export(dir: &Path) -> Result<Vec<PathBuf>> {
+    fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+    let mut exported = Vec::new();
+    for (archive, name) in products()?
+        .iter()
+        .zip([STORE_REPOSITORY, OPERATOR_REPOSITORY])
+    {
+        let path = dir.join(format!("{name}-{RELEASE}.tar"));
+        fs::copy(archive, &path).with_context(|| path.display().to_string())?;
+        exported.push(path);
+    }
+    Ok(exported)
 }
 
 /// Returns a copy of the program without debug information.

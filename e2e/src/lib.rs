@@ -21,6 +21,7 @@ pub mod bench_workload;
 pub mod cluster;
 pub mod command;
 pub mod control_plane;
+pub mod debian;
 pub mod diff;
 pub mod forward;
 pub mod image;

@@ -8,7 +8,9 @@ use anyhow::Result;
 use ballast_e2e::control_plane::StoreKind;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::up::{self, UpOptions};
-use ballast_e2e::{addons, forward, node_init, packages, paths, provisioner, suites, tools};
+use ballast_e2e::{
+    addons, forward, images, node_init, packages, paths, provisioner, suites, tools,
+};
 use ballast_e2e::{bench, diff, latency, lossy, nemesis, peers, planted};
 use clap::{Parser, Subcommand};
 
@@ -67,6 +69,8 @@ enum Command {
     Packages,
     /// Install the packages and tools that `up` needs.
     Prepare,
+    /// Write the image archives of the server and the operator to a directory.
+    Images { directory: PathBuf },
     /// Mount a file system that can drop unsynced writes.
     #[command(hide = true)]
     Lossy(lossy::Args),
@@ -144,6 +148,12 @@ fn run(command: Command) -> Result<()> {
         }
         Command::Packages => packages::ensure(&Progress::new()),
         Command::Prepare => up::prepare(&Progress::new()),
+        Command::Images { directory } => {
+            for archive in images::export(&directory)? {
+                up::say(&archive.display().to_string());
+            }
+            Ok(())
+        }
         Command::Lossy(arguments) => lossy::run(&arguments),
         Command::NodeInit { spec } => node_init::run(&spec),
         Command::Provision { kubeconfig, folder } => {

@@ -18,7 +18,7 @@ use sha2::Digest as _;
 use crate::cluster::Cluster;
 use crate::progress::Progress;
 use crate::up::say;
-use crate::{command, packages, paths, tools, up, wait};
+use crate::{command, debian, packages, paths, tools, up, wait};
 
 /// Which part of the product a suite needs running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -29,6 +29,8 @@ pub enum Group {
     Peers,
     /// The Kubernetes of `make up`.
     Kube,
+    /// A minimal Debian to install on.
+    Install,
 }
 
 impl Group {
@@ -40,6 +42,10 @@ impl Group {
                 tools::ensure(&["etcd", "boltcheck", "linearize"], progress)
             }
             Group::Peers => tools::ensure(&["etcd"], progress),
+            Group::Install => {
+                packages::ensure_named(&["dpkg-dev", "skopeo"])?;
+                debian::root_archive(progress).map(drop)
+            }
             Group::Kube => {
                 up::prepare(progress)?;
                 tools::ensure(&["etcd"], progress)
@@ -173,6 +179,8 @@ const SUITES: &[Suite] = &[
     test("fault_clock", Group::Wire, 240),
     test("snapshot_hundred", Group::Wire, 240),
     long("snapshot_hundred_long", "snapshot_hundred", 1_800),
+    test("install_packages", Group::Install, 240),
+    full_only(test("install_cargo", Group::Install, 1_800)),
     // Starting a cluster takes half a minute when the machine is idle, and three when it is not.
     test("kube_objects", Group::Kube, 300),
     test("kube_compaction", Group::Kube, 400),
