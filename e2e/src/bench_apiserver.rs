@@ -17,14 +17,15 @@ use crate::bench_kube::milliseconds;
 use crate::bench_table::Bound::Ratio;
 use crate::bench_table::{Bounds, Metric, Samples};
 use crate::bench_workload;
-use crate::cluster::{Cluster, Guard, Options};
-use crate::control_plane::{self, StoreKind};
 use crate::diff::prefix_end;
+use crate::kubernetes::cluster::{Cluster, Guard, Options};
+use crate::kubernetes::control_plane::{self, StoreKind};
+use crate::kubernetes::forward;
 use crate::load::quantile;
 use crate::progress::Progress;
 use crate::store_server::{Client, Program};
 use crate::up::say;
-use crate::{forward, wait};
+use crate::wait;
 
 const QUIET_PATH: &str = "/api/v1/namespaces/bench/configmaps";
 const QUIET_OBJECTS: usize = 10;

@@ -12,9 +12,9 @@ use crate::{command, paths, tools};
 
 /// Holds a pod's namespaces.
 pub const PAUSE: &str = "ballast.dev/e2e/pause:1";
-/// Answers HTTP and looks things up from inside a pod.
+/// Serves HTTP, and resolves names and fetches URLs from inside a pod.
 pub const WEB: &str = "ballast.dev/e2e/web:1";
-/// The store and the operator, as a chart of this release names them.
+/// The image names that the chart uses for the store and the operator.
 pub const STORE_REPOSITORY: &str = "ballast";
 pub const OPERATOR_REPOSITORY: &str = "ballast-operator";
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");

@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use ballast_e2e::control_plane::StoreKind;
+use ballast_e2e::kubernetes::control_plane::StoreKind;
+use ballast_e2e::kubernetes::{addons, forward, node_init, provisioner};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::up::{self, UpOptions};
-use ballast_e2e::{
-    addons, forward, images, node_init, packages, paths, provisioner, suites, tools,
-};
 use ballast_e2e::{bench, diff, latency, lossy, nemesis, peers, planted};
+use ballast_e2e::{images, packages, paths, suites, tools};
 use clap::{Parser, Subcommand};
 
 /// Runs Ballast's test cluster, suites and benchmarks on one machine.

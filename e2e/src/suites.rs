@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 
-use crate::cluster::Cluster;
+use crate::kubernetes::cluster::Cluster;
 use crate::progress::Progress;
 use crate::up::say;
 use crate::{command, debian, packages, paths, tools, up, wait};

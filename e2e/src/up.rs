@@ -4,9 +4,9 @@ use std::io::Write as _;
 
 use anyhow::Result;
 
-use crate::cluster::{Cluster, Options};
-use crate::control_plane::{self, StoreKind};
-use crate::operator::{self, Sample};
+use crate::kubernetes::cluster::{Cluster, Options};
+use crate::kubernetes::control_plane::{self, StoreKind};
+use crate::kubernetes::operator::{self, Sample};
 use crate::progress::Progress;
 use crate::{packages, paths, process, tools};
 
@@ -115,7 +115,7 @@ fn print_instructions(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> 
         ));
         say(&format!(
             "  kubectl --kubeconfig={} get namespaces",
-            cluster.kubeconfig(operator::SECOND).display()
+            cluster.kubeconfig(operator::SAMPLE_API_SERVER).display()
         ));
     }
     let namespace = cluster.namespace().nsenter();

@@ -8,8 +8,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_e2e::cluster::{Cluster, Guard, Options, api_server_name};
-use ballast_e2e::control_plane::etcdctl;
+use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options, api_server_name};
+use ballast_e2e::kubernetes::control_plane::etcdctl;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::{now, wait_for};
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_e2e::cluster::{Cluster, Guard, Options};
+use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for;
 use futures::{StreamExt as _, TryStreamExt as _, stream};

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::addons;
-use ballast_e2e::cluster::{Cluster, Guard, Options};
-use ballast_e2e::control_plane::http_get;
+use ballast_e2e::kubernetes::addons;
+use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
+use ballast_e2e::kubernetes::control_plane::http_get;
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for;
 use k8s_openapi::api::core::v1::{Pod, Service};

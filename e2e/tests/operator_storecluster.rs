@@ -17,11 +17,11 @@ use ballast_api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest,
     WatchRequest,
 };
-use ballast_e2e::cluster::{Cluster, Guard, Options};
-use ballast_e2e::operator::{self, condition};
+use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
+use ballast_e2e::kubernetes::operator::{self, condition};
+use ballast_e2e::kubernetes::{addons, forward};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for;
-use ballast_e2e::{addons, forward};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::events::v1::Event;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::pki::Pki;
+use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::store_server::{Answer, Place, Program, StoreServer, etcdctl_at, free_port};
 
 /// A server that is asked over TLS on a second port; the first is the harness's own.

@@ -12,17 +12,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
+use super::network::{POD_NETWORK, SERVICE_ADDRESS, SERVICE_NETWORK};
+use super::pki::Pki;
 use crate::netns::NetworkNamespace;
-use crate::node::POD_NETWORK;
-use crate::pki::Pki;
 use crate::process::{Process, Program};
 use crate::wait::wait_for_blocking;
 use crate::{command, paths, tools};
 
-pub const SERVICE_NETWORK: &str = "10.96.0.0/16";
-pub const SERVICE_ADDRESS: &str = "10.96.0.1";
-pub const DNS_ADDRESS: &str = "10.96.0.10";
-pub const DOMAIN: &str = "cluster.local";
 /// The process name of the store's first member, and the prefix of the other members' names.
 pub const STORE_NAME: &str = "store";
 const STORE_PORT: u16 = 2379;

@@ -12,14 +12,16 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
 use serde::{Deserialize, Serialize};
 
-use crate::control_plane::{self, ApiServer, StoreKind};
+use super::cgroups;
+use super::control_plane::{self, ApiServer, StoreKind};
+use super::node::{Node, NodeOptions};
+use super::pki::Pki;
+use super::{addons, forward};
 use crate::netns::NetworkNamespace;
-use crate::node::{self, Node, NodeOptions};
-use crate::pki::Pki;
 use crate::process::{self, Process, Program};
 use crate::progress::Progress;
 use crate::wait::wait_for;
-use crate::{addons, forward, images, packages, paths, tools};
+use crate::{images, packages, paths, tools};
 
 /// The node's address inside its network namespace. It is the same for every cluster.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 250, 0, 1);
@@ -377,7 +379,7 @@ impl Cluster {
             };
             stopped.with_context(|| format!("stopping {}", process.name()))?;
         }
-        node::remove_cgroups(&cgroup(name))?;
+        cgroups::remove(&cgroup(name))?;
         NetworkNamespace::named(&format!("ballast-{name}")).delete()?;
         match fs::remove_dir_all(&state) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -9,21 +9,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use serde_json::json;
 
+use super::cgroups;
+use super::network::{DNS_ADDRESS, DOMAIN, POD_NETWORK, POD_SUBNET};
+use super::node_init::{NodeProgram, NodeSpec};
+use super::pki::Pki;
 use crate::images::PAUSE;
 use crate::netns::NetworkNamespace;
-use crate::node_init::{NodeProgram, NodeSpec};
-use crate::pki::Pki;
 use crate::process::{Process, Program};
 use crate::wait::wait_for_blocking;
-use crate::{command, tools};
-use crate::{control_plane, paths};
+use crate::{command, paths, tools};
 
-/// The addresses pods get.
-pub const POD_NETWORK: &str = "10.244.0.0/16";
-const POD_SUBNET: &str = "10.244.0.0/24";
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 
 /// A running node.
@@ -52,7 +50,7 @@ impl Node {
         let logs = options.state.join("log");
         fs::create_dir_all(&folder)?;
         fs::create_dir_all(&logs)?;
-        make_cgroups(options.cgroup)?;
+        cgroups::create(options.cgroup)?;
         let programs = options.configure(&folder, &logs)?;
         let spec = NodeSpec {
             host_name: options.name.to_owned(),
@@ -154,15 +152,6 @@ impl Node {
             .context("the node has no process 1")?
             .parse()
             .context(path)
-    }
-
-    pub fn folder(&self) -> &Path {
-        &self.folder
-    }
-
-    /// Kills every process of the node at once, like a power cut.
-    pub fn power_off(&self) -> Result<()> {
-        self.init.kill()
     }
 }
 
@@ -281,8 +270,8 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "localStorageCapacityIsolation": true,
             "oomScoreAdj": 0,
             "resolvConf": "",
-            "clusterDNS": [control_plane::DNS_ADDRESS],
-            "clusterDomain": control_plane::DOMAIN,
+            "clusterDNS": [DNS_ADDRESS],
+            "clusterDomain": DOMAIN,
             "volumePluginDir": folder.join("volume-plugins"),
             // Builds share this disk, and filling it must not evict pods.
             "evictionHard": { "memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%" },
@@ -316,93 +305,4 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
         fs::write(&path, config.to_string())?;
         Ok(path)
     }
-}
-
-/// The cgroup hierarchies in use: one folder per v1 controller, or the single v2 one.
-pub fn cgroup_controllers() -> Result<Vec<PathBuf>> {
-    let mut folders = cgroup_mounts()?;
-    // Next to v1 hierarchies, the v2 hierarchy has no controllers and is not used.
-    if folders.len() > 1 {
-        folders.retain(|folder| !folder.ends_with("unified"));
-    }
-    Ok(folders)
-}
-
-/// Every mounted cgroup hierarchy.
-fn cgroup_mounts() -> Result<Vec<PathBuf>> {
-    let mounts = fs::read_to_string("/proc/self/mounts")?;
-    let folders: Vec<PathBuf> = mounts
-        .lines()
-        .filter_map(|line| {
-            let mut fields = line.split(' ').skip(1);
-            let (place, kind) = (fields.next()?, fields.next()?);
-            let ours = place.starts_with("/sys/fs/cgroup") && kind.starts_with("cgroup");
-            ours.then(|| PathBuf::from(place))
-        })
-        .collect();
-    if folders.is_empty() {
-        bail!("no cgroups are mounted below /sys/fs/cgroup");
-    }
-    Ok(folders)
-}
-
-/// Creates the node's cgroup in every hierarchy. The node's programs and its pods get separate
-/// children, because the kubelet kills unknown processes under its cgroup root.
-fn make_cgroups(cgroup: &str) -> Result<()> {
-    for controller in cgroup_controllers()? {
-        for part in ["", "/system", "/pods"] {
-            let folder = controller
-                .join(cgroup.trim_start_matches('/'))
-                .join(part.trim_start_matches('/'));
-            fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-            let parent = folder.parent().expect("a cgroup has a parent");
-            // A v1 cpuset is empty at first, and nothing can run in it.
-            for file in ["cpuset.cpus", "cpuset.mems"] {
-                let inherited = parent.join(file);
-                if folder.join("cpuset.cpu_exclusive").exists() && inherited.exists() {
-                    fs::write(folder.join(file), fs::read(inherited)?)?;
-                }
-            }
-            // In v2 the parent must enable each controller for its children.
-            if part.is_empty() && parent.join("cgroup.subtree_control").exists() {
-                for level in [parent, &folder] {
-                    let all = fs::read_to_string(level.join("cgroup.controllers"))?;
-                    for name in all.split_whitespace() {
-                        fs::write(level.join("cgroup.subtree_control"), format!("+{name}"))?;
-                    }
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Removes the node's cgroups once nothing runs in them.
-pub fn remove_cgroups(cgroup: &str) -> Result<()> {
-    // The kubelet creates directories in an unused v2 hierarchy too.
-    for controller in cgroup_mounts()? {
-        let folder = controller.join(cgroup.trim_start_matches('/'));
-        wait_for_blocking(
-            &format!("{} is empty", folder.display()),
-            Duration::from_secs(20),
-            || {
-                remove_tree(&folder)?;
-                Ok((!folder.exists()).then_some(()))
-            },
-        )?;
-    }
-    Ok(())
-}
-
-fn remove_tree(folder: &Path) -> Result<()> {
-    if !folder.exists() {
-        return Ok(());
-    }
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            remove_tree(&entry.path())?;
-        }
-    }
-    fs::remove_dir(folder).with_context(|| folder.display().to_string())
 }

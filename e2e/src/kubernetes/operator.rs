@@ -11,14 +11,15 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Client, ResourceExt as _};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, api_server_name};
+use super::addons;
+use super::cluster::{Cluster, api_server_name};
 use crate::images;
 use crate::progress::Progress;
 use crate::wait::wait_for;
-use crate::{addons, paths, tools};
+use crate::{paths, tools};
 
 /// The index of the API server that is stored in the sample.
-pub const SECOND: u16 = 1;
+pub const SAMPLE_API_SERVER: u16 = 1;
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";
 const CHART: &str = "charts/ballast-operator";
@@ -162,13 +163,13 @@ pub async fn service_url(client: &Client, cluster: &str) -> Result<String> {
 
 /// Starts an API server on the sample, unless it is running, and checks that it serves requests.
 async fn start_second(cluster: &Cluster, store: &str) -> Result<()> {
-    let name = api_server_name(SECOND);
+    let name = api_server_name(SAMPLE_API_SERVER);
     let process = match cluster.process(&name) {
         Ok(process) if process.alive() => process,
-        _ => cluster.start_api_server(&name, SECOND, store)?,
+        _ => cluster.start_api_server(&name, SAMPLE_API_SERVER, store)?,
     };
-    cluster.wait_ready(SECOND, &process).await?;
-    let second = cluster.kubeconfig(SECOND);
+    cluster.wait_ready(SAMPLE_API_SERVER, &process).await?;
+    let second = cluster.kubeconfig(SAMPLE_API_SERVER);
     wait_for(
         "the second API server answers",
         Duration::from_mins(1),

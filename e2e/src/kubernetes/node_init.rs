@@ -19,6 +19,7 @@ use rustix::mount::{
 use rustix::process::{WaitOptions, wait};
 use serde::{Deserialize, Serialize};
 
+use super::cgroups;
 use crate::wait::now;
 
 /// The node's configuration, passed as a JSON file.
@@ -49,20 +50,9 @@ pub fn run(spec: &Path) -> Result<()> {
     let spec: NodeSpec =
         serde_json::from_slice(&fs::read(spec)?).context("parsing the node's configuration")?;
     rustix::system::sethostname(spec.host_name.as_bytes()).context("setting the host name")?;
-    join_cgroups(&spec.cgroup)?;
+    cgroups::join(&spec.cgroup)?;
     set_up_mounts(&spec.folder)?;
     supervise(&spec.programs)
-}
-
-fn join_cgroups(cgroup: &str) -> Result<()> {
-    for controller in crate::node::cgroup_controllers()? {
-        let procs = controller
-            .join(cgroup.trim_start_matches('/'))
-            .join("cgroup.procs");
-        // Zero means the writing process, whatever its PID is on the host.
-        fs::write(&procs, "0").with_context(|| procs.display().to_string())?;
-    }
-    Ok(())
 }
 
 /// Sets up the node's private mounts: its own /proc and /sys with the host's cgroups, empty /run,
@@ -75,12 +65,12 @@ fn set_up_mounts(folder: &Path) -> Result<()> {
     .context("making the mounts private")?;
     let saved = folder.join("cgroup");
     fs::create_dir_all(&saved)?;
-    mount_bind_recursive("/sys/fs/cgroup", &saved).context("holding the cgroups")?;
+    mount_bind_recursive("/sys/fs/cgroup", &saved).context("saving the cgroup mounts")?;
     let plain = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     mount("sysfs", "/sys", "sysfs", plain, None).context("/sys")?;
     mount_move(&saved, "/sys/fs/cgroup").or_else(|_| -> Result<()> {
         // A kernel may refuse to move a mount with submounts; binding does the same.
-        mount_bind_recursive(&saved, "/sys/fs/cgroup").context("the cgroups")?;
+        mount_bind_recursive(&saved, "/sys/fs/cgroup").context("restoring the cgroup mounts")?;
         unmount(&saved, UnmountFlags::DETACH).context("unmounting the saved cgroups")
     })?;
     mount("proc", "/proc", "proc", plain, None).context("/proc")?;

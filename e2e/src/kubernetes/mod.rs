@@ -1,0 +1,16 @@
+//! Runs a real one-node Kubernetes whose control plane is stored in the server under test.
+//!
+//! Tests use [`cluster::Cluster`]. Each cluster has its own network, mount and PID namespaces, so
+//! several can run side by side.
+
+pub mod addons;
+mod cgroups;
+pub mod cluster;
+pub mod control_plane;
+pub mod forward;
+mod network;
+pub mod node;
+pub mod node_init;
+pub mod operator;
+pub mod pki;
+pub mod provisioner;
