@@ -1,6 +1,7 @@
-//! The one place where time is read. Everything else is handed a [`Clock`] or an instant.
+//! Reads the time. All other server code is handed a [`Clock`] or an instant.
 //!
-//! Promises: `now` never goes backwards and does not follow the wall clock, so clock jumps change no lease.
+//! Promises: `now` never goes backwards and does not follow the wall clock, so clock jumps change
+//! no lease.
 
 #![expect(
     clippy::disallowed_methods,
@@ -11,39 +12,39 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-/// Two clocks that were not read within this cannot be compared.
-const TOGETHER: Duration = Duration::from_millis(1);
+/// Readings of two clocks are comparable only if they were taken within this time.
+const READ_GAP_MAX: Duration = Duration::from_millis(1);
 
 /// A source of time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {}
 
 impl Clock {
-    /// Monotonic. The runtime's, as sleeping is: the operating system's in a server, one that a simulation moves in a simulation.
+    /// Monotonic time from the tokio runtime, so that a simulation can control it.
     pub fn now(self) -> Instant {
         tokio::time::Instant::now().into_std()
     }
 
-    /// How long the machine has slept since it was started, to within [`Self::SLEPT_PRECISION`]: `now` stands still meanwhile. None when this thread
-    /// was held up while it looked.
+    /// The total time that the machine has been suspended, during which `now` stands still. `None`
+    /// if this thread was preempted while it read the clocks.
     pub fn slept(self) -> Option<Duration> {
         let read = |clock| duration(clock_gettime(clock));
         let before = read(ClockId::Monotonic);
         let with_sleep = read(ClockId::Boottime);
         let after = read(ClockId::Monotonic);
-        (after.saturating_sub(before) <= TOGETHER).then(|| with_sleep.saturating_sub(before))
+        (after.saturating_sub(before) <= READ_GAP_MAX).then(|| with_sleep.saturating_sub(before))
     }
 
-    /// What [`Self::slept`] may be off by.
-    pub const SLEPT_PRECISION: Duration = TOGETHER;
+    /// The largest error of [`Self::slept`].
+    pub const SLEPT_PRECISION: Duration = READ_GAP_MAX;
 
-    /// For logs and backups' names only.
+    /// Wall-clock time. Never used for timeouts or leases.
     pub fn wall(self) -> SystemTime {
         SystemTime::now()
     }
 }
 
-/// Since the machine was started, which is never before.
+/// Converts a time since boot, which is never negative.
 fn duration(time: Timespec) -> Duration {
     let nanos = u32::try_from(time.tv_nsec).unwrap_or_default();
     Duration::new(u64::try_from(time.tv_sec).unwrap_or_default(), nanos)

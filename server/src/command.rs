@@ -1,8 +1,8 @@
 //! The one list of replicated commands: `Kind`, and the label that each has in metrics.
 //!
-//! The log's decoder, apply, the alarms, metrics, logs and spans all match on `Kind` without a
-//! wildcard. A new field of `InternalRaftRequest` does not compile until it is listed here, and a new
-//! variant does not compile until each of them handles it.
+//! Apply, the alarms, metrics, logs and spans all match on `Kind` without a wildcard. A new field
+//! of `InternalRaftRequest` does not compile until it is listed here, and a new variant does not
+//! compile until each of them handles it. The log's decoder refuses `Unknown`.
 
 use ballast_api::{etcdserverpb as pb, membershippb};
 
@@ -22,7 +22,7 @@ pub enum Kind<'a> {
     Downgrade(&'a membershippb::DowngradeInfoSetRequest),
     /// Changes nothing, as in etcd.
     DowngradeVersionTest,
-    /// About users, roles or authentication, which this release does not have.
+    /// A command about users, roles or authentication, which this release does not have.
     Auth,
     /// A read through the log, no command, or several. No release so far writes these.
     Unknown,
@@ -126,7 +126,7 @@ impl<'a> Kind<'a> {
     }
 }
 
-/// Kinds of requests, under etcd's names.
+/// The kinds of requests, reads included, under the names that etcd's metrics use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     Range,

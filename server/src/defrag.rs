@@ -1,13 +1,13 @@
-//! Who defragments, and when: somebody asks, the rule of `--auto-defrag` holds, the quota is near and space could be returned, or
-//! the engine shall be another.
+//! Schedules defragmentation: on request, by `--auto-defrag`, near the quota, or to change engine.
 //!
 //!     asked (RPC) ------+
-//!     rule -------------+--> one at a time --> Store::defragment, which serves reads and writes meanwhile
+//!     rule -------------+--> one at a time --> Store::defragment (online)
 //!     quota, engine ----+
 //!
-//! Promises: never two at once; those who ask while one runs share the next. A caller who goes away leaves it running. Each member
-//! looks after itself: the size of its file is nobody else's business.
-//! Not here: the rewriting, and whether the disk has room for it (`ballast_storage`).
+//! Promises: only one runs at a time, and callers that arrive during a run share the next one. A
+//! run continues when its caller disconnects. Each member decides for itself, since file sizes are
+//! not replicated.
+//! Not here: the rewrite itself and the check for free disk space (`ballast_storage`).
 
 mod rule;
 
@@ -23,30 +23,32 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::Clock;
 use crate::config::AutoDefrag;
 use crate::metrics;
-use rule::Pause;
+use rule::Backoff;
 
-/// How often the rule is compared with the sizes, which are at hand.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// At this share of the quota a member returns what it can, so that hardly any write has to wait for it.
+/// How often the rule is evaluated. The sizes are in memory, so this is cheap.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Above this share of the quota a member defragments early, so that few writes have to wait.
 const QUOTA_NEAR_PERCENT: u64 = 90;
-/// What must come back for the quota's sake, as a share of it: or a member at its limit would do nothing else.
+/// The share of the quota that a run must free. Without a minimum, a full member would defragment
+/// all the time.
 const QUOTA_GAIN_PERCENT: u64 = 5;
-/// What fewer live bytes waste says nothing of more.
-const TELLING_BYTES: u64 = 1 << 20;
-/// Between two looks that found nothing to do, however often the quota is reported near.
-const POKED_INTERVAL: Duration = Duration::from_secs(1);
-/// While a compaction is still deleting, what it will leave is not known.
-const COMPACTION_LOOK: Duration = Duration::from_millis(20);
-/// A compaction that has not freed enough in this time is not waited for: clients get the alarm rather than timeouts.
+/// Below this much live data the measured overhead says nothing about a larger database.
+const OVERHEAD_SAMPLE_BYTES_MIN: u64 = 1 << 20;
+/// The minimum time between two checks that find nothing to do.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// How often a write that waits for space checks on a running compaction.
+const COMPACTION_POLL: Duration = Duration::from_millis(20);
+/// Writes stop waiting for a compaction that has run this long, and get NOSPACE instead of
+/// timeouts.
 const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(1);
 
-/// Why one runs.
+/// The reason for a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Asked,
     Rule,
     Quota,
-    /// The database has another engine than it should.
+    /// The database is not in the engine that `--storage-engine` names.
     Engine,
 }
 
@@ -68,7 +70,7 @@ impl Cause {
     }
 }
 
-/// Why one failed. The database is as it was.
+/// A defragmentation failed and left the database unchanged.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct DefragError(String);
@@ -81,28 +83,28 @@ pub struct Defragmenter {
     store: Arc<Store>,
     clock: Clock,
     quota_bytes: Option<u64>,
-    /// Held while one runs, by the task that runs it.
-    turn: Arc<tokio::sync::Mutex<()>>,
-    /// How many were begun.
-    begun: AtomicU64,
-    last: Mutex<Last>,
-    /// The quota is near.
-    poked: Notify,
+    /// Held by the task that defragments.
+    run_lock: Arc<tokio::sync::Mutex<()>>,
+    /// The number of runs started.
+    started: AtomicU64,
+    last: Mutex<LastRun>,
+    /// Wakes the background loop when the file nears the quota.
+    near_quota: Notify,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Last {
+struct LastRun {
     outcome: Option<Outcome>,
-    /// Bytes of the file per thousand live ones, after the last good one: what no defragmentation returns.
+    /// File bytes per thousand live bytes after the last successful run: the engine's own overhead.
     permille: Option<u64>,
 }
 
-impl Last {
-    fn learn(&mut self, report: &DefragReport) {
-        // What a compaction deleted from the copy can be returned, and must not count as what none returns.
+impl LastRun {
+    fn measure_overhead(&mut self, report: &DefragReport) {
+        // Space that a concurrent compaction freed in the copy is reclaimable, not overhead.
         if !report.met_compaction {
             let after = report.after;
-            self.permille = (after.in_use >= TELLING_BYTES)
+            self.permille = (after.in_use >= OVERHEAD_SAMPLE_BYTES_MIN)
                 .then(|| after.allocated.saturating_mul(1000) / after.in_use);
         }
     }
@@ -114,27 +116,27 @@ impl Defragmenter {
             store,
             clock,
             quota_bytes,
-            turn: Arc::default(),
-            begun: AtomicU64::new(0),
+            run_lock: Arc::default(),
+            started: AtomicU64::new(0),
             last: Mutex::default(),
-            poked: Notify::new(),
+            near_quota: Notify::new(),
         }
     }
 
     /// Rewrites the database, or waits for a run that began after this call.
     pub async fn run(self: &Arc<Self>, cause: Cause) -> Outcome {
-        let seen = self.begun.load(Ordering::Acquire);
-        let turn = Arc::clone(&self.turn).lock_owned().await;
-        if self.begun.load(Ordering::Acquire) > seen
+        let seen = self.started.load(Ordering::Acquire);
+        let run_lock = Arc::clone(&self.run_lock).lock_owned().await;
+        if self.started.load(Ordering::Acquire) > seen
             && let Some(outcome) = self.last.lock().outcome.clone()
         {
             return outcome;
         }
-        self.begun.fetch_add(1, Ordering::AcqRel);
+        self.started.fetch_add(1, Ordering::AcqRel);
         let this = Arc::clone(self);
         let running = tokio::task::spawn_blocking(move || {
             let outcome = this.run_now(cause);
-            drop(turn);
+            drop(run_lock);
             outcome
         });
         running
@@ -143,7 +145,7 @@ impl Defragmenter {
     }
 
     fn is_running(&self) -> bool {
-        self.turn.try_lock().is_err()
+        self.run_lock.try_lock().is_err()
     }
 
     fn run_now(&self, cause: Cause) -> Outcome {
@@ -163,7 +165,7 @@ impl Defragmenter {
         match &outcome {
             Ok(report) => {
                 let after = report.after;
-                last.learn(report);
+                last.measure_overhead(report);
                 tracing::info!(
                     cause = cause.name(),
                     size_bytes_before = report.before.allocated,
@@ -182,7 +184,7 @@ impl Defragmenter {
         outcome
     }
 
-    /// About what the file would take after one.
+    /// Estimates the file size after a defragmentation.
     fn expected_bytes(&self, sizes: Sizes) -> u64 {
         let permille = self.last.lock().permille.unwrap_or(1000).max(1000);
         (sizes.in_use / 1000)
@@ -190,7 +192,7 @@ impl Defragmenter {
             .min(sizes.allocated)
     }
 
-    /// Whether the file has come near the quota while a good part of it could be returned.
+    /// True when the file is near the quota and a run would free a useful part of it.
     fn should_make_room(&self) -> bool {
         let Some(quota) = self.quota_bytes else {
             return false;
@@ -201,36 +203,38 @@ impl Defragmenter {
             && gain * 100 >= quota.saturating_mul(2 * QUOTA_GAIN_PERCENT)
     }
 
-    /// Tells that the file has come near the quota.
-    pub fn look_at_quota(&self, allocated: u64, quota: u64) {
+    /// Wakes the background loop if the file is near the quota and can shrink.
+    pub fn wake_if_near_quota(&self, allocated: u64, quota: u64) {
         let near = allocated.saturating_mul(100) >= quota.saturating_mul(QUOTA_NEAR_PERCENT);
         if near && self.should_make_room() {
-            self.poked.notify_one();
+            self.near_quota.notify_one();
         }
     }
 
-    /// Makes room for `cost` bytes within the quota by returning unused space, when that can be enough. The caller looks again.
+    /// Defragments if that can make `cost` more bytes fit the quota. The caller checks the size
+    /// again.
     pub async fn make_room(self: &Arc<Self>, quota: u64, cost: u64) {
         while self.store.sizes().allocated + cost >= quota {
-            // Asked before the sizes, so that a compaction which ends in between is not missed.
+            // Read before the sizes, so that a compaction which ends in between is not missed.
             let is_freeing = self.is_freeing();
             if self.fits(quota, cost) {
-                // It fails when the disk has no room; the alarm is raised then, and the log says why.
+                // If the disk is too full for the copy, the failure is logged and the caller raises
+                // the alarm.
                 let outcome = self.run(Cause::Quota).await;
                 let may_return_more = outcome.is_ok_and(|report| report.met_compaction);
                 if !may_return_more || self.store.is_held() {
                     return;
                 }
             } else if is_freeing {
-                tokio::time::sleep(COMPACTION_LOOK).await;
+                tokio::time::sleep(COMPACTION_POLL).await;
             } else {
                 return;
             }
         }
     }
 
-    /// Whether a compaction is worth waiting for: what it deletes counts as live until it is gone. One that waits for a snapshot's reader
-    /// may wait long.
+    /// True when a running compaction is worth waiting for: its records count as live until they
+    /// are deleted. A compaction that a snapshot holds back may take too long.
     fn is_freeing(&self) -> bool {
         let time = self.store.compacting_for();
         time.is_some_and(|time| time < COMPACTION_WAIT_MAX) && !self.store.is_held()
@@ -243,20 +247,20 @@ impl Defragmenter {
     }
 }
 
-/// Follows the rule, and looks after the quota, until `stop`.
-pub async fn follow(
+/// Defragments when the rule holds or the quota is near, until `stop`.
+pub async fn run_automatically(
     defragmenter: Arc<Defragmenter>,
     rule: Option<AutoDefrag>,
     stop: CancellationToken,
 ) {
     let interval = rule.map_or(AutoDefrag::default().interval, |rule| rule.interval);
-    let mut pause = Pause::new(interval);
-    let mut quota_pause = Pause::new(interval);
+    let mut backoff = Backoff::new(interval);
+    let mut quota_backoff = Backoff::new(interval);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_INTERVAL.min(interval)) => {}
-            () = defragmenter.poked.notified() => {}
+            () = tokio::time::sleep(CHECK_INTERVAL.min(interval)) => {}
+            () = defragmenter.near_quota.notified() => {}
         }
         if defragmenter.is_running() || defragmenter.store.is_compacting() {
             continue;
@@ -265,14 +269,14 @@ pub async fn follow(
         let sizes = defragmenter.store.sizes();
         let expected = defragmenter.expected_bytes(sizes);
         let by_rule = rule.is_some_and(|rule| rule::holds(rule, sizes.allocated, expected));
-        let cause = if by_rule && pause.is_over(now) {
+        let cause = if by_rule && backoff.is_over(now) {
             Cause::Rule
-        } else if defragmenter.should_make_room() && quota_pause.is_over(now) {
+        } else if defragmenter.should_make_room() && quota_backoff.is_over(now) {
             Cause::Quota
         } else {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(POKED_INTERVAL.min(interval)) => continue,
+                () = tokio::time::sleep(CHECK_INTERVAL_MIN.min(interval)) => continue,
             }
         };
         tokio::select! {
@@ -281,8 +285,8 @@ pub async fn follow(
         }
         let end = defragmenter.clock.now();
         match cause {
-            Cause::Quota => quota_pause.begin(now, end),
-            _ => pause.begin(now, end),
+            Cause::Quota => quota_backoff.begin(now, end),
+            _ => backoff.begin(now, end),
         }
     }
 }
@@ -294,10 +298,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_compaction_freed_in_the_copy_does_not_count_as_unreturnable() {
-        let mut last = Last::default();
+    fn space_freed_by_a_concurrent_compaction_is_not_overhead() {
+        let mut last = LastRun::default();
         for (in_use, met_compaction) in [(10 << 20, false), (1 << 20, true)] {
-            last.learn(&DefragReport {
+            last.measure_overhead(&DefragReport {
                 before: Sizes::default(),
                 after: Sizes {
                     allocated: 11 << 20,

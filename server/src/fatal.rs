@@ -4,14 +4,14 @@ use ballast_storage::StorageError;
 
 use crate::version::TooOld;
 
-/// [`stop_on_damage`], unless the store is only being closed, or stops already because of another error.
+/// Calls [`stop_on_damage`], unless the error only says that the store has already stopped.
 pub fn stop_if_damaged(error: &StorageError) {
     if !matches!(error, StorageError::Stopped { .. }) {
         stop_on_damage(error);
     }
 }
 
-/// The disk cannot be trusted any more: say so, and end the process before anything is acknowledged on top of it.
+/// Logs a storage failure and exits, before anything is acknowledged on top of damaged data.
 pub fn stop_on_damage(error: &StorageError) -> ! {
     tracing::error!(error = %error, "storage failed; stopping this member");
     std::process::exit(1);

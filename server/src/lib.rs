@@ -1,6 +1,7 @@
 //! The Ballast server: etcd's v3 API over openraft and the MVCC store.
 //!
-//! A put passes `rpc -> raft -> apply -> storage`; its events leave upwards to `watch`. ARCHITECTURE.md draws it.
+//! A put passes through `rpc -> context -> raft -> apply -> storage`, and its events reach clients
+//! through `watch`. ARCHITECTURE.md draws the layers, and `tests/tidy.rs` enforces them.
 
 pub mod apply;
 pub mod bootstrap;

@@ -1,7 +1,7 @@
-//! Requests as one line of a log: which keys, how large, never a value.
+//! Describes a request for the log: its keys and sizes, never its values.
 //!
-//! The form is etcd's: fields in the text form of protobuf, `value` replaced by `value_size`. Lines are bounded, since keys and
-//! transactions are as long as clients like.
+//! The form is etcd's: protobuf text, with `value` replaced by `value_size`. The length is bounded,
+//! because clients choose the length of keys and transactions.
 //!
 //! etcd: api/etcdserverpb/raft_internal_stringer.go.
 
@@ -13,7 +13,7 @@ use pb::request_op::Request;
 
 use crate::command::Kind;
 
-/// Bytes of a description; what is longer ends in dots.
+/// A longer description is cut and ends in "...".
 pub const DESCRIPTION_BYTES_MAX: usize = 4096;
 
 /// A text that stops growing at its bound.
@@ -45,7 +45,7 @@ impl Line {
 
     fn bytes(&mut self, name: &str, bytes: &[u8]) {
         if !bytes.is_empty() {
-            // Four characters a byte at most.
+            // Cut first: escaping can turn each byte into four characters.
             let shown = &bytes[..bytes.len().min(DESCRIPTION_BYTES_MAX)];
             self.add(format_args!("{name}:\"{}\" ", shown.escape_ascii()));
         }
@@ -53,7 +53,7 @@ impl Line {
 
     fn end(mut self) -> String {
         if self.0.len() > DESCRIPTION_BYTES_MAX {
-            // The text is ASCII.
+            // The text is ASCII, so every index is a character boundary.
             self.0.truncate(DESCRIPTION_BYTES_MAX);
             self.0.push_str("...");
         }
@@ -68,7 +68,7 @@ fn line(describe: impl FnOnce(&mut Line)) -> String {
     line.end()
 }
 
-/// What was proposed.
+/// Describes a replicated command.
 pub fn proposal(request: &pb::InternalRaftRequest) -> String {
     line(|out| {
         if let Some(header) = &request.header {

@@ -1,11 +1,9 @@
-//! Metrics under etcd's names, types, labels and buckets, those of them that are true here.
+//! Defines the Prometheus metrics, with etcd's names, types, labels and buckets.
 //!
-//!     grpc.rs    calls by method         timed.rs   requests and applies by kind
-//!     disk.rs    log, engine, compaction  peer.rs    the other members
-//!     here       the rest, and the text of a scrape
-//!
-//! Counters are kept as things happen, through handles that are looked up once; what can be read off the state is read when somebody
-//! scrapes. `e2e/expected/etcd-metrics.txt` lists what etcd has and this does not, with the reasons.
+//! This file has the registry and the general counters; `metrics/` has those of gRPC, requests, the
+//! disk and peers. Gauges that mirror the member's state are set at each scrape, in
+//! `http/metrics.rs`. `e2e/expected/etcd-metrics.txt` lists etcd's metrics that are missing, and
+//! why.
 
 pub mod disk;
 pub mod grpc;
@@ -28,11 +26,11 @@ use prometheus::{
 use crate::logging::Limit;
 use grpc::{Kind, Method};
 
-/// Lines about slow applies, so many a second.
+/// Limits the warnings about slow applies.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 20;
-/// Client versions counted by name; more share one series, so that a client cannot make many.
+/// Further client versions count as unknown, so that clients cannot create unlimited series.
 const CLIENT_VERSIONS_MAX: usize = 16;
-/// A longer version counts as unknown: metadata may take megabytes, and a label is kept for good.
+/// A longer version counts as unknown: metadata can be megabytes long, and labels are never freed.
 const CLIENT_VERSION_BYTES_MAX: usize = 256;
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
@@ -46,7 +44,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     registry
 });
 
-/// Registers a metric; a name is used once in this program.
+/// Registers a metric. Panics if its name is taken.
 pub(crate) fn add(metric: impl Collector + 'static) {
     REGISTRY
         .register(Box::new(metric))
@@ -159,16 +157,16 @@ static HEALTH_CHECKS: LazyLock<IntCounterVec> = LazyLock::new(|| {
 });
 static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::new);
 
-/// Requests by the version that the client says it has.
+/// Counts requests by the API version that the client reports.
 struct Clients {
     family: IntCounterVec,
-    /// Unary and streams of those that say what this release's clients say, and of those that say nothing.
+    /// Each pair counts unary calls and streams. The two common versions need no lock.
     newest: [IntCounter; 2],
     unknown: [IntCounter; 2],
     others: Mutex<HashMap<String, [IntCounter; 2]>>,
 }
 
-/// What etcd's client 3.7 says.
+/// The version that etcd's current client reports.
 const NEWEST_CLIENT: &str = "3.7";
 
 impl Clients {
@@ -223,7 +221,7 @@ pub fn count_client(headers: &HeaderMap, method: Option<&Method>) {
     }
 }
 
-/// The cluster's version, without the patch, is `now` and no longer `before`.
+/// Moves `etcd_cluster_version` from `before` to `now`, both in the form "3.7".
 pub fn cluster_version(before: Option<&str>, now: &str) {
     if let Some(before) = before {
         CLUSTER_VERSIONS.with_label_values(&[before]).set(0.0);
@@ -239,7 +237,7 @@ pub struct GateState {
     pub enabled: bool,
 }
 
-/// Registers everything, so that a scrape shows counters that are still zero, and sets what never changes.
+/// Registers all metrics, so that a scrape shows those still at zero, and sets the constant ones.
 pub fn start(member_id: u64, extensive: bool, feature_gates: &[GateState]) {
     touch_counters();
     touch_gauges();
@@ -249,7 +247,7 @@ pub fn start(member_id: u64, extensive: bool, feature_gates: &[GateState]) {
     grpc::start(extensive);
     timed::start();
     disk::start();
-    // Of a store that never had a user.
+    // etcd reports 1 for a store that has never had a user.
     AUTH_REVISION.set(1);
     let id = format!("{member_id:x}");
     constant(
@@ -295,19 +293,19 @@ fn constant(name: &str, help: &str, labels: &[(&str, &str)]) {
     add_or_keep(gauge);
 }
 
-/// A second start in one process (tests) keeps the first one's.
+/// Registers a metric, unless another member in this process (in tests) already has.
 fn add_or_keep(metric: impl Collector + 'static) {
     let _ = REGISTRY.register(Box::new(metric));
 }
 
-/// Adds metrics that live elsewhere. A second member in one process (tests) keeps the first one's.
+/// Registers metrics that another module defines, unless they are already registered.
 pub fn register(add: impl FnOnce(&Registry) -> prometheus::Result<()>) {
     if let Err(error) = add(&REGISTRY) {
         tracing::debug!(error = %error, "metrics are registered already");
     }
 }
 
-/// Counts and tells that something took longer than `--warning-apply-duration`.
+/// Counts and logs a request that took longer than `--warning-apply-duration`.
 pub fn slow_apply(
     now: Instant,
     took: Duration,

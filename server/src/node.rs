@@ -1,4 +1,4 @@
-//! A member: the one place where its parts are built, joined, started and stopped.
+//! Builds a member from its parts, starts it and stops it.
 //!
 //! etcd: server/embed/etcd.go, server/etcdserver/{bootstrap,server}.go.
 
@@ -28,18 +28,18 @@ use crate::net::connection_limit::{ConnectionLimit, TooFewFiles};
 use crate::net::url::Url;
 use crate::raft::{End, command};
 use crate::replica::{LoadError, Replica};
-use crate::spans::Exporting;
+use crate::spans::Exporter;
 use crate::tasks::Group;
 use crate::tls::TlsError;
 use crate::{logging, unenforced_auth};
-use listeners::{Listeners, Securities};
+use listeners::{Listeners, TlsSides};
 use start_raft::start_raft;
 
 pub(crate) use open_store::open_store;
 
-/// How long open requests may go on once the member stops.
+/// How long client requests may continue once shutdown begins.
 const DRAIN: Duration = Duration::from_secs(2);
-/// And requests of the others, after that.
+/// How long peer requests may continue after that.
 const PEERS_DRAIN: Duration = Duration::from_millis(200);
 
 /// Why a member does not start.
@@ -76,26 +76,26 @@ pub enum StartError {
 pub struct Node {
     context: Arc<Context>,
     serving: Group,
-    /// What the others ask. It goes on while clients are answered, who may wait for it.
+    /// Serves peers. It stops after `serving`, because client requests may still depend on peers.
     peering: Group,
-    spans: Option<Exporting>,
-    /// Held to the end.
+    spans: Option<Exporter>,
+    /// Holds the lock on the data directory.
     _data_dir: DataDir,
 }
 
 impl Node {
-    /// Opens the data, joins the parts and serves. Returns once clients are answered.
+    /// Opens the data and starts the member. Returns once it serves clients.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let room = ConnectionLimit::for_clients()?;
+        let connection_limit = ConnectionLimit::for_clients()?;
         let listeners = Listeners::bind(&config)?;
-        let spans = config.tracing.as_ref().map(Exporting::start).transpose();
+        let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
         if config.unsafe_ignore_auth {
             command::ignore_auth_commands();
         }
         command::refuse_newer_log(&data_dir.wal)?;
-        let security = Securities::load(&config)?;
+        let security = TlsSides::load(&config)?;
         let store = open_store(&config, &data_dir).await?;
         unenforced_auth::check(&store, config.unsafe_ignore_auth)?;
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
@@ -134,16 +134,16 @@ impl Node {
             _data_dir: data_dir,
         };
         node.start_loops(&config);
-        // The others must reach this member before there can be a leader.
+        // Peers must reach this member before there can be a leader.
         let http = node.serve_peers(&security, &config)?;
-        // And whoever looks after this member must see it while there is none.
+        // Probes and scrapes must work while there is no leader.
         let (metrics, clients) = listeners.split();
-        node.serve(metrics, &room, &security, &config, &http);
+        node.serve(metrics, &connection_limit, &security, &config, &http);
         tokio::select! {
             published = node.publish(&config) => published?,
             end = node.failed() => return Err(StartError::Ended(end)),
         }
-        node.serve(clients, &room, &security, &config, &http);
+        node.serve(clients, &connection_limit, &security, &config, &http);
         tracing::info!(
             etcd_version = API_VERSION,
             ballast_version = env!("CARGO_PKG_VERSION"),
@@ -205,15 +205,15 @@ impl Node {
             config.auto_compaction,
             self.serving.stop.clone(),
         ));
-        self.serving.tasks.spawn(defrag::follow(
+        self.serving.tasks.spawn(defrag::run_automatically(
             Arc::clone(&context.defragmenter),
             config.auto_defrag,
             self.serving.stop.clone(),
         ));
     }
 
-    /// Begins to bring the database to the engine that the flag names, when it has another one. Nobody waits for it; it is given up at
-    /// the stop, and begun anew at the next start.
+    /// Starts converting the database in the background if it is not in the engine that
+    /// `--storage-engine` names. Shutdown abandons the conversion, and the next start repeats it.
     fn convert(&self) {
         let store = Arc::clone(&self.context.store);
         let Some(to) = store.converts_to() else {
@@ -222,10 +222,10 @@ impl Node {
         let from = store.engine();
         tracing::warn!(
             %from, %to,
-            "the database has another engine than --storage-engine names; serving from it while it is converted"
+            "converting the database to the engine of --storage-engine in the background"
         );
         let defragmenter = Arc::clone(&self.context.defragmenter);
-        // Not one of the tasks that the stop waits for: the store's close ends it.
+        // Shutdown does not wait for this task: closing the store ends it.
         tokio::spawn(async move {
             match defragmenter.run(Cause::Engine).await {
                 Ok(report) => tracing::info!(
@@ -237,23 +237,23 @@ impl Node {
                 ),
                 Err(error) => tracing::warn!(
                     %from, %to, %error,
-                    "the database was not converted; a defragmentation or the next start tries again"
+                    "failed to convert the database; the next defragmentation or start will retry"
                 ),
             }
         });
     }
 
-    /// Stops taking requests, lets open ones end, and leaves everything on the disk.
+    /// Hands over leadership, drains requests, and flushes everything to disk.
     pub async fn stop(mut self) -> Result<(), StorageError> {
         tracing::info!("stopping");
         self.context.raft.hand_over().await;
         self.context.hub.close();
         if !self.serving.end(DRAIN).await {
-            tracing::warn!("closing connections that did not end by themselves");
+            tracing::warn!("client connections did not drain in time; closing them");
         }
         logging::library_stops();
         self.context.raft.shutdown().await;
-        // Their streams end with Raft, not before: they are as long as this member's life.
+        // Peer streams are long-lived and end only when Raft has stopped.
         self.peering.end(PEERS_DRAIN).await;
         let store = Arc::clone(&self.context.store);
         let spans = self.spans.take();

@@ -30,7 +30,7 @@ pub enum LoadError {
     TooOld(#[from] TooOld),
 }
 
-/// The replicated state's parts in memory.
+/// This member's copy of the replicated state.
 #[derive(Debug)]
 pub struct Replica {
     pub store: Arc<Store>,
@@ -49,12 +49,12 @@ impl Replica {
         let alarms = Alarms::default();
         alarms.load(&store.table(Table::Alarm)?);
         let cluster = Cluster::new(identity.cluster_id, identity.member_id);
-        let notes = store.table(Table::Meta)?;
-        let note = |name: &[u8]| {
-            let found = notes.iter().find(|(key, _)| key == name);
+        let meta_table = store.table(Table::Meta)?;
+        let meta_value = |name: &[u8]| {
+            let found = meta_table.iter().find(|(key, _)| key == name);
             found.map(|(_, value)| value)
         };
-        let version = note(meta::CLUSTER_VERSION)
+        let version = meta_value(meta::CLUSTER_VERSION)
             .map(|version| String::from_utf8_lossy(version).into_owned());
         let removed = store
             .table(Table::MemberRemoved)?
@@ -62,7 +62,7 @@ impl Replica {
             .filter_map(|(id, _)| Some(u64::from_be_bytes(id[..].try_into().ok()?)))
             .collect();
         let members = decode::<pb::Member>(&store, Table::Member)?;
-        let downgrade = note(meta::DOWNGRADE)
+        let downgrade = meta_value(meta::DOWNGRADE)
             .and_then(|json| serde_json::from_slice::<serde_json::Value>(json).ok())
             .and_then(|json| Some(json.get("target-version")?.as_str()?.to_owned()));
         cluster.load(members, removed, version, downgrade);
@@ -83,7 +83,7 @@ impl Replica {
         })
     }
 
-    /// What changes them.
+    /// The applier, through which log entries change this state.
     pub fn applier(&self) -> Applier {
         Applier {
             store: Arc::clone(&self.store),

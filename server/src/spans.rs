@@ -1,7 +1,7 @@
-//! Spans of requests, sent to a collector by OTLP: one for each gRPC call, with what the call asks of the store below it.
+//! Sends traces over OTLP: a span for each gRPC call, with a child for the store operation.
 //!
-//! The parent is taken from the call's `traceparent`; without one the sampling rate decides. Off, which is the default, a call costs one
-//! look at an empty cell. Keys are told, values never.
+//! The parent comes from the call's `traceparent`; without one the sampling rate decides. Tracing
+//! is off by default and then costs one load per call. Spans hold keys, never values.
 //!
 //! etcd: server/embed/config_tracing.go, the spans of server/etcdserver/v3_server.go, otelgrpc.
 
@@ -23,14 +23,14 @@ use pb::request_op::Request;
 
 use crate::command::Kind;
 
-/// Of so many calls without a parent all are traced.
+/// The sampling rate at which every call is traced: rates are per million.
 pub const SAMPLING_RATE_MAX: i64 = 1_000_000;
-/// What the end of the process waits for the collector.
+/// How long shutdown waits for the collector.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
-/// Bytes of a key in an attribute.
+/// Keys in attributes are cut to this length.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// `--enable-distributed-tracing` and its companions.
+/// The values of the `--distributed-tracing-*` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tracing {
     /// host:port of a collector that speaks OTLP over gRPC.
@@ -38,18 +38,19 @@ pub struct Tracing {
     pub service_name: String,
     /// Empty when not given.
     pub instance_id: String,
-    /// Of [`SAMPLING_RATE_MAX`].
+    /// Calls traced per [`SAMPLING_RATE_MAX`].
     pub sampling_rate: i64,
 }
 
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
-/// Sends spans as long as it lives.
+/// Exports spans until it is stopped.
 #[derive(Debug)]
-pub struct Exporting(SdkTracerProvider);
+pub struct Exporter(SdkTracerProvider);
 
-impl Exporting {
-    /// Must be called within a runtime. Spans that the collector does not take are lost; nobody waits for it.
+impl Exporter {
+    /// Must be called within a runtime. Requests never wait for the collector: spans that it does
+    /// not accept are dropped.
     pub fn start(tracing: &Tracing) -> Result<Self, String> {
         let exporter = SpanExporter::builder()
             .with_tonic()
@@ -73,15 +74,15 @@ impl Exporting {
             .with_resource(resource.build())
             .with_sampler(Sampler::ParentBased(Box::new(root)))
             .build();
-        // A second start in one process (tests) keeps the first one's.
+        // When tests start several members in one process, the first tracer stays.
         let _ = TRACER.set(provider.tracer("go.etcd.io/etcd"));
         Ok(Self(provider))
     }
 
-    /// Sends what waits. Blocking.
+    /// Flushes pending spans. Blocks.
     pub fn stop(self) {
         if let Err(error) = self.0.shutdown_with_timeout(SHUTDOWN_MAX) {
-            tracing::debug!(error = %error, "the last spans were not sent");
+            tracing::debug!(error = %error, "failed to flush spans at shutdown");
         }
     }
 }
@@ -98,7 +99,7 @@ impl Extractor for Headers<'_> {
     }
 }
 
-/// The span of a call; None when nobody wants it.
+/// The span of a sampled call.
 #[derive(Debug)]
 pub struct CallSpan(Context);
 
@@ -118,7 +119,7 @@ impl CallSpan {
         span.is_recording().then(|| Self(parent.with_span(span)))
     }
 
-    /// What the call asks of the store. Ends when it is dropped.
+    /// Starts the span of the store operation, which ends when it is dropped.
     pub fn child(&self, describe: impl FnOnce() -> Description) -> Option<Child> {
         let tracer = TRACER.get()?;
         let (name, attributes) = describe();
@@ -158,7 +159,7 @@ impl Drop for Child {
     }
 }
 
-/// Name and attributes, as etcd has them.
+/// A span's name and attributes, the same as etcd's.
 pub type Description = (&'static str, Vec<KeyValue>);
 
 fn bytes(name: &'static str, value: &[u8]) -> KeyValue {

@@ -1,4 +1,4 @@
-//! The tasks of a member, so that its end can wait for theirs; and work that waits for the disk.
+//! Groups tasks so that shutdown can wait for them, and runs blocking work off the runtime.
 
 use std::io;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Tasks that are told to end together, and waited for.
+/// Tasks that are cancelled and awaited together.
 #[derive(Debug)]
 pub struct Group {
     pub stop: CancellationToken,
@@ -28,11 +28,11 @@ impl Default for Group {
 }
 
 impl Group {
-    /// Tells all to end; false when some had not after `patience`.
-    pub async fn end(mut self, patience: Duration) -> bool {
+    /// Cancels all tasks. Returns false if some are still running after `timeout`.
+    pub async fn end(mut self, timeout: Duration) -> bool {
         self.stop.cancel();
         drop(self.tasks);
-        let ended = tokio::time::timeout(patience, self.all.ended()).await;
+        let ended = tokio::time::timeout(timeout, self.all.ended()).await;
         ended.is_ok()
     }
 }
@@ -44,7 +44,7 @@ pub struct Tasks {
     open: mpsc::Sender<()>,
 }
 
-/// Knows when all tasks have ended.
+/// Receives no messages; the channel closes when the last task ends.
 #[derive(Debug)]
 struct All(mpsc::Receiver<()>);
 
@@ -74,8 +74,8 @@ impl All {
     }
 }
 
-/// A thread for work in pieces that must not be noticed: it leaves the cores to those that somebody waits for. It ends with this. In a simulation
-/// there is none, as for [`blocking`].
+/// A low-priority thread that runs jobs one at a time, and ends when this handle is dropped. In a
+/// simulation jobs run inline, as with [`blocking`].
 #[derive(Debug)]
 pub struct Aside(Option<std::sync::mpsc::Sender<Piece>>);
 
@@ -99,7 +99,7 @@ impl Aside {
         Ok(Self(Some(pieces)))
     }
 
-    /// One piece, and what comes of it. A long one takes the rests that it is given.
+    /// Runs one job and returns its result. A long job should pause through its argument.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Rests) -> T + Send + 'static,
@@ -109,10 +109,10 @@ impl Aside {
         };
         let (answer, answered) = tokio::sync::oneshot::channel();
         let piece = move |rests: &mut Rests| {
-            // Nobody may want it any more.
+            // The caller may have been cancelled.
             let _ = answer.send(work(rests));
         };
-        let ended = || io::Error::other("the thread has ended");
+        let ended = || io::Error::other("the background thread has stopped");
         pieces.send(Box::new(piece)).map_err(|_| ended())?;
         answered.await.map_err(|_| ended())
     }
@@ -122,8 +122,8 @@ fn is_simulated() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
-/// Runs what waits for the disk where it holds nobody up. A runtime of one thread is a simulation's: there it is done at once, since a thread beside
-/// it would make each run another one.
+/// Runs blocking work on tokio's blocking pool. A single-threaded runtime means a simulation, where
+/// the work runs inline: a real thread would make runs impossible to repeat.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {

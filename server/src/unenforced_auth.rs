@@ -1,8 +1,8 @@
-//! Keeps a member from serving data that asks for authentication, which this release cannot enforce.
+//! Refuses to serve data that has authentication enabled, which this release cannot enforce.
 //!
-//! Such data comes from a snapshot of etcd, or from a newer release before a rollback. A member that installs a snapshot starts
-//! again, so the check at the start covers that too.
-//! Not here: auth commands in the log (`raft/command.rs`).
+//! Such data comes from a snapshot of etcd, or from a newer release before a rollback. A member
+//! that installs a snapshot starts again, so the check at the start covers that too. Not here: auth
+//! commands in the log (`raft/entry.rs`).
 
 use ballast_storage::StorageError;
 use ballast_storage::bolt::etcd;

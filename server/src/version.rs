@@ -29,7 +29,7 @@ impl Version {
         }
     }
 
-    /// This build's.
+    /// The version of this build.
     pub fn own() -> Self {
         static OWN: LazyLock<Version> = LazyLock::new(|| {
             let pretended = test_seams::pretended_version();
@@ -40,7 +40,7 @@ impl Version {
         *OWN
     }
 
-    /// What it may be downgraded to.
+    /// The only allowed downgrade target: the previous minor version.
     fn one_down(self) -> Option<Self> {
         Some(Self {
             minor: self.minor.checked_sub(1)?,
@@ -48,7 +48,7 @@ impl Version {
         })
     }
 
-    /// As answers have it.
+    /// "3.7", the form used in responses.
     pub fn short(self) -> String {
         format!("{}.{}", self.major, self.minor)
     }
@@ -72,14 +72,14 @@ fn without_label(text: &str, mark: char) -> Option<&str> {
     (label.is_empty() || label.split('.').all(is_word)).then_some(rest)
 }
 
-/// As it is stored.
+/// "3.7.0", the form that is stored.
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.0", self.major, self.minor)
     }
 }
 
-/// True when `target` is the version right below.
+/// True when `target` is the minor version just below `from`.
 pub fn is_downgrade(from: Version, target: Version) -> bool {
     from.one_down() == Some(target)
 }

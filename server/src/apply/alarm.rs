@@ -1,4 +1,4 @@
-//! The alarms in force: replicated, raised and disarmed by command only.
+//! Holds the active alarms, which only a replicated command raises or disarms.
 //!
 //! etcd: server/etcdserver/api/v3alarm.
 
@@ -22,7 +22,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Replaces everything by the keys of [`Table::Alarm`].
+    /// Restores the alarms from the keys of [`Table::Alarm`].
     pub fn load(&self, stored: &[(Bytes, Bytes)]) {
         let mut raised = self.raised.lock();
         raised.clear();
@@ -45,7 +45,7 @@ impl Alarms {
         self.corrupt.load(Ordering::Acquire)
     }
 
-    /// Those of one type, or all for [`pb::AlarmType::None`].
+    /// The alarms of one type, or all of them for [`pb::AlarmType::None`].
     pub fn get(&self, alarm: i32) -> Vec<pb::AlarmMember> {
         self.raised
             .lock()
@@ -55,7 +55,7 @@ impl Alarms {
             .collect()
     }
 
-    /// Applies a request and answers with the alarms it speaks of.
+    /// Applies an alarm request and returns the alarms that it lists, raised or disarmed.
     pub fn apply(&self, txn: &mut WriteTxn<'_>, request: &pb::AlarmRequest) -> pb::AlarmResponse {
         let alarm = pb::AlarmMember {
             member_id: request.member_id,

@@ -1,4 +1,4 @@
-//! What the log says of the cluster itself: members' names and client URLs, and the cluster version.
+//! Applies changes to the member list, the cluster version and the downgrade target.
 //!
 //! etcd: server/etcdserver/api/membership.
 
@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::fatal;
 use crate::version::{TooOld, Version};
 
-/// A member's name and client URLs. Of a member that is not known nothing is kept.
+/// Stores a member's name and client URLs. An unknown member is ignored.
 pub(super) fn set_attributes(
     txn: &mut WriteTxn<'_>,
     cluster: &Cluster,
@@ -37,7 +37,7 @@ pub(super) fn set_attributes(
     }
 }
 
-/// The members are these. Whoever is not among them any more was removed, and its id is never used again.
+/// Replaces the member list. A member missing from it was removed, and its id is never reused.
 pub(super) fn set_members(txn: &mut WriteTxn<'_>, cluster: &Cluster, members: &[GroupMember]) {
     let known = cluster.members();
     let mut now = Vec::with_capacity(members.len());
@@ -71,8 +71,9 @@ pub(super) fn set_members(txn: &mut WriteTxn<'_>, cluster: &Cluster, members: &[
     cluster.set_members(now);
 }
 
-/// What the cluster speaks from here on, this build may not understand: it stops before it has taken the entry in, as it would at its next start.
-pub(super) fn stop_if_outgrown(request: &membershippb::ClusterVersionSetRequest) {
+/// Exits before applying a cluster version that this build does not support. The next start refuses
+/// that version too.
+pub(super) fn stop_if_too_old(request: &membershippb::ClusterVersionSetRequest) {
     if let Some(determined) = Version::parse(&request.ver).filter(|ver| *ver > Version::own()) {
         fatal::stop_as_too_old(TooOld(determined));
     }
@@ -91,7 +92,7 @@ pub(super) fn set_version(
     cluster.set_version(&request.ver);
 }
 
-/// A downgrade that is asked for, or the end of one.
+/// Starts or cancels a downgrade.
 pub(super) fn set_downgrade(
     txn: &mut WriteTxn<'_>,
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! Put, delete and compaction on the transaction of one entry.
+//! Applies puts and deletes within the write transaction of one log entry.
 //!
 //! etcd: server/etcdserver/txn/{put,delete}.go.
 
@@ -10,7 +10,7 @@ use super::range::Ranged;
 use super::{ApplyError, Failure};
 use crate::lease::Lessor;
 
-/// What a put must find before it is carried out, judged on the state before the entry.
+/// Checks that the lease and the key which a put relies on exist in the state before the entry.
 pub(super) fn check_put(
     view: &View,
     lessor: &Lessor,
@@ -25,7 +25,7 @@ pub(super) fn check_put(
     Ok(())
 }
 
-/// Carries out a put that [`check_put`] let pass.
+/// Applies a put that passed [`check_put`].
 pub(super) fn put(
     txn: &mut WriteTxn<'_>,
     lessor: &Lessor,
@@ -82,7 +82,7 @@ pub(super) fn delete_range(
     })
 }
 
-/// The key as it is now.
+/// Reads the current version of one key.
 fn current(source: &impl Ranged, key: &[u8]) -> Result<Option<KeyValue>, Failure> {
     Ok(source
         .range_raw(key, &[], &RangeOptions::default())?

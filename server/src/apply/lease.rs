@@ -1,6 +1,7 @@
-//! Grant, revoke and checkpoint of leases: the lessor's table and the record in one batch.
+//! Applies lease grants, revocations and checkpoints to the lessor and to the lease table.
 //!
-//! The time to live was raised to the minimum before it was proposed, since the minimum is configuration.
+//! The minimum TTL is configuration, which apply may not read, so the handler enforces it before
+//! proposing.
 //!
 //! etcd: the lessor's Grant, Revoke and Checkpoint.
 
@@ -32,7 +33,7 @@ pub(super) fn grant(
     })
 }
 
-/// Deletes the lease's keys, in order, and the lease: one revision, or none when it had no keys.
+/// Deletes the lease and its keys, in key order. That takes one revision, or none without keys.
 pub(super) fn revoke(
     txn: &mut WriteTxn<'_>,
     lessor: &Lessor,

@@ -1,7 +1,8 @@
-//! What each command does to the replica's state. Deterministic: no clock, no randomness, no config, no network.
+//! Applies committed commands to the replicated state.
 //!
-//! Each entry is one transaction of the store, committed even when the command is refused, so that the applied position
-//! moves; then its events go to the watch hub, then the writer is answered.
+//! Promises: apply is deterministic, and reads no clock, randomness, configuration or network. Each
+//! entry is one store transaction, committed even if the command is refused, so that the applied
+//! position advances. Its events then go to the watch hub, and only then is the client answered.
 //!
 //! etcd: server/etcdserver/apply.
 
@@ -27,23 +28,24 @@ use crate::lease::{GrantError, Lessor};
 use crate::watch::Hub;
 pub use alarm::Alarms;
 
-/// What the Raft layer calls for each committed entry, in log order, from one thread at a time.
+/// Called by the Raft layer for each committed entry, in log order, from one thread at a time.
 pub trait Apply: Send + Sync + std::fmt::Debug {
     /// Applies one command. The store's applied position is `at` afterwards, whatever the answer.
     fn apply(&self, at: LogPosition, request: &pb::InternalRaftRequest) -> Applied;
-    /// An entry without a command (a new leader's first): only the position moves.
+    /// Advances the position over an entry without a command, such as a new leader's first.
     fn apply_empty(&self, at: LogPosition);
-    /// From here on the group consists of these. `stored` is the Raft layer's record of it, to lie in the engine beside the list.
+    /// Replaces the member list. `stored` is Raft's own record of it, saved in the same
+    /// transaction.
     fn apply_membership(&self, at: LogPosition, members: &[GroupMember], stored: Bytes);
-    /// No further entry is at hand: what was put off for the sake of several goes now.
+    /// Called when no further entry is ready, to finish work that was batched across entries.
     fn settle(&self) {}
 }
 
-/// A member as the group's membership has it.
+/// A member as Raft's membership describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
     pub id: u64,
-    /// Empty when an older release wrote the membership: then what the list says stays.
+    /// Empty if an older release wrote the membership. The stored URLs are then kept.
     pub peer_urls: Vec<String>,
     pub is_learner: bool,
 }
@@ -51,12 +53,12 @@ pub struct GroupMember {
 /// The answer to one command, equal on all replicas.
 #[derive(Debug, Clone)]
 pub struct Applied {
-    /// The store's revision after the command: goes into the response header.
+    /// The store's revision after the command, for the response header.
     pub revision: i64,
     pub result: Result<Answer, ApplyError>,
 }
 
-/// What a command answers. Headers are left empty here and filled by `context/header.rs`.
+/// The result of a successful command. `context/propose.rs` fills in the header.
 #[derive(Debug, Clone)]
 pub enum Answer {
     Put(pb::PutResponse),
@@ -72,7 +74,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// For logs, which never hold what the answer holds.
+    /// A name for logs, which must not contain keys' values.
     pub fn kind(&self) -> &'static str {
         match self {
             Answer::Put(_) => "put",
@@ -88,7 +90,7 @@ impl Answer {
     }
 }
 
-/// A refusal that every replica gives alike. `context/status.rs` maps it to etcd's code and text.
+/// A refusal that is the same on every replica. `context/status.rs` maps it to etcd's error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     #[error(transparent)]
@@ -120,16 +122,16 @@ impl From<GrantError> for ApplyError {
     }
 }
 
-/// How carrying out a command can end badly.
+/// The ways in which a command or a read can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Equal on all replicas.
+    /// The same on all replicas, and returned to the client.
     #[error(transparent)]
     Refused(#[from] ApplyError),
-    /// This replica cannot go on.
+    /// Storage failed, and this member must stop.
     #[error(transparent)]
     Fatal(#[from] StorageError),
-    /// Only a read that asked for it ends so.
+    /// A read exceeded the size limit that its caller gave.
     #[error("the answer holds {bytes} bytes")]
     TooLarge { bytes: u64 },
 }
@@ -144,7 +146,7 @@ impl From<ReadError> for Failure {
     }
 }
 
-/// The one implementation of [`Apply`].
+/// Applies commands to the real store.
 #[derive(Debug)]
 pub struct Applier {
     pub store: Arc<Store>,
@@ -162,7 +164,7 @@ impl Apply for Applier {
             Err(Failure::Refused(refusal)) => Err(refusal),
             Err(Failure::Fatal(error)) => crate::fatal::stop_on_damage(&error),
             Err(Failure::TooLarge { .. }) => {
-                unreachable!("what is applied reads without a bound")
+                unreachable!("apply reads without a size limit")
             }
         };
         Applied {
@@ -188,7 +190,7 @@ impl Apply for Applier {
 }
 
 impl Applier {
-    /// First readers, then watchers, and only then (by returning) the writer.
+    /// Makes the transaction visible to readers, then to watchers. Returns the new revision.
     fn publish(&self, txn: WriteTxn<'_>) -> i64 {
         let committed = txn.commit();
         self.hub.notify(&committed);
@@ -232,7 +234,7 @@ impl Applier {
                 Answer::Nothing
             }
             Kind::ClusterVersion(version) => {
-                cluster::stop_if_outgrown(version);
+                cluster::stop_if_too_old(version);
                 cluster::set_version(txn, &self.cluster, version);
                 Answer::Nothing
             }
@@ -241,7 +243,8 @@ impl Applier {
                 Answer::Nothing
             }
             Kind::DowngradeVersionTest => Answer::Nothing,
-            // The decoder lets it through only under that flag. Its content may be secret.
+            // The decoder accepts this only under `--unsafe-ignore-auth`. It may hold a password,
+            // so its content is not logged.
             Kind::Auth => {
                 tracing::warn!("--unsafe-ignore-auth: skipping an auth command in the log");
                 return Err(ApplyError::Unknown("about users or roles".to_owned()).into());
@@ -251,7 +254,7 @@ impl Applier {
     }
 }
 
-/// The header within an answer: the revision alone, as etcd has it inside transactions.
+/// The header of a response nested in a transaction, which in etcd holds only the revision.
 fn header_at(revision: i64) -> pb::ResponseHeader {
     pb::ResponseHeader {
         revision,

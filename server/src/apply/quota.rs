@@ -1,7 +1,7 @@
-//! What a request would cost of the quota, and the alarms' effect on what is applied.
+//! Estimates a request's cost against the quota, and enforces the NOSPACE and CORRUPT alarms.
 //!
-//! The size of the database is this member's own and must not change the replicated state: it is compared in `rpc/quota.rs`
-//! before proposing. Here only the alarm counts, which is replicated.
+//! Database sizes differ between members and must not affect the replicated state, so
+//! `rpc/quota.rs` checks the size before proposing. Apply looks only at the alarms.
 //!
 //! etcd: server/storage/quota.go, server/etcdserver/apply/{capped,corrupt}.go.
 
@@ -20,7 +20,7 @@ pub fn put_cost(request: &pb::PutRequest) -> u64 {
     KEY_OVERHEAD_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// The dearer branch; 0 for a transaction that puts nothing.
+/// The cost of the more expensive branch; 0 for a transaction without puts.
 pub fn txn_cost(request: &pb::TxnRequest) -> u64 {
     ops_cost(&request.success).max(ops_cost(&request.failure))
 }
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_txn_costs_its_dearer_branch_nested_ones_included() {
+    fn a_txn_costs_its_larger_branch_nested_txns_included() {
         let inner = pb::TxnRequest {
             success: vec![put(1000)],
             ..Default::default()

@@ -1,6 +1,7 @@
-//! What a range answers: limit, filters, sorting and counting as etcd has them.
+//! Builds a range response, with etcd's rules for limit, filters, sorting and count.
 //!
-//! `count` is of the whole range, untouched by limit and filters; filters and sorting come before the limit.
+//! `count` covers the whole range, whatever the limit and filters. Filters and sorting are applied
+//! before the limit.
 //!
 //! etcd: server/etcdserver/txn/range.go.
 
@@ -52,7 +53,7 @@ pub fn range(
     range_within(source, request, 0)
 }
 
-/// The same, unless what must be read is larger than `bytes_max`; 0 is no bound.
+/// Like [`range`], but fails with `TooLarge` rather than read more than `bytes_max` (0: no limit).
 pub fn range_within(
     source: &impl Ranged,
     request: &pb::RangeRequest,
@@ -60,7 +61,7 @@ pub fn range_within(
 ) -> Result<pb::RangeResponse, ReadError> {
     let options = RangeOptions {
         revision: request.revision,
-        limit: limit_below(request),
+        limit: store_limit(request),
         count_only: request.count_only,
         // The index holds no values to sort by.
         keys_only: request.keys_only && request.sort_target != SortTarget::Value as i32,
@@ -90,7 +91,7 @@ pub fn range_within(
     })
 }
 
-/// True when keys come as the store has them: ascending.
+/// True when the request wants keys in the store's own order, ascending.
 pub fn is_default_order(request: &pb::RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_target == SortTarget::Key as i32
@@ -104,12 +105,13 @@ pub fn has_revision_filters(request: &pb::RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// The limit the store may apply: one more than asked, to know whether there is more; none when all must be seen first.
-fn limit_below(request: &pb::RangeRequest) -> usize {
+/// The limit to pass to the store: one more than requested, to learn whether there are more keys. 0
+/// when filtering or sorting needs the whole range.
+fn store_limit(request: &pb::RangeRequest) -> usize {
     if request.limit <= 0 || !is_default_order(request) || has_revision_filters(request) {
         return 0;
     }
-    // Sorting by another target with order NONE sorts too, but after the cut: etcd's own behaviour.
+    // With order NONE and a target other than the key, etcd sorts after this cut. So do we.
     usize::try_from(request.limit).map_or(0, |limit| limit.saturating_add(1))
 }
 
@@ -135,8 +137,8 @@ fn filter(kvs: &mut Vec<KeyValue>, request: &pb::RangeRequest) {
 fn sort(kvs: &mut [KeyValue], request: &pb::RangeRequest) {
     let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
     let descend = request.sort_order == SortOrder::Descend as i32;
-    // Equal elements keep the order of their keys, descending too. etcd's sort promises no order for them, but up to twelve
-    // elements it has this one.
+    // Ties stay in ascending key order, also in a descending sort. etcd promises no order for ties,
+    // but has this one for up to twelve elements.
     let by = |kvs: &mut [KeyValue], compare: fn(&KeyValue, &KeyValue) -> Ordering| {
         if descend {
             kvs.sort_by(|a, b| compare(b, a));
@@ -145,7 +147,7 @@ fn sort(kvs: &mut [KeyValue], request: &pb::RangeRequest) {
         }
     };
     match target {
-        // They come ascending, and no two are equal.
+        // The keys arrive in ascending order and are distinct.
         SortTarget::Key if descend => kvs.reverse(),
         SortTarget::Key => {}
         SortTarget::Version => by(kvs, |a, b| a.version.cmp(&b.version)),
@@ -176,7 +178,7 @@ mod tests {
         }
     }
 
-    /// Three keys at revision 9, whatever is asked.
+    /// Answers every range with the same three keys at revision 9.
     struct Three;
 
     impl Ranged for Three {

@@ -1,9 +1,9 @@
-//! Transactions: which branch at each depth, whether it can be carried out, and carrying it out.
+//! Evaluates and applies transactions, nested ones included.
 //!
-//!     compare (state before, every depth)  ->  path of branches  ->  check (state before)  ->  execute
+//!     compare at every depth  ->  path of branches  ->  check  ->  execute
 //!
-//! Promises: all compares and checks see the state before the entry; after them nothing fails, so that a transaction is
-//! whole or absent.
+//! Promises: all compares and checks see the state before the entry. Nothing is refused after them,
+//! so a transaction is applied whole or not at all.
 //!
 //! etcd: server/etcdserver/txn/txn.go.
 
@@ -20,12 +20,12 @@ use pb::response_op::Response;
 use super::{ApplyError, Failure, kv, range};
 use crate::lease::Lessor;
 
-/// True when no branch writes and none is nested: it needs no log entry.
+/// True when both branches hold only ranges, so that the transaction needs no log entry.
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
     ops(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
-/// True when every range is content with what this member has.
+/// True when every operation is a serializable range.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     ops(request)
         .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
@@ -35,7 +35,8 @@ fn ops(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RequestOp> {
     request.success.iter().chain(&request.failure)
 }
 
-/// Answers a read-only transaction on one view; one whose ranges hold more than `bytes_max` together is not answered. 0 is no bound.
+/// Answers a read-only transaction from one view. Fails with `TooLarge` if its ranges together
+/// exceed `bytes_max` (0: no limit).
 pub fn read(
     view: &View,
     request: &pb::TxnRequest,
@@ -49,7 +50,7 @@ pub fn read(
             return Err(ApplyError::Unknown("write in a read-only txn".to_owned()).into());
         };
         check_range(view, range)?;
-        // Each is bounded by what the others left, and at least by a byte, since 0 is no bound.
+        // Each range gets the remaining bytes, but at least one, because 0 means no limit.
         let left = bytes_max
             .saturating_sub(bytes)
             .max(u64::from(bytes_max > 0));
@@ -61,7 +62,7 @@ pub fn read(
         bytes += response.kvs.iter().map(record_bytes).sum::<u64>();
         responses.push(response);
     }
-    // A comparison is a range of the same transaction.
+    // etcd's metrics count each compare as a range.
     let ranges = request.compare.len() + responses.len();
     count(ranges, ranges);
     Ok(pb::TxnResponse {
@@ -80,7 +81,7 @@ fn record_bytes(kv: &KeyValue) -> u64 {
     (kv.key.len() + kv.value.len()) as u64
 }
 
-/// How large the answer is. A range that is read again says it by not answering.
+/// Sums the sizes of the ranges. A read with a limit of one byte fails and reports its size.
 fn whole_size(view: &View, request: &pb::TxnRequest, path: &Path) -> Failure {
     let mut total = 0;
     for op in path.ops(request) {
@@ -117,7 +118,7 @@ pub fn apply(
     Ok(response)
 }
 
-/// As etcd counts: one operation alone is no transaction.
+/// Updates the metrics. As in etcd, a single operation does not count as a transaction.
 fn count(ranges: usize, ops: usize) {
     crate::metrics::RANGES.inc_by(ranges as u64);
     if ops > 1 {
@@ -157,7 +158,7 @@ fn choose(view: &View, request: &pb::TxnRequest) -> Result<Path, ReadError> {
     Ok(path)
 }
 
-/// `deletes`: what was deleted before on this path.
+/// Checks the operations on `path`. `deletes` collects the ranges that earlier operations delete.
 fn check<'a>(
     view: &View,
     lessor: &Lessor,
@@ -171,7 +172,7 @@ fn check<'a>(
             Some(Request::RequestRange(range)) => check_range(view, range)?,
             Some(Request::RequestPut(put)) => {
                 kv::check_put(view, lessor, put)?;
-                // etcd ends here, in the middle of the transaction.
+                // etcd would fail here in the middle of applying; we refuse before any change.
                 let needs_it = put.ignore_value || put.ignore_lease;
                 if needs_it && deletes.iter().any(|span| span.contains(&put.key)) {
                     return Err(ApplyError::KeyNotFound.into());
@@ -236,13 +237,15 @@ fn execute(
     })
 }
 
-/// A compare over a range holds when it holds for every key of it. Over no key at all it is judged on a key that was never
-/// written, save that a comparison of values is false: an absent value cannot be told from an empty one.
+/// A compare over a range holds when it holds for every key. An empty range counts as one key with
+/// zero in every field, except that a value compare is then false: an absent value must not pass
+/// for an empty one.
 ///
-/// A value that cannot be read is an error, never "false": this replica alone would take the other branch.
+/// A value that cannot be read is an error, never "false": this replica alone would take the other
+/// branch.
 fn holds(view: &View, compare: &pb::Compare) -> Result<bool, ReadError> {
     let options = RangeOptions {
-        // All but the value and the lease stand in the index.
+        // The index has every field except the value and the lease.
         keys_only: !matches!(
             CompareTarget::try_from(compare.target),
             Ok(CompareTarget::Value | CompareTarget::Lease)

@@ -1,10 +1,11 @@
-//! Memory for large responses under construction and on their way: many at once wait for each other.
+//! Limits the memory that large responses hold, by making large reads wait for each other.
 //!
-//!     range too large for nothing --> take(bytes) --waits--> read, encode --> body, piece by piece --> given back
+//!     large range --> take(bytes) --> read, encode --> send in chunks --> release
 //!
-//! Promises: what large reads hold, values and encoded bytes together, stays within the budget, save that one alone may be larger than it. A
-//! client that stops taking its response loses it after a while, so that it cannot keep others waiting for ever.
-//! Not here: small responses, which need no permit; streams, which hold a part each; what a write answers.
+//! Promises: the values and encoded bytes of all large reads fit the budget. A read that exceeds
+//! the whole budget runs alone. A client that stops reading loses its response after a minute, so
+//! it cannot block others for ever.
+//! Not here: small responses, streams (each holds one part), and the responses of writes.
 //!
 //! etcd has no such bound.
 
@@ -26,15 +27,15 @@ use crate::clock::Clock;
 
 /// A response up to this size takes no permit.
 pub const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
-/// A response is there twice: as values, and encoded.
+/// A response is in memory twice: as values and as encoded bytes.
 const COPIES: u64 = 2;
 /// How long a read waits for its turn before it is refused.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// A client that takes nothing for so long loses its response.
+/// A client that reads nothing for this long loses its response.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// What is handed to the connection at once.
-const PIECE_BYTES: usize = 256 * 1024;
-/// Permits are counted in these, since one asks for less than 2^32 of them.
+/// The size of the chunks handed to the connection.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Bytes per permit, because a semaphore grants fewer than 2^32 permits at once.
 const UNIT_BYTES: u64 = 4096;
 
 /// The budget of a member. Cheap to clone.
@@ -57,11 +58,11 @@ impl Budget {
         }
     }
 
-    /// Waits for room for a response of so many bytes.
+    /// Waits until the budget has room for a response of this size.
     pub async fn take(&self, response_bytes: u64) -> Result<Share, Status> {
         let units = response_bytes.saturating_mul(COPIES) / UNIT_BYTES;
         let units = u32::try_from(units).unwrap_or(u32::MAX);
-        // One that is larger than everything goes alone.
+        // A response larger than the budget takes all of it.
         let waiting = Arc::clone(&self.units).acquire_many_owned(units.clamp(1, self.units_max));
         match tokio::time::timeout(self.wait_max, waiting).await {
             Ok(Ok(permit)) => Ok(Share(Arc::new(permit))),
@@ -70,11 +71,12 @@ impl Budget {
     }
 }
 
-/// Room in the budget; given back when the last clone goes. Travels from the handler to the body among the response's extensions.
+/// A reservation in the budget, released when its last clone is dropped. It passes from the handler
+/// to the body in the response's extensions.
 #[derive(Clone, Debug)]
 pub struct Share(#[expect(dead_code, reason = "held, not read")] Arc<OwnedSemaphorePermit>);
 
-/// A response's body that holds its share until the client has taken it.
+/// A response body that holds its share until the client has read it.
 #[derive(Debug)]
 pub struct HeldBody {
     held: Arc<Mutex<Held>>,
@@ -87,25 +89,25 @@ struct Held {
     data: Bytes,
     trailers: Option<HeaderMap>,
     share: Option<Share>,
-    last_taken: Instant,
+    last_read: Instant,
     stalled: bool,
 }
 
 impl HeldBody {
     /// Must be called within a runtime.
     pub fn new(source: Body, share: Share) -> Self {
-        Self::with_patience(source, share, STALL_MAX)
+        Self::with_stall_timeout(source, share, STALL_MAX)
     }
 
-    fn with_patience(source: Body, share: Share, stall_max: Duration) -> Self {
+    fn with_stall_timeout(source: Body, share: Share, stall_max: Duration) -> Self {
         let held = Arc::new(Mutex::new(Held {
             data: Bytes::new(),
             trailers: None,
             share: Some(share),
-            last_taken: Clock::default().now(),
+            last_read: Clock::default().now(),
             stalled: false,
         }));
-        tokio::spawn(take_from_the_stalled(Arc::downgrade(&held), stall_max));
+        tokio::spawn(drop_when_stalled(Arc::downgrade(&held), stall_max));
         Self {
             held,
             source: Some(source),
@@ -113,8 +115,8 @@ impl HeldBody {
     }
 }
 
-/// The body is not asked while the client takes nothing, so somebody else has to look.
-async fn take_from_the_stalled(held: std::sync::Weak<Mutex<Held>>, stall_max: Duration) {
+/// Frees the response of a stalled client. This needs a task, because a stalled body is not polled.
+async fn drop_when_stalled(held: std::sync::Weak<Mutex<Held>>, stall_max: Duration) {
     loop {
         tokio::time::sleep(stall_max / 4).await;
         let Some(held) = held.upgrade() else {
@@ -122,10 +124,10 @@ async fn take_from_the_stalled(held: std::sync::Weak<Mutex<Held>>, stall_max: Du
         };
         let mut held = held.lock();
         let now = Clock::default().now();
-        if now.saturating_duration_since(held.last_taken) >= stall_max {
+        if now.saturating_duration_since(held.last_read) >= stall_max {
             tracing::warn!(
                 left_bytes = held.data.len(),
-                "a client does not take its response; dropping it"
+                "client stopped reading a large response; dropping the response"
             );
             held.stalled = true;
             held.data = Bytes::new();
@@ -150,14 +152,14 @@ impl http_body::Body for HeldBody {
                 if held.stalled {
                     this.source = None;
                     return Poll::Ready(Some(Err(Status::cancelled(
-                        "ballast: the response was not taken in time",
+                        "ballast: the client did not read the response in time",
                     ))));
                 }
-                held.last_taken = Clock::default().now();
+                held.last_read = Clock::default().now();
                 if !held.data.is_empty() {
-                    let length = held.data.len().min(PIECE_BYTES);
-                    let piece = held.data.split_to(length);
-                    return Poll::Ready(Some(Ok(Frame::data(piece))));
+                    let length = held.data.len().min(CHUNK_BYTES);
+                    let chunk = held.data.split_to(length);
+                    return Poll::Ready(Some(Ok(Frame::data(chunk))));
                 }
                 if let Some(trailers) = held.trailers.take() {
                     held.share = None;
@@ -217,7 +219,7 @@ mod tests {
     async fn a_body_gives_its_share_back_when_it_was_taken() {
         let budget = Budget::new(1 << 20);
         let share = budget.take(1 << 20).await.unwrap();
-        let bytes = Bytes::from(vec![7; 3 * PIECE_BYTES + 1]);
+        let bytes = Bytes::from(vec![7; 3 * CHUNK_BYTES + 1]);
         let source = Body::new(http_body_util::Full::new(bytes.clone()));
         let mut body = HeldBody::new(source, share);
         let mut taken = Vec::new();
@@ -236,11 +238,11 @@ mod tests {
         let share = budget.take(1 << 20).await.unwrap();
         let source = Body::new(http_body_util::Full::new(Bytes::from(vec![
             7;
-            2 * PIECE_BYTES
+            2 * CHUNK_BYTES
         ])));
-        let mut body = HeldBody::with_patience(source, share, Duration::from_millis(40));
+        let mut body = HeldBody::with_stall_timeout(source, share, Duration::from_millis(40));
         body.frame().await.unwrap().unwrap();
-        // It comes free although nobody touches the body.
+        // The share is released although the body is not polled.
         budget.take(1 << 20).await.unwrap();
         assert!(body.frame().await.unwrap().is_err());
     }

@@ -1,7 +1,7 @@
-//! One gRPC call from its first byte to its answer: counted, timed, and told in the log when it was slow.
+//! Counts and times each gRPC call, and logs the slow ones.
 //!
-//! The call is reachable from the code that handles it by [`with`], as a task-local would be: a handler leaves there what the log should
-//! say of a slow request. Nothing of that is made for a quick one.
+//! A handler reaches its call through [`with`], like a task-local, to attach the details of a slow
+//! request. No details are built for a fast one.
 //!
 //! etcd: newLogUnaryInterceptor in server/etcdserver/api/v3rpc/interceptor.go.
 
@@ -23,19 +23,19 @@ use crate::logging::Limit;
 use crate::metrics::grpc::{CountedBody, Kind, Method, code_in};
 use crate::spans::{CallSpan, Child, Description};
 
-/// Lines about slow requests, so many a second: what slows all requests must not be made worse by telling it of each.
+/// Limits the warnings, so that logging does not make a general slowdown worse.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 20;
 
 static SLOW: Limit<SLOW_LINES_PER_SECOND_MAX> = Limit::new();
 
-/// What the log says of a slow request beside its method. -1 where nobody counted, as etcd has it.
+/// The details logged for a slow request. As in etcd, -1 means not counted.
 #[derive(Clone, Debug)]
 pub struct Stats {
     pub request_count: i64,
     pub request_bytes: i64,
     pub response_count: i64,
     pub response_bytes: i64,
-    /// Without values.
+    /// The request as text, without values.
     pub content: String,
 }
 
@@ -51,7 +51,7 @@ impl Default for Stats {
     }
 }
 
-/// A call under way.
+/// A call in progress.
 #[derive(Debug)]
 pub struct Call {
     method: &'static Method,
@@ -81,7 +81,7 @@ impl Call {
         }
     }
 
-    /// A span below the call's; None when nobody wants it.
+    /// Starts a child span, if the call is being traced.
     pub fn child(&self, describe: impl FnOnce() -> Description) -> Option<Child> {
         self.span.as_ref()?.child(describe)
     }
@@ -90,7 +90,7 @@ impl Call {
         now.saturating_duration_since(self.started) > self.slow_after
     }
 
-    /// Keeps what `stats` says when the call is slow already; otherwise it is not asked.
+    /// Attaches `stats` if the call is already slow; otherwise `stats` is not called.
     pub fn note(&mut self, now: Instant, stats: impl FnOnce() -> Stats) {
         if self.is_slow(now) {
             self.stats = Some(Box::new(stats()));
@@ -105,11 +105,11 @@ impl Call {
             span.end(code);
         }
         if self.method.kind == Kind::Unary && took > self.slow_after {
-            self.tell_slow(now, took);
+            self.log_slow(now, took);
         }
     }
 
-    fn tell_slow(&mut self, now: Instant, took: Duration) {
+    fn log_slow(&mut self, now: Instant, took: Duration) {
         let Some(suppressed) = SLOW.pass(now) else {
             return;
         };
@@ -137,22 +137,22 @@ thread_local! {
     static CURRENT: RefCell<Option<Call>> = const { RefCell::new(None) };
 }
 
-/// Gives the call that is being handled, if this code runs for one.
+/// Runs `use_it` on the current call. `None` outside a handler.
 pub fn with<T>(use_it: impl FnOnce(&mut Call) -> T) -> Option<T> {
     CURRENT.with(|current| current.borrow_mut().as_mut().map(use_it))
 }
 
-/// A span below that of the call that is being handled, if there is one.
+/// Starts a child span of the current call, if it is being traced.
 pub fn child(describe: impl FnOnce() -> Description) -> Option<Child> {
     with(|call| call.child(describe)).flatten()
 }
 
 type Inner = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-/// The handling of a call. Dropped before its end, the client went away.
+/// The future of a call's handler. If it is dropped early, the call counts as cancelled.
 pub struct Handling {
     inner: Inner,
-    /// None when nobody serves the method, and after the end.
+    /// `None` for an unknown method, and after the call has ended.
     call: Option<Call>,
 }
 
@@ -162,7 +162,7 @@ impl Handling {
     }
 }
 
-/// Puts a call into [`CURRENT`] and takes it out again, whatever happens between.
+/// Keeps a call in [`CURRENT`] until dropped, also through a panic.
 struct Entered<'a>(&'a mut Option<Call>);
 
 impl<'a> Entered<'a> {
@@ -193,7 +193,7 @@ impl Future for Handling {
         let Some(mut call) = this.call.take() else {
             return Poll::Ready(Ok(response));
         };
-        // An answer that is a refusal has its code among the headers.
+        // An error response has its status in the headers.
         if let Some(code) = code_in(response.headers()) {
             call.handled(code);
             return Poll::Ready(Ok(response));
@@ -212,8 +212,8 @@ impl Future for Handling {
     }
 }
 
-/// Makes the body of a large response hold its share of the budget. The share stays among the extensions, which go when the headers
-/// are sent, so that a layer that recodes the body can do the same for the new one.
+/// Makes the body of a large response hold its share of the budget. The share also stays in the
+/// extensions until the headers are sent, so a layer that re-encodes the body can call this again.
 pub fn within_budget(response: Response<Body>) -> Response<Body> {
     match response.extensions().get::<Share>().cloned() {
         Some(share) => response.map(|body| Body::new(HeldBody::new(body, share))),
@@ -257,7 +257,7 @@ mod tests {
             Ok(Response::new(Body::empty()))
         });
         let mut handling = Handling::new(inner, Some(call()));
-        // Between two polls the thread serves others.
+        // Between two polls the thread serves other calls.
         let first = futures::poll!(&mut handling);
         assert!(first.is_pending());
         assert!(with(|_| ()).is_none());
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_was_given_up_counts_as_cancelled() {
+    async fn a_dropped_call_counts_as_cancelled() {
         let method = method("etcdserverpb.Maintenance", "MoveLeader").unwrap();
         let cancelled = || {
             let families = crate::metrics::gather_family("grpc_server_handled_total");

@@ -1,4 +1,4 @@
-//! The header of every response: which cluster and member, at which revision and term.
+//! Builds response headers: cluster id, member id, revision and Raft term.
 //!
 //! etcd: server/etcdserver/api/v3rpc/header.go.
 

@@ -10,10 +10,10 @@ use tonic::Status;
 
 use crate::clock::Clock;
 
-/// Requests that read the whole database at the same time: each has a thread, of which everybody's blocking work has only so many.
-const WHOLE_READS_MAX: usize = 8;
-/// Reads of many keys that are under way at once, for each core: more would only share it.
-const WIDE_READS_PER_CORE: usize = 4;
+/// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
+const FULL_SCANS_MAX: usize = 8;
+/// Concurrent large ranges per core. More would only compete for the core.
+const LARGE_RANGES_PER_CORE: usize = 4;
 
 /// Bounds on requests, from the flags.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub struct Limits {
     pub response_memory_bytes: u64,
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
-    /// As Status tells it: a negative quota is told as it was given.
+    /// The quota that Status reports. A negative flag value is reported unchanged.
     pub quota_reported: i64,
     /// How long a request may wait for its answer.
     pub request_timeout: Duration,
@@ -34,7 +34,7 @@ pub struct Limits {
     pub slow_apply: Duration,
 }
 
-/// What the flags say of membership changes.
+/// The rules for membership changes, from the flags.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberRules {
     /// `--strict-reconfig-check`.
@@ -44,13 +44,13 @@ pub struct MemberRules {
     pub clock: Clock,
 }
 
-/// Hands out the right to read the whole database; others wait, and a client that goes away waits no more.
+/// Limits concurrent scans of the whole database. A cancelled request leaves the queue.
 #[derive(Clone, Debug)]
 pub struct FullScanLimit(Arc<Semaphore>);
 
 impl Default for FullScanLimit {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(WHOLE_READS_MAX)))
+        Self(Arc::new(Semaphore::new(FULL_SCANS_MAX)))
     }
 }
 
@@ -61,15 +61,15 @@ impl FullScanLimit {
     }
 }
 
-/// Whose turn it is to read many keys. A read that has begun goes to its end whatever its client does meanwhile, so those beyond a
-/// few wait here, and what is given up while it waits is never begun.
+/// Limits concurrent large ranges. A running read cannot be cancelled, so the others queue here,
+/// where a cancelled request costs nothing.
 #[derive(Debug)]
 pub struct LargeRangeLimit(Semaphore);
 
 impl Default for LargeRangeLimit {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self(Semaphore::new(cores * WIDE_READS_PER_CORE))
+        Self(Semaphore::new(cores * LARGE_RANGES_PER_CORE))
     }
 }
 

@@ -1,4 +1,4 @@
-//! What every service and job shares: the parts of the member, and the ways to propose and to read.
+//! Gives services and jobs the parts of the member, and the common ways to propose and to read.
 
 pub mod budget;
 pub mod call;
@@ -29,7 +29,7 @@ use crate::watch::Hub;
 pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
 pub use request_ids::RequestIds;
 
-/// What the services share.
+/// The state that all services and jobs share.
 #[derive(Debug)]
 pub struct Context {
     pub store: Arc<Store>,
@@ -85,7 +85,8 @@ impl Context {
         })
     }
 
-    /// This member leads, a majority says so, and everything that was acknowledged is applied here. `NotLeader` when it does not.
+    /// Confirms with a quorum that this member leads, and waits until it has applied every
+    /// acknowledged write. Fails with `NotLeader` on a follower.
     pub async fn confirm_leads(&self) -> Result<(), Status> {
         if !self.raft.is_leader() {
             return Err(Error::NotLeader.into());

@@ -127,7 +127,7 @@ impl Context {
     }
 }
 
-/// What the log says of a slow proposal: etcd's counts and sizes.
+/// The counts and sizes that are logged for a slow proposal, as in etcd.
 fn proposal_stats(
     request: &pb::InternalRaftRequest,
     request_bytes: usize,

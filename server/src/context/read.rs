@@ -18,19 +18,19 @@ use crate::context::{Context, status};
 use crate::metrics::{self, RANGES, timed};
 use crate::{loggable, spans};
 
-/// A range that may touch more keys than this leaves the worker to a thread of its own.
+/// A range that may return more keys counts as large, and runs as blocking work.
 const INLINE_KEYS_MAX: i64 = 256;
 
-/// A response, and its share of the budget for large ones.
+/// A response, with its share of the memory budget if it is large.
 type Answered<T> = Result<(T, Option<Share>), Status>;
 
 impl Context {
-    /// A range after the barrier it asks for. Also what the health checks ask.
+    /// Serves a range, behind the read barrier unless it is serializable.
     pub async fn range(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
         let started = Clock::default().now();
         let _span = call::child(|| spans::range(request));
         let answered = self.range_after_barrier(request).await;
-        self.note_read(Op::Range, started, answered.is_ok(), || {
+        self.record_read(Op::Range, started, answered.is_ok(), || {
             let mut stats = Stats {
                 request_count: 0,
                 request_bytes: request.encoded_len() as i64,
@@ -61,11 +61,11 @@ impl Context {
             }
             answer
         };
-        // One value is no larger than a request.
+        // A single value needs no budget: it is no larger than the request that wrote it.
         let many = !request.range_end.is_empty() && !request.count_only;
         let bytes_max = if many { SMALL_RESPONSE_BYTES } else { 0 };
-        let mut answer = if is_wide(request) {
-            let _turn = self.large_ranges.acquire().await?;
+        let mut answer = if is_large(request) {
+            let _permit = self.large_ranges.acquire().await?;
             tokio::task::block_in_place(|| read(bytes_max))
         } else {
             read(bytes_max)
@@ -73,7 +73,7 @@ impl Context {
         let mut share = None;
         if let Err(ReadError::TooLarge { bytes }) = answer {
             share = Some(self.budget.take(bytes).await?);
-            let _turn = self.large_ranges.acquire().await?;
+            let _permit = self.large_ranges.acquire().await?;
             answer = tokio::task::block_in_place(|| read(0));
         }
         let mut response = answer.map_err(status::from_read)?;
@@ -90,7 +90,7 @@ impl Context {
         let started = Clock::default().now();
         let _span = call::child(|| spans::txn(request, true));
         let answered = self.read_txn_after_barrier(request).await;
-        self.note_read(Op::ReadonlyTxn, started, answered.is_ok(), || {
+        self.record_read(Op::ReadonlyTxn, started, answered.is_ok(), || {
             let mut stats = Stats {
                 request_count: 0,
                 request_bytes: request.encoded_len() as i64,
@@ -119,24 +119,25 @@ impl Context {
             response.header = Some(self.headers.at(view.revision()));
             Ok(response)
         };
-        let turn = if reads_widely(request) {
+        let permit = if has_large_range(request) {
             Some(self.large_ranges.acquire().await?)
         } else {
             None
         };
         let mut answer = tokio::task::block_in_place(|| read(SMALL_RESPONSE_BYTES));
-        drop(turn);
+        drop(permit);
         let mut share = None;
         if let Err(Failure::TooLarge { bytes }) = answer {
             share = Some(self.budget.take(bytes).await?);
-            let _turn = self.large_ranges.acquire().await?;
+            let _permit = self.large_ranges.acquire().await?;
             answer = tokio::task::block_in_place(|| read(0));
         }
         Ok((answer.map_err(status::from_failure)?, share))
     }
 
-    /// Notes a read that was answered: how long it took, and when it was slow what it asked and got.
-    fn note_read(
+    /// Records a read's duration. `describe` is called only if the read was slow enough to be
+    /// logged.
+    fn record_read(
         &self,
         op: Op,
         started: Instant,
@@ -170,15 +171,15 @@ impl Context {
     }
 }
 
-fn is_wide(request: &pb::RangeRequest) -> bool {
+fn is_large(request: &pb::RangeRequest) -> bool {
     !request.range_end.is_empty()
         && !request.count_only
         && (request.limit <= 0 || request.limit > INLINE_KEYS_MAX)
 }
 
-fn reads_widely(request: &pb::TxnRequest) -> bool {
+fn has_large_range(request: &pb::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.any(|op| {
-        matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if is_wide(range))
+        matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if is_large(range))
     })
 }

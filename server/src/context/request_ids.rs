@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ballast_api::etcdserverpb as pb;
 
-/// Ids of requests, unique in the cluster: member, a random beginning, counter. etcd begins with the time; but a clock that was set back would
-/// give out ids anew that stand in the log already, and who waits for such a one would be answered for another.
+/// Request ids that are unique in the cluster: 16 bits of the member id, then a counter with a
+/// random start. etcd starts from the time, but a clock that is set back would reuse ids, and a
+/// reused id would give a waiting request another request's answer.
 #[derive(Debug)]
 pub struct RequestIds(AtomicU64);
 
@@ -36,7 +37,7 @@ mod tests {
         let (first, second) = (RequestIds::new(0x1_0007), RequestIds::new(0x1_0007));
         let (a, b) = (first.next(), second.next());
         assert_eq!((a >> 48, b >> 48), (7, 7));
-        // Neither reaches the other's within any number of requests that a run has.
+        // The two counters start far apart.
         assert!(a.abs_diff(b) > 1 << 20, "{a:x} {b:x}");
         assert_eq!(first.next(), a + 1);
     }

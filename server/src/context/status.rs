@@ -1,4 +1,4 @@
-//! Our errors as etcd's codes and texts. The only place that builds a `Status` from them.
+//! Converts the errors of Raft, apply and storage to etcd's gRPC codes and texts.
 //!
 //! etcd: server/etcdserver/api/v3rpc/util.go.
 
@@ -13,18 +13,18 @@ pub fn from_propose(error: ProposeError) -> Status {
     match error {
         ProposeError::NoLeader => Error::NoLeader.into(),
         ProposeError::Timeout => Error::Timeout.into(),
-        // Go's own error, which etcd passes on as it is.
+        // etcd passes Go's context error through unchanged.
         ProposeError::NeverProposed => Status::deadline_exceeded(error.to_string()),
         ProposeError::LeaderFailed => Error::TimeoutDueToLeaderFail.into(),
         ProposeError::ConnectionLost => Error::TimeoutDueToConnectionLost.into(),
         ProposeError::Overloaded => Error::RequestTooManyRequests.into(),
-        // Of etcd's texts the one that says what to look after. Nothing raises the alarm: once there is space, writes go on.
+        // The closest of etcd's errors. No alarm is raised: writes resume once the disk has space.
         ProposeError::NoSpace => Error::NoSpace.into(),
         ProposeError::Stopping => Error::Stopped.into(),
     }
 }
 
-/// The time is over of a request that only the leader can answer (etcd: waitLeader).
+/// The error for a request that timed out waiting for the leader (etcd: waitLeader).
 pub fn waited_for_leader(raft: &RaftNode) -> Status {
     match raft.status().leader {
         0 => Error::NoLeader.into(),
@@ -52,7 +52,7 @@ pub fn from_mvcc(error: MvccError) -> Status {
     }
 }
 
-/// A read that the disk failed stops the node: it never becomes an answer.
+/// Converts a read error. A storage failure stops the member instead of reaching the client.
 pub fn from_read(error: ReadError) -> Status {
     match error {
         ReadError::Mvcc(error) => from_mvcc(error),

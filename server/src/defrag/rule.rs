@@ -1,28 +1,28 @@
-//! The rule of `--auto-defrag`, and the pauses between two runs. Pure.
+//! Evaluates the rule of `--auto-defrag` and the backoff between runs. Pure.
 
 use std::time::{Duration, Instant};
 
 use crate::config::AutoDefrag;
 
-/// A database that grows back at once, or a disk without room, is tried less and less often, down to this.
+/// The longest backoff, reached when the database keeps growing back or the disk stays full.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Whether a file of `allocated` bytes that could have `expected` is worth rewriting.
+/// True when a file of `allocated` bytes that would shrink to `expected` is worth rewriting.
 pub(super) fn holds(rule: AutoDefrag, allocated: u64, expected: u64) -> bool {
     let free = u128::from(allocated.saturating_sub(expected));
     allocated >= rule.size_min_bytes
         && free * 100 >= u128::from(allocated) * u128::from(rule.free_min_percent)
 }
 
-/// The time from the end of one run to the next. It doubles when the rule holds again soon after, and after failures.
+/// The minimum time between runs. It doubles when a run, failed or not, soon needs another.
 #[derive(Debug)]
-pub(super) struct Pause {
+pub(super) struct Backoff {
     interval: Duration,
     current: Duration,
     last_end: Option<Instant>,
 }
 
-impl Pause {
+impl Backoff {
     pub(super) fn new(interval: Duration) -> Self {
         Self {
             interval,
@@ -35,7 +35,7 @@ impl Pause {
         self.last_end.is_none_or(|end| now - end >= self.current)
     }
 
-    /// A run began and ended.
+    /// Records a run, and starts the pause that follows it.
     pub(super) fn begin(&mut self, began: Instant, end: Instant) {
         let soon = self
             .last_end
@@ -69,7 +69,7 @@ mod tests {
             (100 * MIB, 0, true),
             (100 * MIB, 50 * MIB, true),
             (100 * MIB, 50 * MIB + 1, false),
-            // More live than allocated: what is on its way to the file counts already.
+            // Live bytes can exceed the file size, because they include pending writes.
             (100 * MIB, 120 * MIB, false),
             (u64::MAX, u64::MAX / 3, true),
         ] {
@@ -85,27 +85,27 @@ mod tests {
     fn a_store_that_grows_back_at_once_is_left_alone_longer_and_longer() {
         let start = Clock::default().now();
         let at = |minutes: u64| start + Duration::from_secs(60 * minutes);
-        let mut pause = Pause::new(Duration::from_secs(600));
-        assert!(pause.is_over(at(0)));
-        pause.begin(at(0), at(1));
-        assert!(!pause.is_over(at(10)) && pause.is_over(at(11)));
+        let mut backoff = Backoff::new(Duration::from_secs(600));
+        assert!(backoff.is_over(at(0)));
+        backoff.begin(at(0), at(1));
+        assert!(!backoff.is_over(at(10)) && backoff.is_over(at(11)));
         // (due at, the pause that follows), in minutes
         for (now, after) in [(11, 20), (31, 40), (71, 80)] {
             assert!(
-                !pause.is_over(at(now - 1)) && pause.is_over(at(now)),
+                !backoff.is_over(at(now - 1)) && backoff.is_over(at(now)),
                 "{now}"
             );
-            pause.begin(at(now), at(now));
-            assert_eq!(pause.current, Duration::from_secs(60 * after), "{now}");
+            backoff.begin(at(now), at(now));
+            assert_eq!(backoff.current, Duration::from_secs(60 * after), "{now}");
         }
-        // A long quiet time, and the pause is the short one again.
-        pause.begin(at(1000), at(1000));
-        assert_eq!(pause.current, Duration::from_secs(600));
+        // A long quiet time resets the backoff.
+        backoff.begin(at(1000), at(1000));
+        assert_eq!(backoff.current, Duration::from_secs(600));
         let mut now = 1000;
         for _ in 0..20 {
-            now += pause.current.as_secs() / 60;
-            pause.begin(at(now), at(now));
+            now += backoff.current.as_secs() / 60;
+            backoff.begin(at(now), at(now));
         }
-        assert_eq!(pause.current, PAUSE_MAX);
+        assert_eq!(backoff.current, PAUSE_MAX);
     }
 }

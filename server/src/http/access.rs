@@ -8,7 +8,8 @@ use tonic::body::Body;
 use super::{Http, Reply, text};
 
 impl Http {
-    /// Lets `answer` reply on a client URL: without TLS only under known host names, and with the headers of CORS.
+    /// Refuses a plain-text request for an unknown host; otherwise runs `answer` and adds CORS
+    /// headers.
     pub async fn guard<B, F: Future<Output = Reply>>(
         &self,
         request: Request<B>,
@@ -45,7 +46,7 @@ impl Http {
         reply
     }
 
-    /// What is told to a browser about the page that asks.
+    /// The value of Access-Control-Allow-Origin. `None` if the request's origin is not allowed.
     pub fn allowed_origin<B>(&self, request: &Request<B>) -> Option<header::HeaderValue> {
         if self.access.allows_origin("*") {
             return Some(header::HeaderValue::from_static("*"));
@@ -57,12 +58,12 @@ impl Http {
     }
 }
 
-/// The name under which this server is asked, without a port and a v6 address's brackets.
+/// The requested host name, without the port and without the brackets of an IPv6 address.
 fn host_name<B>(request: &Request<B>) -> String {
     let header = request.headers().get(header::HOST);
     let host = match header.and_then(|host| host.to_str().ok()) {
         Some(host) => host,
-        // HTTP/2 names it in the request itself.
+        // HTTP/2 carries the host in `:authority`.
         None => request.uri().authority().map_or("", |host| host.as_str()),
     };
     let name = match host.rsplit_once(':') {
@@ -74,7 +75,7 @@ fn host_name<B>(request: &Request<B>) -> String {
         .to_owned()
 }
 
-/// How to be let in, for people.
+/// The response body that explains how to allow a host.
 fn unknown_host(host: &str) -> String {
     format!(
         "\nThis server received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of the following options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname you want to use to the whitelist in settings.\n  - e.g. --host-whitelist {host:?}\n\nThis requirement has been added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"

@@ -11,7 +11,7 @@ use http::StatusCode;
 use super::{Http, Reply, not_found, text};
 use crate::metrics;
 
-/// Each check of /livez and /readyz, in the order in which they are told.
+/// The checks of /livez and /readyz, in the order in which they are reported.
 pub(super) const LIVEZ: [Check; 1] = [Check::SerializableRead];
 
 pub(super) const READYZ: [Check; 5] = [
@@ -43,7 +43,7 @@ impl Check {
     }
 }
 
-/// The query parameters that any endpoint knows.
+/// The query parameters of the health endpoints.
 #[derive(Debug, Default)]
 pub(super) struct Query {
     excluded: Vec<String>,
@@ -106,7 +106,7 @@ impl Http {
         }
     }
 
-    /// Empty when all is well.
+    /// The reason why /health fails, or an empty string.
     async fn unhealthy(&self, query: &Query) -> String {
         for alarm in self.context.alarms.get(pb::AlarmType::None as i32) {
             let name =
@@ -140,7 +140,7 @@ impl Http {
     }
 
     async fn run(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {
-        let mut told = String::new();
+        let mut report = String::new();
         let mut all_ok = true;
         let fault = self.context.raft.disk_fault();
         let disk = fault.map_or(Ok(()), |fault| Err(fault.to_string()));
@@ -165,20 +165,20 @@ impl Http {
             metrics::count_health_check(kind, name, outcome.is_ok());
             // Writing to a string cannot fail.
             let _ = match &outcome {
-                Ok(()) => writeln!(told, "[+]{name} ok"),
-                Err(why) => writeln!(told, "[-]{name} failed: {why}"),
+                Ok(()) => writeln!(report, "[+]{name} ok"),
+                Err(why) => writeln!(report, "[-]{name} failed: {why}"),
             };
             all_ok &= outcome.is_ok();
         }
         if !all_ok {
-            tracing::error!(path = kind, reason = %told, "Health check error");
-            return text(StatusCode::SERVICE_UNAVAILABLE, format!("{told}\n"));
+            tracing::error!(path = kind, reason = %report, "Health check error");
+            return text(StatusCode::SERVICE_UNAVAILABLE, format!("{report}\n"));
         }
         if !query.verbose {
-            told.clear();
+            report.clear();
         }
-        told.push_str("ok\n");
-        text(StatusCode::OK, told)
+        report.push_str("ok\n");
+        text(StatusCode::OK, report)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::metrics::{self, FD_LIMIT, FD_USED, add, gauges_of, peer};
 
 static STATE: LazyLock<State> = LazyLock::new(State::new);
 
-/// What is read off the state at each scrape.
+/// The gauges that are set from the member's state at each scrape.
 struct State {
     has_leader: Gauge,
     is_leader: Gauge,
@@ -85,7 +85,7 @@ impl State {
     }
 }
 
-/// The text of a scrape.
+/// Updates the gauges and returns the body of a scrape.
 pub(super) fn render(context: &Context) -> Vec<u8> {
     let flag = |is: bool| if is { 1.0 } else { 0.0 };
     let raft = context.raft.status();

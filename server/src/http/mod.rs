@@ -29,18 +29,18 @@ pub enum Endpoints {
     Client,
     /// `--listen-metrics-urls`: metrics and health.
     Metrics,
-    /// `--listen-peer-urls`: who is in the cluster, and which version runs.
+    /// `--listen-peer-urls`: the member list and the version.
     Peer,
 }
 
-/// Bytes of a request for another level of the log.
+/// The largest body of a request that sets the log level.
 const LEVEL_BYTES_MAX: usize = 1024;
 
 /// The HTTP endpoints.
 #[derive(Debug)]
 pub struct Http {
     context: Arc<Context>,
-    /// How long a health check waits for its read: a request's own timeout.
+    /// How long a health check waits for its read: the normal request timeout.
     request_timeout: Duration,
     access: HttpAccess,
 }
@@ -56,7 +56,7 @@ impl Http {
         }
     }
 
-    /// Answers with the endpoints there are.
+    /// Answers a request, or 404 if its path is not among `endpoints`.
     pub async fn serve<B>(&self, request: Request<B>, endpoints: Endpoints) -> Reply {
         let path = request.uri().path();
         let query = Query::of(request.uri().query().unwrap_or_default());
@@ -114,7 +114,7 @@ impl Http {
         }
     }
 
-    /// The members in the form in which etcd's peers tell them to each other.
+    /// The member list, in the JSON form that etcd's peers exchange.
     fn members(&self) -> Reply {
         let cluster = &self.context.cluster;
         let members: Vec<PeerMember> = cluster
@@ -132,8 +132,8 @@ impl Http {
         reply
     }
 
-    /// What only operators may ask, and all the rest. The level of the log is read by GET and set by PUT, in the form that
-    /// etcd's logging library has for it: `{"level":"debug"}`.
+    /// Answers on a metrics URL, the only place that has `/debug/log-level`. GET reads the level
+    /// and PUT sets it, in zap's form: `{"level":"debug"}`.
     pub async fn answer_operator<B>(&self, request: Request<B>) -> Reply
     where
         B: http_body::Body<Data = Bytes> + Send,
@@ -154,10 +154,7 @@ impl Http {
                 return json(StatusCode::BAD_REQUEST, format!("{why}\n"));
             };
             logging::set_level(level);
-            tracing::info!(
-                level = logging::level_name(level),
-                "the log's level was set"
-            );
+            tracing::info!(level = logging::level_name(level), "log level changed");
         } else if request.method() != Method::GET {
             return text(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -187,7 +184,7 @@ impl Http {
     }
 }
 
-/// A member as `/members` tells it.
+/// One member in the response of `/members`.
 #[derive(Debug, serde::Serialize)]
 struct PeerMember {
     id: u64,

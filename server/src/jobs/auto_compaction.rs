@@ -1,8 +1,10 @@
-//! Compaction without anyone asking: by time or by count of revisions, on the leader only.
+//! Compacts history on the leader, as `--auto-compaction-mode` and its retention ask.
 //!
-//! By time, with a period P and a step of min(P, 1 h) / 10: each step the current revision is noted. For the first P nothing is
-//! compacted; then, every min(P, 1 h), to the revision of P ago. What fails is tried again a step later.
-//! By count: every five minutes, to that many revisions ago.
+//! Periodic, with retention P: the current revision is sampled at every step of min(P, 1 h) / 10.
+//! After the first P, and then every min(P, 1 h), history is compacted to the revision of P ago. A
+//! failed compaction is retried at the next step.
+//!
+//! By revision: every five minutes, history is compacted to that many revisions ago.
 //!
 //! etcd: server/etcdserver/api/v3compactor.
 
@@ -18,51 +20,51 @@ use crate::clock::Clock;
 use crate::config::AutoCompaction;
 use crate::context::Context;
 
-/// How often the revision rule looks.
+/// The interval between compactions in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_mins(5);
-/// Steps of the time rule in a period, or in an hour of a longer one.
+/// Samples per period, or per hour if the period is longer.
 const STEPS: u32 = 10;
 /// A longer period is still compacted this often.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
 
-/// Follows the rule until `stop`.
+/// Compacts by `rule` until `stop` is cancelled.
 pub async fn run(context: Arc<Context>, rule: AutoCompaction, stop: CancellationToken) {
     let clock = Clock::default();
-    let Some(mut follower) = Follower::new(rule, clock.now()) else {
+    let Some(mut schedule) = Schedule::new(rule, clock.now()) else {
         return;
     };
     loop {
-        follower.note(context.store.view().revision());
+        schedule.sample(context.store.view().revision());
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(follower.step()) => {}
+            () = tokio::time::sleep(schedule.step()) => {}
         }
-        // A member that does not lead goes on noting revisions: it may lead next time.
+        // A follower keeps sampling revisions, because it may become the leader.
         if !context.raft.is_leader() {
             continue;
         }
-        let Some(revision) = follower.due(clock.now(), context.store.view().revision()) else {
+        let Some(revision) = schedule.due(clock.now(), context.store.view().revision()) else {
             continue;
         };
-        let kind = follower.kind();
+        let kind = schedule.kind();
         tracing::info!(revision, "starting auto {kind} compaction");
         let started = clock.now();
         match compact(&context, revision).await {
             Ok(()) => {
                 let now = clock.now();
                 tracing::info!(revision, took = ?(now - started), "completed auto {kind} compaction");
-                follower.done(now, revision);
+                schedule.done(now, revision);
             }
             Err(why) => {
-                tracing::warn!(revision, retry_interval = ?follower.step(), error = %why, "failed auto {kind} compaction");
+                tracing::warn!(revision, retry_interval = ?schedule.step(), error = %why, "failed auto {kind} compaction");
             }
         }
     }
 }
 
-/// Which revision a rule lets go of, and when. Pure: time and revisions are told.
+/// Decides when to compact and to which revision. Pure: the caller passes time and revisions in.
 #[derive(Debug)]
-enum Follower {
+enum Schedule {
     Periodic(Periodic),
     Revision { kept: i64, last: i64 },
 }
@@ -70,22 +72,22 @@ enum Follower {
 #[derive(Debug)]
 struct Periodic {
     period: Duration,
-    /// Revisions noted at each step, the oldest first: it is that of one period ago.
-    noted: VecDeque<i64>,
+    /// The revision at each step, oldest first. The first is that of one period ago.
+    samples: VecDeque<i64>,
     last: i64,
     last_success: Instant,
-    /// What must have passed since: the period at first, then the interval.
+    /// The time from `last_success` to the next compaction: the period at first, then the interval.
     wait: Duration,
 }
 
-impl Follower {
+impl Schedule {
     fn new(rule: AutoCompaction, now: Instant) -> Option<Self> {
         match rule {
             AutoCompaction::Off => None,
             AutoCompaction::Revision(kept) => Some(Self::Revision { kept, last: 0 }),
             AutoCompaction::Periodic(period) => Some(Self::Periodic(Periodic {
                 period,
-                noted: VecDeque::new(),
+                samples: VecDeque::new(),
                 last: 0,
                 last_success: now,
                 wait: period,
@@ -100,7 +102,7 @@ impl Follower {
         }
     }
 
-    /// The time between two looks.
+    /// The time between two samples.
     fn step(&self) -> Duration {
         match self {
             Self::Periodic(periodic) => periodic.interval() / STEPS,
@@ -108,17 +110,17 @@ impl Follower {
         }
     }
 
-    /// Before each step.
-    fn note(&mut self, revision: i64) {
+    /// Records the current revision. Called before each step.
+    fn sample(&mut self, revision: i64) {
         if let Self::Periodic(periodic) = self {
-            periodic.noted.push_back(revision);
-            if periodic.noted.len() > periodic.kept() {
-                periodic.noted.pop_front();
+            periodic.samples.push_back(revision);
+            if periodic.samples.len() > periodic.kept() {
+                periodic.samples.pop_front();
             }
         }
     }
 
-    /// After each step: what to compact to.
+    /// The revision to compact to, if a compaction is due. Called after each step.
     fn due(&mut self, now: Instant, revision: i64) -> Option<i64> {
         match self {
             Self::Revision { kept, last } => {
@@ -126,7 +128,7 @@ impl Follower {
                 (target > 0 && target != *last).then_some(target)
             }
             Self::Periodic(periodic) => {
-                let target = *periodic.noted.front()?;
+                let target = *periodic.samples.front()?;
                 if now - periodic.last_success < periodic.wait || target == periodic.last {
                     return None;
                 }
@@ -174,7 +176,7 @@ async fn compact(context: &Context, revision: i64) -> Result<(), String> {
         .await
         .map_err(|error| error.to_string())?;
     match applied.result {
-        // Somebody else compacted further.
+        // A client has already compacted further.
         Ok(_) | Err(ApplyError::Mvcc(ballast_storage::MvccError::Compacted { .. })) => Ok(()),
         Err(error) => Err(error.to_string()),
     }
@@ -184,24 +186,23 @@ async fn compact(context: &Context, revision: i64) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    /// Lets `steps` steps pass, the revision being the step's number plus one; each compaction succeeds unless told. Gives
-    /// (step, revision) of each.
+    /// Runs `steps` steps with one new revision each. Returns (step, revision) of every attempt.
     fn run(
         rule: AutoCompaction,
         steps: i64,
         mut succeeds: impl FnMut(i64) -> bool,
     ) -> Vec<(i64, i64)> {
         let start = Clock::default().now();
-        let mut follower = Follower::new(rule, start).unwrap();
+        let mut schedule = Schedule::new(rule, start).unwrap();
         let mut now = start;
         let mut seen = Vec::new();
         for step in 1..=steps {
-            follower.note(step);
-            now += follower.step();
-            if let Some(revision) = follower.due(now, step) {
+            schedule.sample(step);
+            now += schedule.step();
+            if let Some(revision) = schedule.due(now, step) {
                 seen.push((step, revision));
                 if succeeds(step) {
-                    follower.done(now, revision);
+                    schedule.done(now, revision);
                 }
             }
         }
@@ -210,7 +211,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// etcd's TestPeriodicHourly, TestPeriodicMinutes and the like: the first after one period, then one each interval.
+    /// The first compaction comes after one period, the others once per interval, as in etcd.
     #[test]
     fn the_time_rule_compacts_to_a_period_ago() {
         for (period, step, expected) in [
@@ -223,7 +224,7 @@ mod tests {
         ] {
             let rule = AutoCompaction::Periodic(period);
             assert_eq!(
-                Follower::new(rule, Clock::default().now()).unwrap().step(),
+                Schedule::new(rule, Clock::default().now()).unwrap().step(),
                 step
             );
             assert_eq!(run(rule, 30, |_| true), expected, "{period:?}");
@@ -240,13 +241,13 @@ mod tests {
     #[test]
     fn nothing_is_compacted_twice_to_the_same_revision() {
         let start = Clock::default().now();
-        let mut follower = Follower::new(AutoCompaction::Periodic(HOUR), start).unwrap();
+        let mut schedule = Schedule::new(AutoCompaction::Periodic(HOUR), start).unwrap();
         let mut compactions = 0;
         for step in 1..=40 {
-            follower.note(7);
+            schedule.sample(7);
             let now = start + HOUR / 10 * step;
-            if let Some(revision) = follower.due(now, 7) {
-                follower.done(now, revision);
+            if let Some(revision) = schedule.due(now, 7) {
+                schedule.done(now, revision);
                 compactions += 1;
             }
         }
@@ -255,22 +256,22 @@ mod tests {
 
     #[test]
     fn the_revision_rule_keeps_its_count() {
-        let mut follower =
-            Follower::new(AutoCompaction::Revision(100), Clock::default().now()).unwrap();
-        assert_eq!(follower.step(), Duration::from_secs(300));
+        let mut schedule =
+            Schedule::new(AutoCompaction::Revision(100), Clock::default().now()).unwrap();
+        assert_eq!(schedule.step(), Duration::from_secs(300));
         let now = Clock::default().now();
         for (revision, expected) in [
             (50, None),
             (100, None),
             (150, Some(50)),
-            // It failed: the same again, and more.
+            // No success was recorded, so the compaction stays due.
             (150, Some(50)),
             (160, Some(60)),
         ] {
-            assert_eq!(follower.due(now, revision), expected, "{revision}");
+            assert_eq!(schedule.due(now, revision), expected, "{revision}");
         }
-        follower.done(now, 60);
-        assert_eq!(follower.due(now, 160), None);
-        assert_eq!(follower.due(now, 161), Some(61));
+        schedule.done(now, 60);
+        assert_eq!(schedule.due(now, 160), None);
+        assert_eq!(schedule.due(now, 161), Some(61));
     }
 }

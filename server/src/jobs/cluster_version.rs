@@ -16,15 +16,16 @@ use crate::context::Context;
 use crate::peer::Purpose;
 use crate::version::{Version, is_downgrade};
 
-/// Between two looks at the members (etcd's monitorVersionInterval); shorter while the cluster's version is not this member's.
+/// The interval between checks (etcd's monitorVersionInterval). The short one applies while the
+/// cluster version differs from this member's.
 const INTERVAL: Duration = Duration::from_secs(4);
 const INTERVAL_SHORT: Duration = Duration::from_millis(500);
-/// What one member may take to say which version it runs.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Of a cluster of which not all members are known (etcd's MinClusterVersion).
+/// How long a member may take to report its version.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The cluster version until every member has reported its own (etcd's MinClusterVersion).
 const UNKNOWN: Version = Version { major: 3, minor: 0 };
 
-/// What the cluster's version becomes; None when it stays. `lowest` of all members, None when one does not say.
+/// The next cluster version, or `None` to keep it. `lowest` is `None` if a member did not answer.
 fn decide(
     cluster: Option<Version>,
     lowest: Option<Version>,
@@ -41,7 +42,7 @@ fn decide(
     (cluster.major == lowest.major && cluster < lowest).then_some(lowest)
 }
 
-/// On the leader, until `stop`: raises the cluster's version, and ends downgrades that are done. `check_downgrades` of 0 never ends one.
+/// Runs while this member leads, until `stop`. If `check_downgrades` is 0, downgrades never finish.
 pub async fn run(context: Arc<Context>, check_downgrades: Duration, stop: CancellationToken) {
     let mut since_check = Duration::ZERO;
     let mut changes = context.raft.changes();
@@ -80,7 +81,7 @@ pub async fn run(context: Arc<Context>, check_downgrades: Duration, stop: Cancel
     }
 }
 
-/// Of all members; None for one that does not say.
+/// The version of each member; `None` for a member that does not answer.
 async fn ask_all(context: &Context) -> Vec<Option<Version>> {
     let members = context.cluster.members();
     let asked = members.iter().map(|member| async {
@@ -89,7 +90,7 @@ async fn ask_all(context: &Context) -> Vec<Option<Version>> {
         }
         let mut client = context.raft.peers().client(member.id, Purpose::Forward)?;
         let asked = client.versions(peerpb::VersionsRequest {});
-        let answer = tokio::time::timeout(ANSWER_MAX, asked).await.ok()?;
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await.ok()?;
         let version = Version::parse(&answer.ok()?.into_inner().server)?;
         if version > Version::own() {
             tracing::warn!(
@@ -146,7 +147,7 @@ async fn end_downgrade(context: &Context, versions: &[Option<Version>]) {
     }
 }
 
-/// Proposes a downgrade to `target`, or its end.
+/// Proposes a downgrade to `target`, or cancels the downgrade for `None`.
 pub async fn set_downgrade(
     context: &Context,
     target: Option<Version>,
@@ -173,18 +174,18 @@ mod tests {
     #[test]
     fn the_oldest_member_decides_and_a_downgrade_lowers_by_one() {
         for (cluster, lowest, target, expected) in [
-            // A new cluster, before and after all are known.
+            // A new cluster, before and after every member has answered.
             ("", "", "", "3.0"),
             ("", "3.7.3", "", "3.7"),
             ("3.0.0", "3.7.3", "", "3.7"),
             ("3.6.0", "", "", ""),
             ("3.6.0", "3.6.9", "", ""),
             ("3.6.0", "3.7.0", "", "3.7"),
-            // Never down by itself, and not over a major version.
+            // The version never drops without a downgrade, and never crosses a major version.
             ("3.7.0", "3.6.0", "", ""),
             ("3.7.0", "4.0.0", "", ""),
             ("3.7.0", "3.7.3", "3.6.0", "3.6"),
-            // Done, or not possible any more.
+            // The downgrade is finished, or is not possible.
             ("3.6.0", "3.6.9", "3.6.0", ""),
             ("3.7.0", "3.8.0", "3.6.0", ""),
             ("3.7.0", "3.7.0", "3.5.0", ""),

@@ -1,13 +1,13 @@
-//! HashKV compared among the members: before one serves, at intervals, and for each compaction.
+//! Compares HashKV among the members and raises the CORRUPT alarm on a mismatch.
 //!
-//!     at the start     a member whose data most others contradict does not start (gate InitialCorruptCheck)
-//!     at intervals     the leader asks all for the hash at its revision (--corrupt-check-time)
-//!     at compactions   the leader compares what each compaction left (gate CompactHashCheck, --compact-hash-check-time)
+//! - At start (gate InitialCorruptCheck): a member that the others contradict does not start.
+//! - Periodically (`--corrupt-check-time`): the leader compares hashes at its current revision.
+//! - After compactions (gate CompactHashCheck): the leader compares each compaction's hash.
 //!
-//! Promises: who is wrong is decided by a majority of all members; without one the alarm names nobody (member 0). Hashes are compared only at the
-//! same revision and the same compact revision. etcd's check at intervals takes the leader's word, and its check at the start refuses on any
-//! difference, also that of another member.
-//! Not here: what the alarm forbids (`apply/quota.rs`), how a member is rebuilt (`cli/rebuild.rs`).
+//! Promises: a majority of all members decides which member is corrupt; without a majority the
+//! alarm names member 0. Hashes are compared only at equal revision and compact revision. etcd
+//! differs: its periodic check trusts the leader, and its initial check refuses on any mismatch.
+//! Not here: what the alarm forbids (`apply/quota.rs`), and the repair (`cli/rebuild.rs`).
 //!
 //! etcd: server/etcdserver/corrupt.go.
 
@@ -24,7 +24,7 @@ use crate::config::options::CorruptionChecks;
 use crate::context::Context;
 use crate::peer::{Peers, Purpose};
 
-/// What a member answered; the error as it is told.
+/// One member's hash, or the reason why it gave none.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub member_id: u64,
@@ -36,32 +36,33 @@ pub struct Answer {
 pub struct PeerHash {
     pub hash: u32,
     pub compact_revision: i64,
-    /// Where the member is.
+    /// The member's latest revision.
     pub current_revision: i64,
 }
 
-/// Who is wrong.
+/// The result of comparing hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Nobody who answered.
-    Alike,
-    Wrong(Vec<u64>),
+    /// All members that answered agree.
+    Equal,
+    Corrupt(Vec<u64>),
     /// No hash has a majority.
     Undecided,
 }
 
-/// Decides among `hashes`, all of one revision and compact revision, in a cluster of so many members.
-fn judge(hashes: &[(u64, u32)], members: usize) -> Verdict {
+/// Finds the members that differ from the majority of a cluster of size `members`. All `hashes`
+/// must have the same revision and compact revision.
+fn compare_hashes(hashes: &[(u64, u32)], members: usize) -> Verdict {
     let votes = |of: u32| hashes.iter().filter(|(_, hash)| *hash == of).count();
     if hashes.iter().all(|(_, hash)| *hash == hashes[0].1) {
-        return Verdict::Alike;
+        return Verdict::Equal;
     }
     let right = hashes
         .iter()
         .find(|(_, hash)| votes(*hash) > members / 2)
         .map(|(_, hash)| *hash);
     match right {
-        Some(right) => Verdict::Wrong(
+        Some(right) => Verdict::Corrupt(
             hashes
                 .iter()
                 .filter(|(_, hash)| *hash != right)
@@ -73,16 +74,16 @@ fn judge(hashes: &[(u64, u32)], members: usize) -> Verdict {
 }
 
 /// Asks the members for their hash at a revision, all at once.
-pub async fn ask(peers: &Peers, ids: &[u64], revision: i64, patience: Duration) -> Vec<Answer> {
+pub async fn ask(peers: &Peers, ids: &[u64], revision: i64, timeout: Duration) -> Vec<Answer> {
     let asked = ids.iter().map(|&member_id| async move {
         let hash = match peers.client(member_id, Purpose::Forward) {
-            None => Err("nobody said where it is".to_owned()),
+            None => Err("no peer URL is known for the member".to_owned()),
             Some(mut client) => {
                 let asked = client.hash_kv(pb::HashKvRequest { revision });
-                match tokio::time::timeout(patience, asked).await {
+                match tokio::time::timeout(timeout, asked).await {
                     Ok(Ok(answer)) => Ok(peer_hash(answer.into_inner())),
                     Ok(Err(status)) => Err(status.message().to_owned()),
-                    Err(_) => Err("it does not answer in time".to_owned()),
+                    Err(_) => Err("request timed out".to_owned()),
                 }
             }
         };
@@ -107,7 +108,7 @@ fn peer_hash(answer: pb::HashKvResponse) -> PeerHash {
     }
 }
 
-/// How many have what the member of this id has, itself counted.
+/// Counts the members, `id` included, that have the same hash as member `id`.
 pub fn agreeing_with(id: u64, answers: &[Answer]) -> usize {
     let of = |answer: &Answer| {
         let hash = answer.hash.as_ref().ok()?;
@@ -123,7 +124,7 @@ pub fn agreeing_with(id: u64, answers: &[Answer]) -> usize {
     }
 }
 
-/// Those that can be compared with `own`, and it.
+/// Returns `own` and the answers that have the same compact revision.
 fn comparable(own_id: u64, own: &HashKv, answers: &[Answer]) -> Vec<(u64, u32)> {
     let mut hashes = vec![(own_id, own.hash)];
     for answer in answers {
@@ -135,7 +136,7 @@ fn comparable(own_id: u64, own: &HashKv, answers: &[Answer]) -> Vec<(u64, u32)> 
                 peer_id = %format!("{:x}", answer.member_id),
                 compact_revision = hash.compact_revision,
                 local_compact_revision = own.compact_revision,
-                "skipped peer's hash: its compact revision is another"
+                "skipped peer's hash; its compact revision differs"
             ),
             Err(_) => {}
         }
@@ -143,23 +144,23 @@ fn comparable(own_id: u64, own: &HashKv, answers: &[Answer]) -> Vec<(u64, u32)> 
     hashes
 }
 
-/// Refuses, with the reason, a start with data that the others contradict. Whoever does not answer says nothing.
+/// Refuses to start with data that the other members contradict. Unreachable members do not count.
 pub async fn check_at_start(
     own_id: u64,
     store: &Arc<Store>,
     peers: &Peers,
     ids: &[u64],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
     tracing::info!(
         local_member_id = %format!("{own_id:x}"),
-        timeout = ?patience,
+        timeout = ?timeout,
         "starting initial corruption check"
     );
     let own = hash(store, 0)
         .await
         .map_err(|error| format!("{own_id:x} failed to fetch hash ({error})"))?;
-    let answers = ask(peers, ids, own.hash_revision, patience).await;
+    let answers = ask(peers, ids, own.hash_revision, timeout).await;
     let hashes = comparable(own_id, &own, &answers);
     let mismatches = hashes.iter().filter(|(_, hash)| *hash != own.hash);
     for (id, hash) in mismatches {
@@ -172,8 +173,8 @@ pub async fn check_at_start(
             "found different hash values from remote peer"
         );
     }
-    match judge(&hashes, ids.len() + 1) {
-        Verdict::Alike => {
+    match compare_hashes(&hashes, ids.len() + 1) {
+        Verdict::Equal => {
             tracing::info!(
                 local_member_id = %format!("{own_id:x}"),
                 compared_with = hashes.len() - 1,
@@ -181,10 +182,10 @@ pub async fn check_at_start(
             );
             Ok(())
         }
-        Verdict::Wrong(wrong) if !wrong.contains(&own_id) => {
+        Verdict::Corrupt(wrong) if !wrong.contains(&own_id) => {
             tracing::warn!(
                 peer_ids = %ids_text(&wrong),
-                "most members agree with this one: it starts, and the others named here are wrong"
+                "hash mismatch with a minority of peers; starting, run `ballast rebuild` on them"
             );
             Ok(())
         }
@@ -194,7 +195,7 @@ pub async fn check_at_start(
     }
 }
 
-/// On the leader, until `stop`.
+/// Runs the periodic and the compaction checks while this member leads, until `stop`.
 pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: CancellationToken) {
     if let Some(interval) = checks.every {
         tracing::info!(
@@ -207,7 +208,7 @@ pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: Cancella
     let mut periodic = ticks(checks.every);
     let mut compactions = ticks(checks.compactions_every);
     loop {
-        let of_compaction = tokio::select! {
+        let compaction_due = tokio::select! {
             () = stop.cancelled() => return,
             () = tick(&mut periodic) => false,
             () = tick(&mut compactions) => true,
@@ -215,7 +216,7 @@ pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: Cancella
         if !context.raft.is_leader() {
             continue;
         }
-        if of_compaction {
+        if compaction_due {
             checked = check_compactions(&context, checks.patience, checked).await;
         } else if let Err(why) = check_now(&context, checks.patience).await {
             tracing::warn!(error = %why, "failed to check hash KV");
@@ -240,13 +241,13 @@ async fn tick(ticks: &mut Option<tokio::time::Interval>) {
     }
 }
 
-/// All members at the leader's revision.
-async fn check_now(context: &Context, patience: Duration) -> Result<(), String> {
+/// Compares the hashes of all members at the leader's current revision.
+async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
     let own_id = context.cluster.member_id;
     let own = hash(&context.store, 0).await.map_err(|e| e.to_string())?;
     let ids = other_ids(context);
-    let answers = ask(context.raft.peers(), &ids, own.hash_revision, patience).await;
-    // What the others had applied when they answered is applied here too from now on.
+    let answers = ask(context.raft.peers(), &ids, own.hash_revision, timeout).await;
+    // After the barrier, this member has applied everything that the peers had when they answered.
     let barrier = context.raft.read_barrier().await;
     barrier.map_err(|error| error.to_string())?;
     let now = hash(&context.store, 0).await.map_err(|e| e.to_string())?;
@@ -260,7 +261,7 @@ async fn check_now(context: &Context, patience: Duration) -> Result<(), String> 
     }
     for answer in &answers {
         let Ok(hash) = &answer.hash else { continue };
-        // A member cannot have more than the leader.
+        // A follower cannot be ahead of the leader.
         if hash.current_revision > now.current_revision
             || hash.compact_revision > now.compact_revision
         {
@@ -276,7 +277,7 @@ async fn check_now(context: &Context, patience: Duration) -> Result<(), String> 
         }
     }
     let hashes = comparable(own_id, &own, &answers);
-    sentence(context, &hashes, ids.len() + 1, &own).await;
+    raise_alarms(context, &hashes, ids.len() + 1, &own).await;
     tracing::info!(
         number_of_peers_checked = hashes.len() - 1,
         "finished peer corruption check"
@@ -284,16 +285,17 @@ async fn check_now(context: &Context, patience: Duration) -> Result<(), String> 
     Ok(())
 }
 
-/// The hashes of compactions after `checked`, the newest first, until all members were compared; gives the newest that was.
-async fn check_compactions(context: &Context, patience: Duration, checked: i64) -> i64 {
+/// Compares the hashes of compactions after revision `checked`, newest first, until all members
+/// agree on one. Returns the newest revision that is now checked.
+async fn check_compactions(context: &Context, timeout: Duration, checked: i64) -> i64 {
     let own_id = context.cluster.member_id;
     let ids = other_ids(context);
     let left = context.store.compaction_hashes();
     let unchecked = left.iter().filter(|hash| hash.hash_revision > checked);
     for own in unchecked {
-        let answers = ask(context.raft.peers(), &ids, own.hash_revision, patience).await;
+        let answers = ask(context.raft.peers(), &ids, own.hash_revision, timeout).await;
         let hashes = comparable(own_id, own, &answers);
-        if sentence(context, &hashes, ids.len() + 1, own).await {
+        if raise_alarms(context, &hashes, ids.len() + 1, own).await {
             return checked;
         }
         if hashes.len() == ids.len() + 1 {
@@ -315,18 +317,24 @@ async fn check_compactions(context: &Context, patience: Duration, checked: i64) 
     checked
 }
 
-/// Raises the alarm where it is due. True when somebody is wrong.
-async fn sentence(context: &Context, hashes: &[(u64, u32)], members: usize, own: &HashKv) -> bool {
-    // Who is known to be wrong says nothing about the others, above all not while one of these is away.
+/// Raises the alarm for each member that differs. Returns true on a mismatch.
+async fn raise_alarms(
+    context: &Context,
+    hashes: &[(u64, u32)],
+    members: usize,
+    own: &HashKv,
+) -> bool {
+    // Leave out members that already have the alarm: their hash could outvote a healthy one while
+    // another member is unreachable.
     let known = context.alarms.get(pb::AlarmType::Corrupt as i32);
-    let unknown: Vec<(u64, u32)> = hashes
+    let trusted: Vec<(u64, u32)> = hashes
         .iter()
         .filter(|(id, _)| known.iter().all(|alarm| alarm.member_id != *id))
         .copied()
         .collect();
-    let wrong = match judge(&unknown, members) {
-        Verdict::Alike => return false,
-        Verdict::Wrong(wrong) => wrong,
+    let wrong = match compare_hashes(&trusted, members) {
+        Verdict::Equal => return false,
+        Verdict::Corrupt(wrong) => wrong,
         Verdict::Undecided => vec![0],
     };
     tracing::error!(
@@ -359,7 +367,7 @@ async fn raise(context: &Context, member_id: u64) {
         ..Default::default()
     };
     if let Err(error) = context.raft.propose(request).await {
-        tracing::warn!(%error, "cannot raise the alarm CORRUPT yet");
+        tracing::warn!(%error, "failed to raise CORRUPT alarm; the next check will retry");
     }
 }
 
@@ -380,7 +388,7 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
     match hashed {
         Ok(Err(ReadError::Storage(error))) => crate::fatal::stop_on_damage(&error),
         Ok(hashed) => hashed,
-        // Only a panic ends it otherwise.
+        // The task fails only by panicking.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
@@ -390,25 +398,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_of_all_members_says_who_is_wrong() {
+    fn a_majority_of_all_members_decides_which_is_corrupt() {
         for (hashes, members, expected) in [
-            (&[(1, 7)][..], 1, Verdict::Alike),
-            (&[(1, 7), (2, 7)], 3, Verdict::Alike),
-            (&[(1, 7), (2, 7), (3, 8)], 3, Verdict::Wrong(vec![3])),
-            // The leader may be the one.
-            (&[(1, 8), (2, 7), (3, 7)], 3, Verdict::Wrong(vec![1])),
+            (&[(1, 7)][..], 1, Verdict::Equal),
+            (&[(1, 7), (2, 7)], 3, Verdict::Equal),
+            (&[(1, 7), (2, 7), (3, 8)], 3, Verdict::Corrupt(vec![3])),
+            // The leader itself may be corrupt.
+            (&[(1, 8), (2, 7), (3, 7)], 3, Verdict::Corrupt(vec![1])),
             (&[(1, 7), (2, 8)], 2, Verdict::Undecided),
             (&[(1, 7), (2, 8)], 3, Verdict::Undecided),
             (&[(1, 7), (2, 8), (3, 9)], 3, Verdict::Undecided),
             (
                 &[(1, 7), (2, 8), (3, 7), (4, 9), (5, 7)],
                 5,
-                Verdict::Wrong(vec![2, 4]),
+                Verdict::Corrupt(vec![2, 4]),
             ),
             // Two that do not answer could be on either side.
             (&[(1, 7), (2, 8), (3, 7)], 5, Verdict::Undecided),
         ] {
-            assert_eq!(judge(hashes, members), expected, "{hashes:?} of {members}");
+            assert_eq!(
+                compare_hashes(hashes, members),
+                expected,
+                "{hashes:?} of {members}"
+            );
         }
     }
 

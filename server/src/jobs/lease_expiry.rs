@@ -1,7 +1,7 @@
-//! The leader's loops: propose the revocation of leases past their deadline and what remains of long ones, and follow leadership.
+//! On the leader, revokes expired leases and checkpoints the remaining TTL of long ones.
 //!
-//! Promises: nothing is revoked but by the log; at most 1000 proposals a second, 16 in flight. Checkpoints travel up to 1000 in one entry,
-//! one entry after the other.
+//! Promises: a lease is revoked only through the log, at most 1000 a second and 16 at a time.
+//! Checkpoints are proposed one entry at a time, up to 1000 in each.
 //!
 //! etcd: the lessor's runLoop and the server's revokeExpiredLeases.
 
@@ -19,7 +19,7 @@ use crate::raft::RaftNode;
 
 const LOOP_INTERVAL: Duration = Duration::from_millis(500);
 const REVOKES_IN_FLIGHT_MAX: usize = 16;
-/// Checkpoints in one log entry (etcd's).
+/// Checkpoints per log entry, as in etcd.
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
 /// Promotes and demotes the lessor as leadership changes, until `stop`.
@@ -70,13 +70,14 @@ pub async fn revoke_expired(
         if !raft.is_leader() {
             continue;
         }
-        // Taken before the clock is asked: whoever was paused meanwhile proposes as the leader of a term that is over, which is refused.
+        // Read the term before the clock. If this process is paused in between, it proposes in an
+        // old term and is refused.
         let term = raft.status().term;
         for id in lessor.expired(REVOKES_PER_SECOND_MAX / 2) {
             let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else {
                 return;
             };
-            // While others were waited for it may have been given more time.
+            // The lease may have been extended while this loop waited for a permit.
             if !lessor.begin_revoke(id, term) {
                 continue;
             }
@@ -102,7 +103,7 @@ pub async fn revoke_expired(
     }
 }
 
-/// Proposes what remains of long leases while this node leads, until `stop`.
+/// Proposes checkpoints of the remaining TTLs while this member leads, until `stop`.
 pub async fn checkpoint_remaining(
     lessor: Arc<Lessor>,
     raft: Arc<RaftNode>,
@@ -128,7 +129,7 @@ pub async fn checkpoint_remaining(
                 }),
                 ..Default::default()
             };
-            // What is lost here is due again after another interval.
+            // A checkpoint that fails is due again after another interval.
             match raft.propose_as_leader(term, request).await {
                 Ok(_) => tracing::debug!(count, "checkpointed leases"),
                 Err(error) => {

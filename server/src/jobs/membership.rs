@@ -9,10 +9,10 @@ use crate::cluster::Cluster;
 use crate::peer::probe;
 use crate::raft::RaftNode;
 
-/// How long a member that was removed still takes part.
+/// How long a removed member keeps taking part in Raft.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
 
-/// Asks the others whether they are there, until `stop`, or they say that this member is none of them any more.
+/// Probes the peers until `stop`, or until one reports that this member was removed.
 pub async fn probe_peers(raft: Arc<RaftNode>, slow_after: Duration, stop: CancellationToken) {
     tokio::select! {
         () = stop.cancelled() => {}
@@ -20,7 +20,8 @@ pub async fn probe_peers(raft: Arc<RaftNode>, slow_after: Duration, stop: Cancel
     }
 }
 
-/// Keeps the connections to the others in step with the list of members, until `stop`, or this member is none any more.
+/// Updates the peer connections when the member list changes, until `stop` or this member's
+/// removal.
 pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: CancellationToken) {
     let peers = Arc::clone(raft.peers());
     let mut changes = cluster.changes();
@@ -32,7 +33,7 @@ pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: Ca
         }
         peers.retain(&|id| !cluster.is_removed(id));
         if cluster.is_removed(cluster.member_id) {
-            // The others may need this member's word for the change to be known to all of them.
+            // The others may need this member's acknowledgement to commit the removal.
             tokio::time::sleep(REMOVED_LINGER).await;
             return raft.removed();
         }

@@ -1,4 +1,4 @@
-//! What the log and the store say of themselves: times of syncs, writes, commits, compactions, defragmentations.
+//! Times the WAL's writes and syncs, and the store's commits, compactions and defragmentations.
 //!
 //! etcd: server/storage/{wal,backend,mvcc}/metrics.go.
 
@@ -12,9 +12,9 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, exponential_buc
 use crate::clock::Clock;
 use crate::logging::Limit;
 
-/// A sync that takes longer is told (etcd's warnSyncDuration).
+/// A slower sync is logged (etcd's warnSyncDuration).
 const SLOW_SYNC: Duration = Duration::from_secs(1);
-/// Of the same complaint so many a second: a bad disk must not fill itself with its own log.
+/// Limits the warnings, so that they do not add to the load of a slow disk.
 const SLOW_SYNC_LINES_PER_SECOND_MAX: u32 = 5;
 
 macro_rules! histograms {
@@ -84,7 +84,7 @@ fn milliseconds(took: Duration, histogram: &Histogram) {
     histogram.observe(took.as_secs_f64() * 1e3);
 }
 
-/// Times the log's writes and syncs, and complains of slow ones.
+/// Times the WAL's writes and syncs, and logs slow syncs.
 #[derive(Debug, Default)]
 pub struct WalMetrics {
     clock: Clock,
@@ -116,7 +116,7 @@ impl WalObserver for WalMetrics {
     }
 }
 
-/// Takes what the store's threads tell.
+/// Records the timings that the store's threads report.
 #[derive(Debug, Default)]
 pub struct StoreMetrics {
     clock: Clock,

@@ -1,7 +1,7 @@
-//! Calls by method: started, handled by code, messages both ways, and with `--metrics=extensive` how long they took.
+//! Counts gRPC calls and messages by method, and with `--metrics=extensive` times them.
 //!
-//! Every series of a known method exists from the start, as in etcd, and is looked up once: a call costs a few additions.
-//! Methods nobody serves are not counted, so that a client cannot make series.
+//! As in etcd, every series of a known method exists from the start. Each is looked up once, so a
+//! call costs a few additions. Unknown methods are not counted, so a client cannot create series.
 //!
 //! etcd: go-grpc-prometheus with etcdserver/api/v3rpc/grpc.go.
 
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use crate::net::grpc_frames::FrameFollower;
 
-/// The form of a call.
+/// The streaming type of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Unary,
@@ -63,7 +63,7 @@ const HANDLING_BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-/// Services and their methods; what is not unary stands in [`STREAMS`].
+/// Services and their methods. A method is unary unless it is listed in [`STREAMS`].
 const SERVICES: [(&str, &[&str]); 7] = [
     (
         "etcdserverpb.KV",
@@ -207,7 +207,7 @@ impl Families {
 
     fn method(&self, service: &'static str, name: &'static str) -> Method {
         let kind = match STREAMS.iter().find(|(stream, _)| *stream == name) {
-            // The health check's stream goes one way.
+            // The health service's Watch streams only from the server.
             Some(_) if service == "grpc.health.v1.Health" => Kind::ServerStream,
             Some((_, kind)) => *kind,
             None => Kind::Unary,
@@ -246,13 +246,13 @@ static METHODS: LazyLock<Vec<Vec<Method>>> = LazyLock::new(|| {
         .collect()
 });
 
-/// None when nobody serves it.
+/// Looks up a method. `None` if the server does not have it.
 pub fn method(service: &str, name: &str) -> Option<&'static Method> {
     let at = SERVICES.iter().position(|(known, _)| *known == service)?;
     METHODS[at].iter().find(|method| method.name == name)
 }
 
-/// The page `/debug/requests`: for each method that was called, how many calls are open and how the others ended.
+/// The page `/debug/requests`: for each method in use, its active calls and its status codes.
 pub fn summary() -> String {
     let mut page = String::from("gRPC calls since the start, by method\n");
     for method in METHODS
@@ -271,7 +271,7 @@ pub fn summary() -> String {
     page
 }
 
-/// Makes all series; with `extensive` also how long calls take.
+/// Creates all series; with `extensive`, the latency histograms too.
 pub(super) fn start(extensive: bool) {
     LazyLock::force(&METHODS);
     LazyLock::force(&RECEIVED_BYTES);
@@ -288,7 +288,7 @@ pub(super) fn start(extensive: bool) {
     super::add(family.clone());
     for method in METHODS.iter().flatten() {
         let labels = [method.kind.name(), method.service, method.name];
-        // A second start in one process (tests) keeps the first one's.
+        // When tests start several members in one process, the first histogram stays.
         let _ = method.handling.set(family.with_label_values(&labels));
     }
 }
@@ -306,18 +306,18 @@ static SENT_BYTES: LazyLock<IntCounter> = LazyLock::new(|| {
     )
 });
 
-/// Takes over what the codec counted.
+/// Adds the bytes that the codec has encoded since the last scrape.
 pub(super) fn collect_sent_bytes() {
     static TAKEN: std::sync::Mutex<u64> = std::sync::Mutex::new(0);
     let total = ballast_api::codec::ENCODED_BYTES.load(std::sync::atomic::Ordering::Relaxed);
-    // Nothing panics while it is held.
+    // The lock cannot be poisoned: nothing below panics.
     if let Ok(mut taken) = TAKEN.lock() {
         SENT_BYTES.inc_by(total - *taken);
         *taken = total;
     }
 }
 
-/// The code of a call that answered with headers alone; None when a body follows.
+/// The gRPC status in these headers or trailers, if there is one.
 pub fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers
         .get("grpc-status")
@@ -329,7 +329,7 @@ pub struct CountedBody<E: FnMut(Code) + Unpin> {
     inner: Body,
     method: &'static Method,
     follower: FrameFollower,
-    /// The watch service makes its frames itself; those of the others are counted by the codec.
+    /// True for Watch, which encodes its own frames. The codec counts the bytes of other services.
     counts_bytes: bool,
     end: Option<E>,
 }
@@ -396,7 +396,7 @@ impl<E: FnMut(Code) + Unpin> http_body::Body for CountedBody<E> {
 }
 
 impl<E: FnMut(Code) + Unpin> Drop for CountedBody<E> {
-    /// The client went away.
+    /// A body that is dropped before its end was cancelled by the client.
     fn drop(&mut self) {
         self.ended(Code::Cancelled);
     }

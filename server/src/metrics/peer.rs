@@ -1,4 +1,4 @@
-//! Of the other members: whether they are reached, and how long they take.
+//! Counts traffic, round trips, failures and snapshot transfers for each peer.
 //!
 //! etcd: server/etcdserver/api/rafthttp/metrics.go.
 
@@ -92,16 +92,16 @@ static ROUND_TRIPS: LazyLock<HistogramVec> = LazyLock::new(|| {
     )
 });
 
-/// What is counted of a snapshot in one direction.
+/// The series of snapshot transfers in one direction.
 struct Snapshots {
-    under_way: IntGaugeVec,
+    in_flight: IntGaugeVec,
     done: IntCounterVec,
     failed: IntCounterVec,
     took: HistogramVec,
 }
 
 static SNAPSHOTS_SENT: LazyLock<Snapshots> = LazyLock::new(|| Snapshots {
-    under_way: gauges_of(
+    in_flight: gauges_of(
         "etcd_network_snapshot_send_inflights_total",
         "Total number of inflight snapshot sends",
         &["To"],
@@ -125,7 +125,7 @@ static SNAPSHOTS_SENT: LazyLock<Snapshots> = LazyLock::new(|| Snapshots {
     ),
 });
 static SNAPSHOTS_RECEIVED: LazyLock<Snapshots> = LazyLock::new(|| Snapshots {
-    under_way: gauges_of(
+    in_flight: gauges_of(
         "etcd_network_snapshot_receive_inflights_total",
         "Total number of inflight snapshot receives",
         &["From"],
@@ -149,7 +149,7 @@ static SNAPSHOTS_RECEIVED: LazyLock<Snapshots> = LazyLock::new(|| Snapshots {
     ),
 });
 
-/// Counts one snapshot: as failed, unless it is said to be done.
+/// Tracks one snapshot transfer. It counts as failed unless [`Self::done`] is called.
 pub struct SnapshotTimer {
     counted: &'static Snapshots,
     peer: String,
@@ -167,7 +167,7 @@ impl SnapshotTimer {
     }
 
     fn new(counted: &'static Snapshots, peer: &str) -> Self {
-        counted.under_way.with_label_values(&[peer]).inc();
+        counted.in_flight.with_label_values(&[peer]).inc();
         Self {
             counted,
             peer: peer.to_owned(),
@@ -189,14 +189,14 @@ impl SnapshotTimer {
 impl Drop for SnapshotTimer {
     fn drop(&mut self) {
         let peer = self.peer.as_str();
-        self.counted.under_way.with_label_values(&[peer]).dec();
+        self.counted.in_flight.with_label_values(&[peer]).dec();
         if !self.done {
             self.counted.failed.with_label_values(&[peer]).inc();
         }
     }
 }
 
-/// One peer's figures, looked up once.
+/// One peer's series, looked up once.
 #[derive(Debug)]
 pub struct PeerMetrics {
     active: IntGauge,
@@ -248,7 +248,7 @@ impl PeerMetrics {
     }
 }
 
-/// Who is in the cluster, this member too, and who was; as etcd tells it.
+/// Sets `etcd_network_known_peers`: 1 for each member, this one included, and 0 for removed ones.
 pub fn set_members(local: u64, members: &[u64], removed: &[u64]) {
     let local = format!("{local:x}");
     for (ids, known) in [(members, 1), (removed, 0)] {

@@ -1,4 +1,4 @@
-//! How long requests and applies take, by kind and outcome; series are made when first needed and looked up once.
+//! Times requests and applies by kind and outcome. Each series is created on first use.
 //!
 //! etcd: server/etcdserver/metrics.go, server/etcdserver/txn/metrics.go.
 
@@ -14,7 +14,7 @@ const OPS: usize = Op::Unknown as usize + 1;
 /// A histogram for each kind and outcome.
 struct ByOp {
     family: HistogramVec,
-    /// Failed, succeeded.
+    /// Indexed by kind, then by success.
     slots: [[OnceLock<Histogram>; 2]; OPS],
     labels: fn(&HistogramVec, Op, bool) -> Histogram,
 }
@@ -87,17 +87,17 @@ static RANGES: LazyLock<ByOp> = LazyLock::new(|| {
     )
 });
 
-/// From the check of a request to its answer.
+/// Records the time from a request's validation to its result.
 pub fn requested(op: Op, success: bool, took: Duration) {
     REQUESTS.observe(op, success, took);
 }
 
-/// One command's effect on the state.
+/// Records the time that applying one command took.
 pub fn applied(op: Op, success: bool, took: Duration) {
     APPLIES.observe(op, success, took);
 }
 
-/// A range alone, without the barrier before it.
+/// Records the time of a range, without its read barrier.
 pub fn ranged(success: bool, took: Duration) {
     RANGES.observe(Op::Range, success, took);
 }

@@ -14,13 +14,13 @@ use crate::rpc::peer::PeerMux;
 use crate::serve::{Connections, Listener, Routes, Served};
 use crate::tls::{Tls, TlsError};
 
-/// Between pings of connections that peers made.
+/// The interval between pings on connections from peers.
 const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn serve_peers(
         &self,
-        security: &Securities,
+        security: &TlsSides,
         config: &Config,
     ) -> Result<Arc<Http>, StartError> {
         let http = Arc::new(Http::new(
@@ -56,8 +56,8 @@ impl Node {
     pub(super) fn serve(
         &self,
         listeners: Listeners,
-        room: &ConnectionLimit,
-        security: &Securities,
+        connection_limit: &ConnectionLimit,
+        security: &TlsSides,
         config: &Config,
         http: &Arc<Http>,
     ) {
@@ -83,29 +83,29 @@ impl Node {
                 served,
                 security.of(&urls, traffic),
                 settings,
-                room.clone(),
+                connection_limit.clone(),
                 self.serving.tasks.clone(),
                 self.serving.stop.clone(),
             );
             self.serving.tasks.spawn(serving);
             for url in urls {
-                traffic.tell(&url, split);
+                traffic.log(&url, split);
             }
         }
     }
 }
 
-/// What goes through a listener.
+/// The kind of traffic that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Traffic {
-    /// And HTTP, unless that has listeners of its own.
+    /// gRPC, and HTTP too unless `--listen-client-http-urls` is set.
     Grpc,
     Http(Endpoints),
 }
 
 impl Traffic {
-    /// Tells the log what is served where; `split` when HTTP has listeners of its own.
-    fn tell(self, url: &Url, split: bool) {
+    /// Logs what `url` serves. `split` is true when HTTP has listeners of its own.
+    fn log(self, url: &Url, split: bool) {
         let traffic = match self {
             Traffic::Grpc if split => "grpc",
             Traffic::Grpc => "grpc+http",
@@ -127,13 +127,13 @@ impl Traffic {
     }
 }
 
-/// TLS of clients and of peers.
-pub(super) struct Securities {
+/// The TLS settings for clients and for peers.
+pub(super) struct TlsSides {
     client: Arc<Tls>,
     pub(super) peer: Arc<Tls>,
 }
 
-impl Securities {
+impl TlsSides {
     pub(super) fn load(config: &Config) -> Result<Self, TlsError> {
         let hosts = |lists: &[&[Url]]| -> Vec<String> {
             let urls = lists.iter().flat_map(|list| list.iter());
@@ -149,7 +149,7 @@ impl Securities {
         })
     }
 
-    /// What the URLs of one listener ask for.
+    /// Chooses plain, TLS or both for a listener, by the schemes of its URLs.
     fn of(&self, urls: &[Url], traffic: Traffic) -> Security {
         let tls = match traffic {
             Traffic::Http(Endpoints::Peer) => &self.peer,
@@ -164,20 +164,21 @@ impl Securities {
     }
 }
 
-/// An open listener, and the URLs it is for: two when one address is given with and without TLS.
+/// An open listener and its URLs. There are two if one address is given with and without TLS.
 struct Bound {
     listener: Listener,
     urls: Vec<Url>,
     traffic: Traffic,
 }
 
-/// Bound before anything else: an address in use must not cost a start.
+/// The client and metrics listeners. They are bound first, so that an address in use fails fast.
 pub(super) struct Listeners(Vec<Bound>);
 
 impl Listeners {
     pub(super) fn bind(config: &Config) -> Result<Self, StartError> {
         let mut bound: Vec<Bound> = Vec::new();
-        // For now only to know that they are free: whoever asks for this member is to be refused, not left waiting, until it answers.
+        // Only check that the peer addresses are free. Until this member can answer, peers should
+        // be refused rather than left waiting.
         for url in &config.listen_peer_urls {
             Self::bind_one(url, config)?;
         }
@@ -210,7 +211,7 @@ impl Listeners {
         Ok(Self(bound))
     }
 
-    /// Those for metrics and health alone, and those for clients.
+    /// Separates the metrics listeners from the client listeners.
     pub(super) fn split(self) -> (Self, Self) {
         let is_metrics = |bound: &Bound| bound.traffic == Traffic::Http(Endpoints::Metrics);
         let (metrics, clients) = self.0.into_iter().partition(is_metrics);
@@ -227,7 +228,7 @@ impl Listeners {
 
 /// True for one address with and without TLS. The same URL twice is still an address in use.
 fn same_address(one: &Url, other: &Url) -> bool {
-    // A port of 0 is a new one each time.
+    // Port 0 picks a different port each time.
     let named = |url: &Url| match url.endpoint() {
         Ok(Endpoint::Tcp { port: 0, .. }) | Err(_) => None,
         Ok(endpoint) => Some(endpoint),

@@ -10,8 +10,8 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::metrics;
 
-/// The engine's own page cache; current values have a cache of their own. Half of it is for pages not yet written: a batch of the committer's
-/// fits (its `BATCH_BYTES_MAX`).
+/// The engine's page cache; current values have a separate cache. Half of it is for dirty pages,
+/// enough for one batch of the committer (`BATCH_BYTES_MAX`).
 const ENGINE_CACHE_BYTES: u64 = 16 * 1024 * 1024;
 
 pub(crate) async fn open_store(
@@ -42,7 +42,7 @@ pub(crate) async fn open_store(
     Ok(store)
 }
 
-/// `--bootstrap-defrag-threshold-megabytes`: nobody is served yet.
+/// Applies `--bootstrap-defrag-threshold-megabytes`, before any client is served.
 fn defragment_first(store: &Store, freed_min: u64) -> Result<(), StorageError> {
     let sizes = store.sizes();
     let free = sizes.allocated.saturating_sub(sizes.in_use);
@@ -57,7 +57,7 @@ fn defragment_first(store: &Store, freed_min: u64) -> Result<(), StorageError> {
     }
     let report = match store.defragment(Pace::Urgent) {
         Err(error @ StorageError::NoRoom { .. }) => {
-            // It changed nothing, and a member that serves is better than none.
+            // The database is unchanged, so the member can still start.
             tracing::warn!(error = %error, "failed to defragment");
             return Ok(());
         }

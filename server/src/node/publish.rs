@@ -13,11 +13,12 @@ use crate::net::url::Url;
 use crate::raft::ProposeError;
 use crate::version::Version;
 
-/// Between attempts to publish this member's name.
+/// The delay between attempts while there is no leader.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// Tells the cluster this member's name and client URLs, and the version, where they are not known yet.
+    /// Publishes this member's name and client URLs if they changed. A single member also sets the
+    /// first cluster version.
     pub(super) async fn publish(&self, config: &Config) -> Result<(), StartError> {
         self.context.raft.wait_for_first_entry().await;
         let cluster = &self.context.cluster;
@@ -43,7 +44,7 @@ impl Node {
                 "published local member to cluster through raft"
             );
         }
-        // Of several members the leader decides, once it has asked them.
+        // With several members, the leader sets the version after asking each of them.
         if cluster.version().is_none() && cluster.members().len() == 1 {
             self.wait_for_leader().await?;
             cluster_version::set(&self.context, Version::own()).await;
@@ -51,7 +52,8 @@ impl Node {
         self.wait_for_leader().await
     }
 
-    /// A restart may have nothing to tell. It still is ready only once there is a leader, as etcd, which publishes every time.
+    /// Waits for a leader. etcd publishes at every start and so is never ready without one; a
+    /// restart with nothing to publish must behave the same.
     async fn wait_for_leader(&self) -> Result<(), StartError> {
         loop {
             match self.context.raft.read_barrier().await {
@@ -64,7 +66,7 @@ impl Node {
         }
     }
 
-    /// Proposes until there is a leader to take it.
+    /// Retries a proposal until a leader accepts it.
     async fn propose(&self, mut request: pb::InternalRaftRequest) -> Result<(), StartError> {
         loop {
             request.header = Some(self.context.ids.header());

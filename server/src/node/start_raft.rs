@@ -26,13 +26,13 @@ pub(super) async fn start_raft(
     data_dir: &DataDir,
 ) -> Result<Arc<RaftNode>, StartError> {
     let applier = Arc::new(replica.applier());
-    let whose = MemberIdentity {
+    let local = MemberIdentity {
         cluster_id: replica.cluster.cluster_id,
         member_id: replica.cluster.member_id,
     };
     let dial =
         Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
-    let peers = Arc::new(Peers::new(whose, dial, Clock::default()));
+    let peers = Arc::new(Peers::new(local, dial, Clock::default()));
     for member in identity.known.iter().chain(&replica.cluster.members()) {
         peers.set(member.id, &member.peer_ur_ls);
     }

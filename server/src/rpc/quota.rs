@@ -22,7 +22,7 @@ pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {
     let allocated = || context.store.sizes().allocated;
     let has_room = || allocated() + cost < quota;
     if has_room() {
-        context.defragmenter.look_at_quota(allocated(), quota);
+        context.defragmenter.wake_if_near_quota(allocated(), quota);
         return Ok(());
     }
     if !context.alarms.no_space() {

@@ -242,7 +242,7 @@ async fn a_leader_that_stops_is_gone_at_once() {
     let stopped = &cluster.members[leader];
     stopped.logged("\"stopped\"").await;
     let log = stopped.log();
-    assert!(!log.contains("did not end by themselves"), "{log}");
+    assert!(!log.contains("did not drain in time"), "{log}");
     cluster.members.remove(leader);
     cluster.members[0].put_eventually("k", "w").await;
 }
