@@ -78,6 +78,22 @@ impl Proposal for pb::CompactionRequest {
     }
 }
 
+/// Counts a proposal in `etcd_server_proposals_pending` until it ends or its client disconnects.
+struct PendingProposal;
+
+impl PendingProposal {
+    fn count() -> Self {
+        PROPOSALS_PENDING.inc();
+        Self
+    }
+}
+
+impl Drop for PendingProposal {
+    fn drop(&mut self) {
+        PROPOSALS_PENDING.dec();
+    }
+}
+
 impl Context {
     /// Replicates a request, and returns its response once this member has applied it.
     pub async fn propose<P: Proposal>(&self, request: P) -> Result<P::Response, Status> {
@@ -108,9 +124,9 @@ impl Context {
         let clock = Clock::default();
         let started = clock.now();
         let _span = call::child(|| spans::proposal(&request));
-        PROPOSALS_PENDING.inc();
+        let pending = PendingProposal::count();
         let outcome = self.raft.propose(Arc::clone(&request)).await;
-        PROPOSALS_PENDING.dec();
+        drop(pending);
         let now = clock.now();
         metrics::timed::requested(Kind::of(&request).op(), outcome.is_ok(), now - started);
         call::with(|call| {
