@@ -46,8 +46,9 @@ impl Replica {
             decode::<leasepb::Lease>(&store, Table::Lease)?,
             store.leased_keys(),
         );
-        let alarms = Alarms::default();
-        alarms.load(&store.table(Table::Alarm)?);
+        let table = Table::Alarm;
+        let alarms = Alarms::load(&store.table(table)?)
+            .map_err(|error| LoadError::Unreadable { table, error })?;
         let cluster = Cluster::new(identity.cluster_id, identity.member_id);
         let meta_table = store.table(Table::Meta)?;
         let meta_value = |name: &[u8]| {

@@ -23,18 +23,16 @@ pub struct Alarms {
 
 impl Alarms {
     /// Restores the alarms from the keys of [`Table::Alarm`].
-    pub fn load(&self, stored: &[(Bytes, Bytes)]) {
-        let mut raised = self.raised.lock();
-        raised.clear();
+    pub fn load(stored: &[(Bytes, Bytes)]) -> Result<Self, prost::DecodeError> {
+        let mut raised = BTreeSet::new();
         for (key, _) in stored {
-            match pb::AlarmMember::decode(key.clone()) {
-                Ok(alarm) => {
-                    raised.insert((alarm.alarm, alarm.member_id));
-                }
-                Err(error) => tracing::error!(error = %error, "cannot read a stored alarm"),
-            }
+            let alarm = pb::AlarmMember::decode(key.clone())?;
+            raised.insert((alarm.alarm, alarm.member_id));
         }
-        self.refresh(&raised);
+        let alarms = Self::default();
+        alarms.refresh(&raised);
+        *alarms.raised.lock() = raised;
+        Ok(alarms)
     }
 
     pub fn no_space(&self) -> bool {
@@ -100,5 +98,25 @@ impl Alarms {
             .store(has(pb::AlarmType::Nospace), Ordering::Release);
         self.corrupt
             .store(has(pb::AlarmType::Corrupt), Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_stored_alarm_is_an_error_and_is_not_dropped() {
+        let alarm = pb::AlarmMember {
+            member_id: 7,
+            alarm: pb::AlarmType::Corrupt as i32,
+        };
+        let key = Bytes::from(alarm.encode_to_vec());
+        assert!(
+            Alarms::load(&[(key.clone(), Bytes::new())])
+                .unwrap()
+                .corrupt()
+        );
+        assert!(Alarms::load(&[(key.slice(..3), Bytes::new())]).is_err());
     }
 }
