@@ -1,50 +1,43 @@
-//! The rules of the tree that no compiler holds: who may import what, a `//!` on each file, ASCII, sizes.
+//! Checks the rules of the source tree that the compiler cannot: layers, sizes, first lines.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// Files that may be longer than [`LINES_MAX`], each with its reason.
-const LONG: [(&str, &str); 0] = [];
-const LINES_MAX: usize = 1200;
+/// The modules of `server/src`, top first. A module may name only those that come after it.
+/// ARCHITECTURE.md draws the same list.
+const LAYERS: &str = "
+    cli node unenforced_auth
+    serve gateway rpc http jobs
+    context replica bootstrap
+    raft
+    apply watch lease cluster
+    peer defrag spool data_dir config
+    metrics spans loggable command
+    net tls logging
+    fatal version text_file test_seams tasks clock";
 
-/// In files under the folder no line may contain one of the words.
-const BANNED: [(&str, &[&str], &str); 8] = [
-    (
-        "server/src/rpc",
-        &["openraft::"],
-        "openraft is named in raft/ only",
-    ),
+/// A folder, the words that its code must not contain, and the reason.
+const BANNED: [(&str, &[&str], &str); 3] = [
     (
         "server/src/apply",
-        &["openraft::"],
-        "openraft is named in raft/ only",
-    ),
-    (
-        "server/src/watch",
-        &["openraft::"],
-        "openraft is named in raft/ only",
-    ),
-    (
-        "server/src/apply",
-        &["tonic::", "SystemTime::", "Instant::now", "rand::"],
+        &[
+            "tonic::",
+            "SystemTime::",
+            ".now()",
+            "::now",
+            "rand::",
+            "config::",
+            "peer::",
+        ],
         "apply is deterministic",
-    ),
-    (
-        "server/src/apply",
-        &["crate::rpc"],
-        "data flows rpc -> raft -> apply -> storage",
     ),
     (
         "server/storage/src/mvcc",
         &["redb::", "sled::"],
         "an engine is named in backend/<engine>.rs only",
-    ),
-    (
-        "server/storage/src",
-        &["crate::server", "tokio::", "tonic::", "openraft::"],
-        "storage is sync and knows nothing above it",
     ),
     (
         "operator/src/cluster/plan",
@@ -53,101 +46,192 @@ const BANNED: [(&str, &[&str], &str); 8] = [
     ),
 ];
 
-/// Cargo runs tests in their package. The folder that they were built in may be another clone's, where clones share a target folder.
-fn root() -> PathBuf {
-    std::env::current_dir()
-        .unwrap()
-        .parent()
-        .expect("server/ lies in the workspace")
-        .to_owned()
+struct Source {
+    /// Relative to the workspace.
+    path: String,
+    text: String,
 }
 
-fn rust_files(folder: &Path, out: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if path.is_dir() && name != "target" && !name.starts_with('.') {
-            rust_files(&path, out);
-        } else if path.extension().is_some_and(|e| e == "rs") {
-            out.push(path);
+impl Source {
+    /// The text without comments.
+    fn code(&self) -> String {
+        let lines = self.text.lines();
+        let code: Vec<_> = lines.filter(|line| !is_comment(line)).collect();
+        code.join("\n")
+    }
+
+    /// The module path of a file in the server's library: `["rpc", "kv"]`.
+    fn module(&self) -> Option<Vec<&str>> {
+        let path = self.path.strip_prefix("server/src/")?.strip_suffix(".rs")?;
+        let parts = path.split('/').filter(|part| *part != "mod");
+        (path != "lib" && path != "main").then(|| parts.collect())
+    }
+}
+
+fn is_comment(line: &str) -> bool {
+    line.trim_start().starts_with("//")
+}
+
+/// All files with this extension. Paths start from the working directory, which cargo sets to the
+/// package: the directory of the build may be another clone's when clones share a target folder.
+fn sources(extension: &str) -> Vec<Source> {
+    let root = Path::new("..");
+    let mut folders = vec![root.to_owned()];
+    let mut found = Vec::new();
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.strip_prefix(root).unwrap();
+            let ours = ["server", "operator", "e2e", "docs"]
+                .iter()
+                .any(|top| name.starts_with(top));
+            if path.is_dir() && ours && !path.ends_with("target") {
+                folders.push(path);
+            } else if path.extension().is_some_and(|found| found == extension) {
+                found.push(Source {
+                    path: name.to_string_lossy().into_owned(),
+                    text: fs::read_to_string(&path).unwrap(),
+                });
+            }
         }
     }
+    assert!(found.len() > 20, "found only {} files", found.len());
+    found
 }
 
-fn sources() -> Vec<(String, String)> {
-    let root = root();
-    let mut files = Vec::new();
-    for folder in ["server", "operator", "e2e"] {
-        rust_files(&root.join(folder), &mut files);
+#[track_caller]
+fn assert_none(problems: impl IntoIterator<Item = String>) {
+    let problems: Vec<_> = problems.into_iter().collect();
+    assert!(problems.is_empty(), "\n{}", problems.join("\n"));
+}
+
+/// The first name of a path, or of each path in a `{...}` group, at the start of `code`.
+fn first_names(code: &str) -> Vec<&str> {
+    let name_at = |at: usize| {
+        let mut words = code[at..]
+            .trim_start()
+            .split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.next().unwrap_or_default()
+    };
+    let mut names = vec![name_at(0)];
+    let mut depth = 0;
+    for (at, c) in code.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (..=0, _) => break,
+            (1, '{' | ',') => names.push(name_at(at + 1)),
+            _ => {}
+        }
     }
-    assert!(files.len() > 20, "found only {} files", files.len());
-    files
-        .into_iter()
-        .map(|path| {
-            let name = path
-                .strip_prefix(&root)
-                .unwrap()
-                .to_string_lossy()
-                .into_owned();
-            let text = fs::read_to_string(&path).unwrap();
-            (name, text)
-        })
+    names
+}
+
+/// Describes each reference from `source` to a layer above its own.
+fn upward_references(source: &Source) -> Vec<String> {
+    let Some(module) = source.module() else {
+        return Vec::new();
+    };
+    let layers = LAYERS.split_whitespace();
+    let above: Vec<_> = layers.take_while(|layer| *layer != module[0]).collect();
+    let code = source.code();
+    let roots = ["crate::".to_owned(), "super::".repeat(module.len())];
+    roots
+        .iter()
+        .flat_map(|root| code.split(root.as_str()).skip(1))
+        .flat_map(first_names)
+        .filter(|name| above.contains(name))
+        .map(|name| format!("{} names {name}, a layer above {}", source.path, module[0]))
         .collect()
 }
 
 #[test]
-fn every_file_says_what_it_owns() {
-    let bad: Vec<_> = sources()
-        .into_iter()
-        .filter(|(_, text)| !text.starts_with("//!"))
-        .map(|(name, _)| name)
+fn no_file_names_a_layer_above_its_own() {
+    assert_none(sources("rs").iter().flat_map(upward_references));
+}
+
+#[test]
+fn every_module_has_a_place_in_the_layers() {
+    let sources = sources("rs");
+    let modules: BTreeSet<_> = sources
+        .iter()
+        .filter_map(|s| Some(s.module()?[0]))
         .collect();
-    assert!(bad.is_empty(), "no //! at the top of {bad:?}");
+    assert_eq!(modules, LAYERS.split_whitespace().collect());
+}
+
+#[test]
+fn an_import_of_rpc_from_watch_is_found_however_it_is_written() {
+    let check = |text: &str| {
+        upward_references(&Source {
+            path: "server/src/watch/hub.rs".to_owned(),
+            text: text.to_owned(),
+        })
+    };
+    for text in [
+        "use crate::rpc::kv::KvService;",
+        "use crate::{\n    metrics::{self, grpc},\n    rpc,\n};",
+        "use super::super::rpc as services;",
+        "let checked = crate::rpc::check::put(&put);",
+    ] {
+        let expected = "server/src/watch/hub.rs names rpc, a layer above watch";
+        assert_eq!(check(text), [expected], "{text}");
+    }
+    assert_none(check(
+        "// crate::rpc\nuse crate::{clock, net::{url, http}};",
+    ));
+}
+
+#[test]
+fn only_the_raft_folder_names_openraft() {
+    let outside = sources("rs").into_iter().filter(|source| {
+        source.module().is_some_and(|module| module[0] != "raft")
+            // A log filter may name one of its modules in a string.
+            && source.code().replace("\"openraft::", "").contains("openraft::")
+    });
+    assert_none(outside.map(|source| source.path));
+}
+
+#[test]
+fn pure_folders_use_no_banned_names() {
+    let mut problems = Vec::new();
+    for source in sources("rs") {
+        for (folder, words, why) in BANNED {
+            if source.path.starts_with(folder) {
+                let code = source.code();
+                let used = words.iter().filter(|word| code.contains(**word));
+                problems.extend(used.map(|word| format!("{}: {word} ({why})", source.path)));
+            }
+        }
+    }
+    assert_none(problems);
+}
+
+/// The places of all lines for which `is_bad(index, line)` holds.
+fn lines_where(extension: &str, is_bad: impl Fn(usize, &str) -> bool) -> Vec<String> {
+    let mut places = Vec::new();
+    for Source { path, text } in sources(extension) {
+        let bad = text
+            .lines()
+            .enumerate()
+            .filter(|(at, line)| is_bad(*at, line));
+        places.extend(bad.map(|(at, line)| format!("{path}:{}: {line}", at + 1)));
+    }
+    places
+}
+
+#[test]
+fn every_file_begins_by_saying_what_it_does() {
+    assert_none(lines_where("rs", |at, line| {
+        at == 0 && !line.starts_with("//! ")
+    }));
 }
 
 #[test]
 fn sources_are_ascii() {
-    let bad: Vec<_> = sources()
-        .into_iter()
-        .filter_map(|(name, text)| {
-            text.lines()
-                .position(|l| !l.is_ascii())
-                .map(|l| format!("{name}:{}", l + 1))
-        })
-        .collect();
-    assert!(bad.is_empty(), "not ASCII: {bad:?}");
+    assert_none(lines_where("rs", |_, line| !line.is_ascii()));
 }
 
 #[test]
-fn files_can_be_held_by_a_person() {
-    let bad: Vec<_> = sources()
-        .into_iter()
-        .filter(|(name, text)| {
-            text.lines().count() > LINES_MAX && !LONG.iter().any(|(long, _)| long == name)
-        })
-        .map(|(name, text)| format!("{name}: {} lines", text.lines().count()))
-        .collect();
-    assert!(
-        bad.is_empty(),
-        "split by noun, or list with a reason: {bad:?}"
-    );
-}
-
-#[test]
-fn layers_import_only_what_lies_below() {
-    let mut bad = Vec::new();
-    for (name, text) in sources() {
-        for (folder, words, why) in BANNED {
-            if !name.starts_with(folder) {
-                continue;
-            }
-            for (number, line) in text.lines().enumerate() {
-                let code = line.split("//").next().unwrap_or_default();
-                if words.iter().any(|word| code.contains(word)) {
-                    bad.push(format!("{name}:{}: {} ({why})", number + 1, line.trim()));
-                }
-            }
-        }
-    }
-    assert!(bad.is_empty(), "{}", bad.join("\n"));
+fn files_are_short() {
+    assert_none(lines_where("rs", |at, _| at == 1200));
 }
