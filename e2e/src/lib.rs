@@ -7,16 +7,6 @@
 //! here knows how the server or the operator work inside: both are programs to start.
 
 pub mod bench;
-pub mod bench_apiserver;
-pub mod bench_disk;
-pub mod bench_kube;
-pub mod bench_learner;
-pub mod bench_members;
-pub mod bench_objects;
-pub mod bench_process;
-pub mod bench_size;
-pub mod bench_table;
-pub mod bench_workload;
 pub mod command;
 pub mod debian;
 pub mod diff;
@@ -25,16 +15,14 @@ pub mod images;
 pub mod kill_history;
 pub mod kubernetes;
 pub mod lab;
-pub mod latency;
-pub mod load;
 pub mod lossy;
+pub mod markdown;
 pub mod members;
 pub mod nemesis;
 pub mod netns;
 pub mod packages;
 pub mod paths;
 pub mod peers;
-pub mod peers_list;
 pub mod planted;
 pub mod process;
 pub mod progress;

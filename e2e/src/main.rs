@@ -9,7 +9,7 @@ use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::kubernetes::{addons, forward, node_init, provisioner};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::up::{self, UpOptions};
-use ballast_e2e::{bench, diff, latency, lossy, nemesis, peers, planted};
+use ballast_e2e::{bench, diff, lossy, nemesis, peers, planted};
 use ballast_e2e::{images, packages, paths, suites, tools};
 use clap::{Parser, Subcommand};
 
@@ -61,7 +61,7 @@ enum Command {
     /// Measure the server under test against real etcd.
     Bench(bench::Args),
     /// Measure request latency during compaction and defragmentation.
-    Latency(latency::Args),
+    Latency(bench::latency::Args),
     /// Build or install the named Go tools, or all of them.
     Tools { names: Vec<String> },
     /// Install the packages a node needs.
@@ -137,7 +137,7 @@ fn run(command: Command) -> Result<()> {
             tokio::runtime::Runtime::new()?.block_on(bench::run(&arguments))
         }
         Command::Latency(arguments) => {
-            tokio::runtime::Runtime::new()?.block_on(latency::run(&arguments))
+            tokio::runtime::Runtime::new()?.block_on(bench::latency::run(&arguments))
         }
         Command::Tools { names } => {
             let progress = Progress::new();

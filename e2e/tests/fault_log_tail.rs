@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::bench_kube::head;
+use ballast_e2e::bench::requests::current_revision;
 use ballast_e2e::kill_history::{Attempt, Work, history, judge, write};
 use ballast_e2e::store_server::{Program, StoreServer};
 use ballast_e2e::up::say;
@@ -101,7 +101,7 @@ async fn write_and_kill(server: &mut StoreServer) -> Result<Vec<Attempt>> {
     }
     let client = server.client()?;
     wait_for("the log has grown", Duration::from_mins(1), || async {
-        Ok((head(&client).await? > WRITES_MIN).then_some(()))
+        Ok((current_revision(&client).await? > WRITES_MIN).then_some(()))
     })
     .await?;
     server.kill()?;

@@ -1,12 +1,14 @@
-//! The lists of expected outcomes below `e2e/expected`, one test a line; `#` opens a comment.
+//! Parses the lists in `e2e/expected` and compares a suite's outcomes with them.
+//!
+//! A list has one test per line, and `#` starts a comment:
 //!
 //!     pass NAME              runs, and passes
 //!     long NAME              passes, in the long run only
 //!     fail NAME     # why    runs, and fails
 //!     leave PATTERN # why    is not run; a pattern of `go test -skip`
 //!
-//! Promises: nothing passes or fails unnoticed. A listed test must do what the list says; one that is not listed may only skip itself; what
-//! is left out says why.
+//! Promises: a listed test must have the listed outcome, an unlisted test may only skip itself, and
+//! every `leave` line gives a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -21,33 +23,33 @@ pub enum Outcome {
     Skip,
 }
 
-/// What a list says of one test.
+/// The entry of one test.
 #[derive(Clone, Debug)]
 struct Listed {
     outcome: Outcome,
     is_long: bool,
-    /// With its `#`.
+    /// The trailing comment, including its `#`.
     comment: String,
 }
 
-/// What a list says.
+/// A parsed list.
 #[derive(Debug, Default)]
 pub struct Expected {
-    /// What stands above the first test: comments, and what is left out.
+    /// The comments and `leave` lines above the first test.
     head: String,
     tests: BTreeMap<String, Listed>,
-    leaves: Vec<String>,
+    skip_patterns: Vec<String>,
 }
 
 /// Which part of a list should have run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// Everything.
+    /// All tests.
     Long,
-    /// All but what is long.
+    /// All tests but the `long` ones.
     Short,
-    /// A few, by a pattern of somebody's own.
-    Some,
+    /// The tests that match a pattern from the command line.
+    Filtered,
 }
 
 impl Expected {
@@ -55,7 +57,8 @@ impl Expected {
         let mut list = Self::default();
         for (number, whole) in text.lines().enumerate() {
             let number = number + 1;
-            // Names hold no blanks: go test writes underscores for them. A `#` inside a name is told from a comment by the blank before.
+            // `go test` writes spaces in names as underscores, so a `#` after a space starts a
+            // comment.
             let (line, comment) = match whole.find(" #") {
                 Some(at) if !whole.starts_with('#') => whole.split_at(at),
                 _ => (whole, ""),
@@ -71,19 +74,19 @@ impl Expected {
             let (outcome, name) = match line.split_once(' ') {
                 Some(("leave", pattern)) => {
                     if comment.is_empty() {
-                        bail!("line {number}: {pattern} is left out, and no reason given");
+                        bail!("line {number}: `leave {pattern}` needs a comment with the reason");
                     }
                     if !list.tests.is_empty() {
-                        bail!("line {number}: what is left out stands above the tests");
+                        bail!("line {number}: `leave` lines must precede the tests");
                     }
-                    list.leaves.push(pattern.trim().to_owned());
+                    list.skip_patterns.push(pattern.trim().to_owned());
                     list.head.push_str(whole);
                     list.head.push('\n');
                     continue;
                 }
                 Some(("pass" | "long", name)) => (Outcome::Pass, name.trim()),
                 Some(("fail", name)) => (Outcome::Fail, name.trim()),
-                _ => bail!("line {number}: none of `pass`, `long`, `fail` and `leave`: {line}"),
+                _ => bail!("line {number}: expected `pass`, `long`, `fail` or `leave`: {line}"),
             };
             let listed = Listed {
                 outcome,
@@ -97,9 +100,9 @@ impl Expected {
         Ok(list)
     }
 
-    /// The pattern of what is not run, for `go test -skip`; empty for nothing.
+    /// Returns the pattern for `go test -skip`, which is empty if no test is skipped.
     pub fn skips(&self, extent: Extent) -> String {
-        let mut patterns = self.leaves.clone();
+        let mut patterns = self.skip_patterns.clone();
         if extent == Extent::Short {
             let long = self.tests.iter().filter(|(_, listed)| listed.is_long);
             patterns.extend(long.map(|(name, _)| pattern_of(name)));
@@ -107,59 +110,67 @@ impl Expected {
         patterns.join("|")
     }
 
-    /// The differences between the list and what happened.
-    pub fn judge(&self, happened: &BTreeMap<String, Outcome>, extent: Extent) -> Vec<String> {
-        let mut complaints = Vec::new();
-        for (name, &outcome) in happened {
+    /// Describes each difference between the list and the actual outcomes.
+    pub fn compare(&self, actual: &BTreeMap<String, Outcome>, extent: Extent) -> Vec<String> {
+        let mut differences = Vec::new();
+        for (name, &outcome) in actual {
             let listed = self.tests.get(name).map(|listed| listed.outcome);
             match (listed, outcome) {
                 (Some(listed), outcome) if listed == outcome => {}
                 (None, Outcome::Skip) => {}
-                (Some(_), Outcome::Skip) => complaints.push(format!("skipped, but listed: {name}")),
+                (Some(_), Outcome::Skip) => {
+                    differences.push(format!("skipped, but listed: {name}"));
+                }
                 (Some(_), Outcome::Pass) => {
-                    complaints.push(format!("passes now, but listed as failing: {name}"));
+                    differences.push(format!("passes now, but listed as failing: {name}"));
                 }
                 (Some(_), Outcome::Fail) => {
-                    complaints.push(format!("failed, but listed as passing: {name}"));
+                    differences.push(format!("failed, but listed as passing: {name}"));
                 }
-                (None, Outcome::Pass) => complaints.push(format!("passed, but not listed: {name}")),
-                (None, Outcome::Fail) => complaints.push(format!("failed, and not listed: {name}")),
+                (None, Outcome::Pass) => {
+                    differences.push(format!("passed, but not listed: {name}"));
+                }
+                (None, Outcome::Fail) => {
+                    differences.push(format!("failed, and not listed: {name}"));
+                }
             }
         }
         let should_have_run = self.tests.iter().filter(|(_, listed)| match extent {
             Extent::Long => true,
             Extent::Short => !listed.is_long,
-            Extent::Some => false,
+            Extent::Filtered => false,
         });
-        let missing = should_have_run.filter(|(name, _)| !happened.contains_key(*name));
-        complaints.extend(missing.map(|(name, _)| format!("listed, but did not run: {name}")));
-        complaints
+        let missing = should_have_run.filter(|(name, _)| !actual.contains_key(*name));
+        differences.extend(missing.map(|(name, _)| format!("listed, but did not run: {name}")));
+        differences
     }
 
-    /// Without what is no test itself, and looks so when all its subtests were left for the long run.
-    pub fn without_hulls(
+    /// Drops passing parents of listed tests. A parent looks like a test without subtests when all
+    /// of them were skipped as `long`.
+    pub fn without_parents(
         &self,
-        mut happened: BTreeMap<String, Outcome>,
+        mut actual: BTreeMap<String, Outcome>,
     ) -> BTreeMap<String, Outcome> {
-        let mut hulls = BTreeSet::new();
+        let mut parents = BTreeSet::new();
         for name in self.tests.keys() {
-            hulls.extend(name.match_indices('/').map(|(at, _)| &name[..at]));
+            parents.extend(name.match_indices('/').map(|(at, _)| &name[..at]));
         }
-        happened.retain(|name, outcome| {
+        actual.retain(|name, outcome| {
             *outcome != Outcome::Pass
                 || self.tests.contains_key(name)
-                || !hulls.contains(name.as_str())
+                || !parents.contains(name.as_str())
         });
-        happened
+        actual
     }
 
-    /// The same list with what happened. What did not run keeps its line unless all of it should have.
-    pub fn render(&self, happened: &BTreeMap<String, Outcome>, extent: Extent) -> String {
+    /// Renders the list with the actual outcomes. A test that did not run keeps its line, unless
+    /// all tests were run.
+    pub fn render(&self, actual: &BTreeMap<String, Outcome>, extent: Extent) -> String {
         let mut text = self.head.clone();
-        let names: BTreeSet<&String> = self.tests.keys().chain(happened.keys()).collect();
+        let names: BTreeSet<&String> = self.tests.keys().chain(actual.keys()).collect();
         for name in names {
             let listed = self.tests.get(name);
-            let outcome = match (happened.get(name), listed) {
+            let outcome = match (actual.get(name), listed) {
                 (Some(Outcome::Skip), _) => continue,
                 (Some(outcome), _) => *outcome,
                 (None, Some(listed)) if extent != Extent::Long => listed.outcome,
@@ -183,7 +194,7 @@ impl Expected {
     }
 }
 
-/// Matches this test alone: an expression for each of its levels.
+/// Returns a pattern that matches only this test, with one expression per level of its name.
 fn pattern_of(name: &str) -> String {
     let levels = name.split('/').map(|level| {
         let mut pattern = String::from("^");
@@ -203,7 +214,7 @@ fn pattern_of(name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn happened(outcomes: &[(&str, Outcome)]) -> BTreeMap<String, Outcome> {
+    fn actual(outcomes: &[(&str, Outcome)]) -> BTreeMap<String, Outcome> {
         outcomes
             .iter()
             .map(|&(name, outcome)| (name.to_owned(), outcome))
@@ -215,33 +226,33 @@ mod tests {
     }
 
     #[test]
-    fn a_run_as_listed_is_no_complaint() {
+    fn a_run_that_matches_the_list_has_no_differences() {
         let list = parse("# head\npass A/x\nfail B#01  # known\n");
-        let run = happened(&[
+        let run = actual(&[
             ("A/x", Outcome::Pass),
             ("B#01", Outcome::Fail),
             ("C", Outcome::Skip),
         ]);
-        assert_eq!(list.judge(&run, Extent::Long), Vec::<String>::new());
+        assert_eq!(list.compare(&run, Extent::Long), Vec::<String>::new());
     }
 
     #[test]
-    fn everything_unlisted_and_everything_missing_is_a_complaint() {
+    fn unlisted_and_missing_tests_are_differences() {
         let list = parse("pass A\npass B\nfail C\npass D\nlong L\n");
-        let run = happened(&[
+        let run = actual(&[
             ("A", Outcome::Fail),
             ("B", Outcome::Skip),
             ("C", Outcome::Pass),
             ("E", Outcome::Pass),
             ("F", Outcome::Fail),
         ]);
-        assert_eq!(list.judge(&run, Extent::Long).len(), 7);
-        assert_eq!(list.judge(&run, Extent::Short).len(), 6);
-        assert_eq!(list.judge(&run, Extent::Some).len(), 5);
+        assert_eq!(list.compare(&run, Extent::Long).len(), 7);
+        assert_eq!(list.compare(&run, Extent::Short).len(), 6);
+        assert_eq!(list.compare(&run, Extent::Filtered).len(), 5);
     }
 
     #[test]
-    fn what_is_long_or_left_out_is_skipped_by_name_and_pattern() {
+    fn long_and_left_out_tests_are_skipped() {
         let list =
             parse("leave ^TestAuth  # no users\n\npass A/x\nlong B/a_[b]/\"c.\"\nlong B/d#01\n");
         assert_eq!(list.skips(Extent::Long), "^TestAuth");
@@ -250,21 +261,21 @@ mod tests {
             r#"^TestAuth|^B$/^a_\[b\]$/^\"c\.\"$|^B$/^d\#01$"#
         );
         // A function whose subtests are all skipped passes by itself.
-        let run = happened(&[("A/x", Outcome::Pass), ("B", Outcome::Pass)]);
-        let run = list.without_hulls(run);
-        assert_eq!(list.judge(&run, Extent::Short), Vec::<String>::new());
-        let run = happened(&[("A/x", Outcome::Pass), ("B", Outcome::Fail)]);
-        let run = list.without_hulls(run);
-        assert_eq!(list.judge(&run, Extent::Short).len(), 1);
+        let run = actual(&[("A/x", Outcome::Pass), ("B", Outcome::Pass)]);
+        let run = list.without_parents(run);
+        assert_eq!(list.compare(&run, Extent::Short), Vec::<String>::new());
+        let run = actual(&[("A/x", Outcome::Pass), ("B", Outcome::Fail)]);
+        let run = list.without_parents(run);
+        assert_eq!(list.compare(&run, Extent::Short).len(), 1);
     }
 
     #[test]
-    fn a_list_that_is_rewritten_keeps_what_it_says_beside_the_outcomes() {
+    fn a_rewritten_list_keeps_its_comments() {
         let text = "# head\nleave ^T  # why\n\nfail A  # known\nlong B/x\npass C\n";
         let list = parse(text);
-        let run = happened(&[("A", Outcome::Fail), ("C", Outcome::Pass)]);
+        let run = actual(&[("A", Outcome::Fail), ("C", Outcome::Pass)]);
         assert_eq!(list.render(&run, Extent::Short), text);
-        let run = happened(&[("A", Outcome::Pass), ("D/y", Outcome::Pass)]);
+        let run = actual(&[("A", Outcome::Pass), ("D/y", Outcome::Pass)]);
         assert_eq!(
             list.render(&run, Extent::Long),
             "# head\nleave ^T  # why\n\npass A\npass D/y\n"
@@ -272,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_says_less_than_it_must_is_refused() {
+    fn a_malformed_list_is_rejected() {
         for text in [
             "maybe A\n",
             "pass A\nfail A\n",

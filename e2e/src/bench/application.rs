@@ -1,7 +1,8 @@
 //! Creates the Kubernetes objects of one made-up application, for the benchmark of disk use.
 //!
-//! No controller and no kubelet runs, so this writes what they would. Names, digests, ids and secrets are random: they do not
-//! compress, as in a real cluster. kube-apiserver adds its defaults and managed fields.
+//! No controller and no kubelet runs, so this writes what they would. Names, digests, ids and
+//! secrets are random: they do not compress, as in a real cluster. kube-apiserver adds its defaults
+//! and managed fields.
 
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
@@ -9,14 +10,16 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::bench_apiserver::send;
-use crate::bench_disk::random_bytes;
+use super::requests::random_bytes;
 
-/// A namespace with an account, a Secret, a ConfigMap, a Service, a Deployment, its ReplicaSet, and 1 to 12 running pods with an
-/// Event each.
+/// Creates a namespace with a ServiceAccount, a Secret, a ConfigMap, a Service, a Deployment, its
+/// ReplicaSet, and 1 to 12 running pods with an Event each.
 pub async fn create(client: &kube::Client, number: u64) -> Result<()> {
     let name = format!("app-{}", random_hex(5));
-    let metadata = json!({"name": name, "labels": {"app.kubernetes.io/name": name, "app.kubernetes.io/version": random_hex(4)}});
+    let metadata = json!({
+        "name": name,
+        "labels": {"app.kubernetes.io/name": name, "app.kubernetes.io/version": random_hex(4)},
+    });
     let labels = &metadata["labels"];
     let post = async |group: &str, kind: &str, object: Value| {
         send(
@@ -73,7 +76,7 @@ pub async fn create(client: &kube::Client, number: u64) -> Result<()> {
         pod["status"] = running(&pod);
         let pod_name = pod["metadata"]["name"]
             .as_str()
-            .context("a pod has a name")?;
+            .context("the pod has no name")?;
         let path = format!("/api/v1/namespaces/{name}/pods/{pod_name}/status");
         send(client, Method::PUT, &path, &pod).await?;
         let mut event = json!({
@@ -99,7 +102,10 @@ fn pod_spec(name: &str) -> Value {
             "env": (0..rand::random_range(0..16)).map(variable).collect::<Value>(),
             "envFrom": [{"configMapRef": {"name": name}}],
             "ports": [{"containerPort": 8_080 + number}],
-            "resources": {"requests": {"cpu": format!("{}m", rand::random_range(10..900)), "memory": "256Mi"}},
+            "resources": {"requests": {
+                "cpu": format!("{}m", rand::random_range(10..900)),
+                "memory": "256Mi",
+            }},
             "readinessProbe": {"httpGet": {"path": "/ready", "port": 8_080 + number}},
             "volumeMounts": [{"name": "tls", "mountPath": "/etc/tls", "readOnly": true}],
         })
@@ -141,9 +147,32 @@ fn running(pod: &Value) -> Value {
 
 fn reference(object: &Value) -> Value {
     let metadata = &object["metadata"];
-    json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "name": metadata["name"], "uid": metadata["uid"]})
+    json!({
+        "apiVersion": object["apiVersion"],
+        "kind": object["kind"],
+        "name": metadata["name"],
+        "uid": metadata["uid"],
+    })
 }
 
 fn random_hex(bytes: usize) -> String {
     hex::encode(random_bytes(bytes))
+}
+
+/// Sends an object and returns it as it was stored.
+pub async fn send(
+    client: &kube::Client,
+    method: Method,
+    path: &str,
+    object: &Value,
+) -> Result<Value> {
+    let request = http::Request::builder()
+        .method(method)
+        .uri(format!("{path}?fieldManager=bench&fieldValidation=Strict"))
+        .header(http::header::CONTENT_TYPE, "application/json")
+        .body(serde_json::to_vec(object)?)?;
+    client
+        .request(request)
+        .await
+        .with_context(|| path.to_owned())
 }

@@ -1,52 +1,53 @@
-//! The parts of the benchmark that need a real kube-apiserver, and therefore root.
+//! Runs the parts of the benchmark that need a real kube-apiserver, and therefore root.
 //!
-//! kube-apiserver serves a LIST from its cache once the cache's watch has reached the store's revision. While only other kinds are
-//! written, that takes a progress response: the row `apiserver-list` measures this wait.
+//! kube-apiserver serves a LIST from its cache once the cache's watch has reached the store's
+//! revision. While only other kinds are written, that takes a progress response: the row
+//! `apiserver-list` measures this wait.
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use ballast_api::etcdserverpb::RangeRequest;
 use bytes::Bytes;
 use futures::{TryStreamExt as _, stream};
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::bench::Rows;
-use crate::bench_kube::milliseconds;
-use crate::bench_table::Bound::Ratio;
-use crate::bench_table::{Bounds, Metric, Samples};
-use crate::bench_workload;
+use super::application::{self, send};
+use super::load::{milliseconds, quantile};
+use super::table::{Metric, Results, Samples};
 use crate::diff::prefix_end;
 use crate::kubernetes::cluster::{Cluster, Guard, Options};
 use crate::kubernetes::control_plane::{self, StoreKind};
 use crate::kubernetes::forward;
-use crate::load::quantile;
 use crate::progress::Progress;
 use crate::store_server::{Client, Program};
 use crate::up::say;
 use crate::wait;
 
+/// Describes the row `apiserver-list` on the results page.
+pub const METHOD: &str = "\
+A real kube-apiserver serves 200 consistent LISTs of 10 ConfigMaps, 0 to 100 ms apart, while 50
+Secrets a second are created. Both stores run with their default flags.";
+
 const QUIET_PATH: &str = "/api/v1/namespaces/bench/configmaps";
 const QUIET_OBJECTS: usize = 10;
 const BUSY_PATH: &str = "/api/v1/namespaces/bench/secrets";
 /// 50 writes a second.
-const WRITE_PERIOD: Duration = Duration::from_millis(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const LISTS: u64 = 200;
 /// Not counted: the API server is still busy with its start.
 const WARM_UP_LISTS: u64 = 20;
-/// Between lists. The API server asks for progress at most every 100 ms, so the wait depends on when it last asked: the lists arrive
-/// evenly over that period, as in a cluster with many readers. A lone reader with longer pauses does not wait on any store.
+/// The pause between lists. The API server requests progress at most every 100 ms, so the wait
+/// depends on when it last did. Lists arrive evenly over that interval, as in a cluster with many
+/// readers. A single reader with longer pauses does not wait on either store.
 const PAUSE_MS: std::ops::Range<u64> = 0..100;
-const LIST_BOUNDS: Bounds = &[
-    (Metric::P50, Ratio(0.15, 0.15)),
-    (Metric::P90, Ratio(0.15, 0.15)),
-];
 const APPLICATIONS: u64 = 500;
-const APPLICATIONS_AT_ONCE: usize = 8;
+const CONCURRENT_APPLICATIONS: usize = 8;
 
-/// Consistent lists of a kind that does not change, while another kind is written. The store runs with its default flags.
-pub async fn quiet_list(program: &Program, divide: u64) -> Result<Rows> {
+/// Times consistent lists of an unchanging kind while another kind is written. The store runs with
+/// its default flags.
+pub async fn quiet_list(program: &Program, divide: u64) -> Result<Results> {
     let store = if program.is_etcd() {
         StoreKind::Etcd
     } else {
@@ -60,9 +61,9 @@ pub async fn quiet_list(program: &Program, divide: u64) -> Result<Rows> {
     for _ in 0..QUIET_OBJECTS {
         send(&writer, Method::POST, QUIET_PATH, &object).await?;
     }
-    let (begun, mut writes) = (wait::now(), 0);
+    let (started, mut writes) = (wait::now(), 0);
     let writing = async {
-        let mut ticks = tokio::time::interval(WRITE_PERIOD);
+        let mut ticks = tokio::time::interval(WRITE_INTERVAL);
         loop {
             ticks.tick().await;
             match send(&writer, Method::POST, BUSY_PATH, &object).await {
@@ -79,50 +80,51 @@ pub async fn quiet_list(program: &Program, divide: u64) -> Result<Rows> {
     samples.set(Metric::P90, milliseconds(quantile(&times, 0.9)));
     samples.set(
         Metric::Writes,
-        f64::from(writes) / begun.elapsed().as_secs_f64(),
+        f64::from(writes) / started.elapsed().as_secs_f64(),
     );
-    Ok(vec![("apiserver-list", LIST_BOUNDS, samples)])
+    Ok(vec![("apiserver-list", samples)])
 }
 
-/// Sorted.
+/// Returns the sorted latencies of `count` lists.
 async fn time_lists(client: &kube::Client, count: u64) -> Result<Vec<Duration>> {
     let mut times = Vec::new();
     for number in 0..WARM_UP_LISTS + count {
         tokio::time::sleep(Duration::from_millis(rand::random_range(PAUSE_MS))).await;
-        let begun = wait::now();
+        let started = wait::now();
         let text = client
             .request_text(http::Request::get(QUIET_PATH).body(Vec::new())?)
             .await?;
         if number >= WARM_UP_LISTS {
-            times.push(begun.elapsed());
+            times.push(started.elapsed());
         }
         let list: Value = serde_json::from_str(&text)?;
         ensure!(
             list["items"].as_array().map(Vec::len) == Some(QUIET_OBJECTS),
-            "a wrong list: {text}"
+            "expected {QUIET_OBJECTS} items: {text}"
         );
     }
     times.sort_unstable();
     Ok(times)
 }
 
-/// The keys and values that kube-apiserver stores for a cluster of many applications, in the order in which it wrote them.
+/// The keys and values that kube-apiserver stores for a cluster of many applications, in the order
+/// in which it wrote them.
 pub async fn stored_objects(divide: u64) -> Result<Vec<(Bytes, Bytes)>> {
     let (_guard, cluster) = start(StoreKind::Etcd).await?;
     let client = cluster.client(0).await?;
     stream::iter((0..APPLICATIONS.div_ceil(divide)).map(Ok))
-        .try_for_each_concurrent(APPLICATIONS_AT_ONCE, |number| {
-            bench_workload::create(&client, number)
+        .try_for_each_concurrent(CONCURRENT_APPLICATIONS, |number| {
+            application::create(&client, number)
         })
         .await?;
     let store = control_plane::store_address(0);
-    let (_, door) = forward::start(cluster.state(), "door-store", cluster.namespace(), store)?;
+    let (_, forwarded) = forward::start(cluster.state(), "door-store", cluster.namespace(), store)?;
     let request = RangeRequest {
         key: "/".into(),
         range_end: prefix_end(b"/"),
         ..RangeRequest::default()
     };
-    let mut stored = Client::at(&door.to_string())?
+    let mut stored = Client::at(&forwarded.to_string())?
         .kv
         .range(request)
         .await?
@@ -147,22 +149,4 @@ async fn start(store: StoreKind) -> Result<(Guard, Cluster)> {
         guard,
         Box::pin(Cluster::up(options, &Progress::new())).await?,
     ))
-}
-
-/// Sends an object and returns it as it was stored.
-pub async fn send(
-    client: &kube::Client,
-    method: Method,
-    path: &str,
-    object: &Value,
-) -> Result<Value> {
-    let request = http::Request::builder()
-        .method(method)
-        .uri(format!("{path}?fieldManager=bench&fieldValidation=Strict"))
-        .header(http::header::CONTENT_TYPE, "application/json")
-        .body(serde_json::to_vec(object)?)?;
-    client
-        .request(request)
-        .await
-        .with_context(|| path.to_owned())
 }

@@ -1,27 +1,32 @@
-//! An open-loop load generator: requests leave when they are due, whether earlier ones have been answered or not.
+//! Generates load: open loop at a fixed rate, or closed loop with a fixed concurrency.
 //!
-//! Promises: a latency is counted from the moment a request was due, so a server that stalls is charged for everything that queued up
-//! behind the stall; the generator spends little, so that the server and not the client is the limit.
-//! Not here: etcd's own `benchmark`, a closed loop (`bench`).
+//! Promises: the open loop sends each request when it is due, without waiting for earlier
+//! responses, and counts its latency from then. A server that stalls is therefore charged for every
+//! request queued behind the stall. The generator uses little CPU, so the server is the bottleneck.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::{PutRequest, RangeRequest};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::requests::{key, value};
 use crate::store_server::Client;
+use crate::up::say;
 use crate::wait;
 
-/// Requests that are under way at once, over all connections; reaching it means the server is far behind.
+/// In-flight requests of a closed loop.
+const WORKERS: usize = 256;
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_mins(5);
+/// Limit on in-flight requests over all connections. Only a server that is far behind reaches it.
 const IN_FLIGHT_MAX: usize = 200_000;
-/// After the last request is sent, answers may take this long.
-const DRAIN_DEADLINE: Duration = Duration::from_mins(1);
+/// How long to wait for responses after the last request is sent.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// What is sent.
+/// The kind of request to send.
 #[derive(Clone, Debug)]
 pub enum Kind {
     /// Puts over `keys` keys below `prefix`, one after the other.
@@ -41,12 +46,12 @@ pub struct Plan {
     pub period: Duration,
 }
 
-/// What became of the requests.
+/// The results of an open-loop run.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
     /// Sorted.
     latencies: Vec<Duration>,
-    /// When the slowest was due, from the start.
+    /// When the slowest request was due, relative to the start.
     pub slowest_at: Duration,
     pub failed: usize,
     pub elapsed: Duration,
@@ -67,18 +72,13 @@ impl Measured {
     }
 }
 
-/// Of sorted values; zero when there are none.
+/// Returns the nearest-rank quantile, or zero if there are no values.
 pub fn quantile(sorted: &[Duration], share: f64) -> Duration {
     if sorted.is_empty() {
         return Duration::ZERO;
     }
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]
-}
-
-/// The key of number `n`, as filled by [`crate::bench_kube`] too.
-pub fn key(prefix: &str, n: u64) -> Bytes {
-    format!("{prefix}{n:08}").into()
 }
 
 /// Sends until `stop` is set, over the given connections in turn.
@@ -105,37 +105,37 @@ pub async fn run(clients: &[Client], plan: &Plan, stop: Arc<AtomicBool>) -> Resu
         measured
     });
     let permits = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT_MAX));
-    let begun = wait::now();
+    let started = wait::now();
     let mut sent: u64 = 0;
     while !stop.load(Ordering::Acquire) {
-        let due_count = (begun.elapsed().as_nanos() / plan.period.as_nanos()) as u64;
+        let due_count = (started.elapsed().as_nanos() / plan.period.as_nanos()) as u64;
         while sent <= due_count {
             // At the cap the generator itself waits; the latency still counts from the due time.
             let permit = Arc::clone(&permits).acquire_owned().await?;
-            let due = begun + nanoseconds(plan.period, sent);
+            let due = started + due_offset(plan.period, sent);
             let client = clients[(sent % clients.len() as u64) as usize].clone();
             let (kind, sender, number) = (plan.kind.clone(), sender.clone(), sent);
             tokio::spawn(async move {
                 let answered = send(client, kind, number).await;
                 let latency = due.elapsed();
                 // The collector outlives all senders.
-                let _ = sender.send(answered.then_some((due - begun, latency)));
+                let _ = sender.send(answered.then_some((due - started, latency)));
                 drop(permit);
             });
             sent += 1;
         }
-        let next: Instant = begun + nanoseconds(plan.period, sent);
+        let next: Instant = started + due_offset(plan.period, sent);
         tokio::time::sleep_until(next.into()).await;
     }
-    let elapsed = begun.elapsed();
+    let elapsed = started.elapsed();
     drop(sender);
-    let mut measured = tokio::time::timeout(DRAIN_DEADLINE, collect).await??;
+    let mut measured = tokio::time::timeout(DRAIN_TIMEOUT, collect).await??;
     measured.elapsed = elapsed;
     measured.latencies.sort_unstable();
     Ok(measured)
 }
 
-/// Sends for a while.
+/// Sends for the given time.
 pub async fn run_for(clients: &[Client], plan: &Plan, time: Duration) -> Result<Measured> {
     let stop = Arc::new(AtomicBool::new(false));
     let timer = {
@@ -149,7 +149,7 @@ pub async fn run_for(clients: &[Client], plan: &Plan, time: Duration) -> Result<
     measured
 }
 
-fn nanoseconds(period: Duration, times: u64) -> Duration {
+fn due_offset(period: Duration, times: u64) -> Duration {
     Duration::from_nanos(period.as_nanos() as u64 * times)
 }
 
@@ -169,7 +169,7 @@ async fn send(client: Client, kind: Kind, number: u64) -> bool {
             kv.put(request).await.is_ok()
         }
         Kind::Get { prefix, keys } => {
-            // A stride that meets all keys without following the puts.
+            // A prime stride visits all keys in an order unlike that of the puts.
             let request = RangeRequest {
                 key: key(&prefix, number.wrapping_mul(7_919) % keys),
                 ..RangeRequest::default()
@@ -179,12 +179,105 @@ async fn send(client: Client, kind: Kind, number: u64) -> bool {
     }
 }
 
+/// The load that maintenance is measured under: a put and a get of these keys every `period`.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    pub prefix: &'static str,
+    pub keys: u64,
+    pub period: Duration,
+}
+
+/// Sends `load` while `work` runs. Returns the puts' and the gets' results, and the work's
+/// duration.
+pub async fn load_during(
+    clients: &[Client],
+    load: Load,
+    work: impl Future<Output = Result<()>>,
+) -> Result<([Measured; 2], Duration)> {
+    let [puts, gets] = [
+        Plan {
+            kind: Kind::Put {
+                prefix: load.prefix.to_owned(),
+                keys: load.keys,
+                value: value(),
+            },
+            period: load.period,
+        },
+        Plan {
+            kind: Kind::Get {
+                prefix: load.prefix.to_owned(),
+                keys: load.keys,
+            },
+            period: load.period,
+        },
+    ];
+    let stop = Arc::new(AtomicBool::new(false));
+    let started = wait::now();
+    let work = async {
+        let done = tokio::time::timeout(MAINTENANCE_TIMEOUT, work).await;
+        let time = started.elapsed();
+        // Continue for a second, to include requests that queued up behind the work.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        stop.store(true, Ordering::Release);
+        done.context("the measured operation timed out")??;
+        anyhow::Ok(time)
+    };
+    let (puts, gets, time) = tokio::try_join!(
+        run(clients, &puts, Arc::clone(&stop)),
+        run(clients, &gets, Arc::clone(&stop)),
+        work
+    )?;
+    let measured = [puts, gets];
+    for (what, measured) in ["put", "get"].iter().zip(&measured) {
+        if measured.failed > 0 {
+            say(&format!(
+                "{} {what}s of {} failed",
+                measured.failed,
+                measured.count() + measured.failed
+            ));
+        }
+    }
+    Ok((measured, time))
+}
+
+/// Sends `total` requests, `WORKERS` at a time, and returns their sorted latencies.
+pub async fn closed_loop<F, T>(clients: &[Client], total: u64, call: F) -> Result<Vec<Duration>>
+where
+    F: Fn(Client, u64) -> T,
+    T: Future<Output = Result<()>>,
+{
+    let next = AtomicU64::new(0);
+    let workers = (0..WORKERS).map(|worker| {
+        let client = &clients[worker % clients.len()];
+        let (next, call) = (&next, &call);
+        async move {
+            let mut times = Vec::new();
+            loop {
+                let n = next.fetch_add(1, Ordering::Relaxed);
+                if n >= total {
+                    return anyhow::Ok(times);
+                }
+                let started = wait::now();
+                call(client.clone(), n).await?;
+                times.push(started.elapsed());
+            }
+        }
+    });
+    let mut times = futures::future::try_join_all(workers).await?.concat();
+    times.sort_unstable();
+    Ok(times)
+}
+
+pub fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_of_the_rank_above() {
+    fn a_quantile_rounds_its_rank_up() {
         let values: Vec<Duration> = (1..=1_000).map(Duration::from_millis).collect();
         assert_eq!(quantile(&values, 0.5), Duration::from_millis(500));
         assert_eq!(quantile(&values, 0.99), Duration::from_millis(990));

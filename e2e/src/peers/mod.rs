@@ -1,11 +1,15 @@
-//! Other projects' suites, run against the program under test: etcd's black-box tests and Kubernetes' storage tests.
+//! Runs etcd's black-box tests and Kubernetes' storage tests against the server under test.
 //!
-//! Both are Go modules, pinned by a go.mod and go.sum below `e2e/go`. They are compiled once into the cache, from a copy of the module:
-//! etcd's as it is, Kubernetes' with another package to start a server. Nothing of theirs is kept in this repository.
+//! Both are Go modules, pinned by a go.mod and go.sum below `e2e/go`. Each is compiled once into
+//! the cache, from a copy of the module: etcd's unchanged, Kubernetes' with our package for
+//! starting a server. None of their code is kept in this repository.
 //!
-//! Promises: the outcome is held to a list in `e2e/expected`; a failure or a pass that is not on it fails the run, and so does a test on
-//! the list that did not run. What the list leaves out is not run. The last line is `N passed, N failed`.
-//! Not here: building etcd's tools, which the suites use (`tools`).
+//! Promises: outcomes are compared with a list in `e2e/expected`. An unlisted failure or pass fails
+//! the run, as does a listed test that did not run. The last line printed is `N passed, N failed`.
+//!
+//! Not here: building etcd's tools, which the suites use (`tools.rs`).
+
+pub mod expected;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -21,7 +25,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::peers_list::{Expected, Extent, Outcome};
+use self::expected::{Expected, Extent, Outcome};
 use crate::progress::Progress;
 use crate::store_server::Program;
 use crate::up::say;
@@ -31,52 +35,53 @@ use crate::{paths, tools, wait};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     suite: Suite,
-    /// Also what the list calls long.
+    /// Also run the tests listed as `long`.
     #[arg(long)]
     long: bool,
-    /// Only tests matching this pattern of `go test -run`, long or not; the rest of the list is then not asked for.
+    /// Run only the tests that match this `go test -run` pattern, `long` or not.
     #[arg(long)]
     run: Option<String>,
-    /// Seconds after which the run is ended as failed.
+    /// Fail the run after this many seconds.
     #[arg(long)]
     budget_secs: Option<u64>,
     /// Show the output of every test, not only of those that fail.
     #[arg(long)]
     verbose: bool,
-    /// Rewrite the list from what happened.
+    /// Rewrite the list in `e2e/expected` from this run's outcomes.
     #[arg(long)]
     write_expected: bool,
 }
 
-/// The suites.
+/// A test suite of another project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Suite {
     /// etcd's `tests/common`: black-box tests that etcd also runs within a process.
     EtcdCommon,
-    /// etcd's `tests/e2e`: those that need processes.
+    /// etcd's `tests/e2e`: tests that need server processes.
     EtcdE2e,
     /// The tests of `k8s.io/apiserver/pkg/storage/etcd3`, of Kubernetes 1.36.
     K8sStorage,
-    /// The same of Kubernetes 1.38.
+    /// The same tests of Kubernetes 1.38.
     #[value(name = "k8s-storage-138")]
     K8sStorage138,
 }
 
-/// Everything in which the suites differ.
+/// How a suite is built and run.
 struct Definition {
-    /// Of what is compiled, in the cache.
+    /// The name of its build in the cache.
     name: &'static str,
     /// Folder below `e2e/go`.
     module_folder: &'static str,
     expected: &'static str,
     module: &'static str,
-    /// Of the test, inside the module.
+    /// The test package's path within the module.
     package: &'static str,
-    /// `GOTOOLCHAIN`, when the module needs a newer Go than the other tools. Go fetches it as a module.
+    /// `GOTOOLCHAIN`, when the module needs a newer Go than the other tools. Go fetches it as a
+    /// module.
     toolchain: Option<&'static str>,
     unit: Unit,
     budget: Duration,
-    /// Of everything, when that takes longer.
+    /// The time limit when `long` tests are included.
     long_budget: Duration,
 }
 
@@ -85,7 +90,7 @@ struct Definition {
 enum Unit {
     /// Test functions.
     Functions,
-    /// Tests without subtests. A test that failed outside its subtests is kept beside them.
+    /// Tests without subtests, and any parent test that failed.
     Leaves,
 }
 
@@ -125,12 +130,12 @@ impl Suite {
         }
     }
 
-    fn is_etcds(self) -> bool {
+    fn is_etcd_suite(self) -> bool {
         matches!(self, Suite::EtcdCommon | Suite::EtcdE2e)
     }
 }
 
-/// What etcd's packages share.
+/// The settings common to etcd's two suites.
 const ETCD: Definition = Definition {
     name: "",
     module_folder: "etcdtests",
@@ -155,48 +160,12 @@ pub fn run(args: &Args) -> Result<()> {
         std::fs::read_to_string(&list).with_context(|| format!("read {}", list.display()))?;
     let expected = Expected::parse(&text).with_context(|| list.display().to_string())?;
     let extent = match (&args.run, args.long) {
-        (Some(_), _) => Extent::Some,
+        (Some(_), _) => Extent::Filtered,
         (None, true) => Extent::Long,
         (None, false) => Extent::Short,
     };
-    let built = build(args.suite, &definition)?;
-
-    let bin_dir = tempfile::tempdir()?;
-    symlink(&program.path, bin_dir.path().join("etcd"))?;
-    for name in ["etcdctl", "etcdutl"] {
-        symlink(tools::path(name)?, bin_dir.path().join(name))?;
-    }
-    let default = match extent {
-        Extent::Short => definition.budget,
-        Extent::Long | Extent::Some => definition.long_budget,
-    };
-    let budget = args.budget_secs.map_or(default, Duration::from_secs);
-    let mut command = go_command(&definition);
-    command
-        .args(["tool", "test2json", "-t", "-p", definition.package])
-        .arg(&built.binary)
-        .args(["-test.v=test2json", "-test.run"])
-        .arg(args.run.as_deref().unwrap_or("."))
-        .arg(format!("-test.timeout={}s", budget.as_secs()))
-        .current_dir(&built.folder)
-        .env("BALLAST_BIN", &program.path);
-    let skips = expected.skips(extent);
-    if !skips.is_empty() {
-        command.arg(format!("-test.skip={skips}"));
-    }
-    if args.suite.is_etcds() {
-        forget_data(&built.folder)?;
-        if extent == Extent::Short {
-            command.env("E2E_TEST_MINIMAL", "true");
-        }
-        command.arg("--bin-dir").arg(bin_dir.path());
-    }
-    say(&format!(
-        "{}: {} of {}",
-        program.name, definition.package, definition.module
-    ));
-    let mut run = watch_run(command, budget, args.verbose)?;
-    run.outcomes = expected.without_hulls(definition.unit.of(run.outcomes));
+    let mut run = run_suite(args, &program, extent, &expected.skips(extent))?;
+    run.outcomes = expected.without_parents(definition.unit.of(run.outcomes));
 
     let expected = if args.write_expected {
         let text = expected.render(&run.outcomes, extent);
@@ -205,16 +174,17 @@ pub fn run(args: &Args) -> Result<()> {
     } else {
         expected
     };
-    let mut complaints = expected.judge(&run.outcomes, extent);
-    if run.overran {
-        complaints.push(format!("over its budget of {budget:?}"));
+    let mut differences = expected.compare(&run.outcomes, extent);
+    if run.timed_out {
+        differences.push("the suite exceeded its time limit".to_owned());
     }
-    // Every failure on the list leaves the exit code at 1, so only a run that told nothing at all is judged by it.
+    // Expected failures also make the exit code 1, so a suite that could not start is recognized by
+    // its lack of outcomes.
     if run.outcomes.is_empty() {
-        complaints.push("no test ran".to_owned());
+        differences.push("no test ran".to_owned());
     }
-    for complaint in &complaints {
-        say(&format!("{}: {complaint}", definition.expected));
+    for difference in &differences {
+        say(&format!("{}: {difference}", definition.expected));
     }
     let count = |wanted| {
         run.outcomes
@@ -227,14 +197,55 @@ pub fn run(args: &Args) -> Result<()> {
         count(Outcome::Pass),
         count(Outcome::Fail)
     ));
-    if !complaints.is_empty() {
+    if !differences.is_empty() {
         bail!(
             "{}: {} differences from the list",
             definition.expected,
-            complaints.len()
+            differences.len()
         );
     }
     Ok(())
+}
+
+/// Builds the suite and runs it with `program` in place of etcd, skipping the pattern `skips`.
+fn run_suite(args: &Args, program: &Program, extent: Extent, skips: &str) -> Result<Run> {
+    let definition = args.suite.definition();
+    let built = build(args.suite, &definition)?;
+
+    let bin_dir = tempfile::tempdir()?;
+    symlink(&program.path, bin_dir.path().join("etcd"))?;
+    for name in ["etcdctl", "etcdutl"] {
+        symlink(tools::path(name)?, bin_dir.path().join(name))?;
+    }
+    let default = match extent {
+        Extent::Short => definition.budget,
+        Extent::Long | Extent::Filtered => definition.long_budget,
+    };
+    let budget = args.budget_secs.map_or(default, Duration::from_secs);
+    let mut command = go_command(&definition);
+    command
+        .args(["tool", "test2json", "-t", "-p", definition.package])
+        .arg(&built.binary)
+        .args(["-test.v=test2json", "-test.run"])
+        .arg(args.run.as_deref().unwrap_or("."))
+        .arg(format!("-test.timeout={}s", budget.as_secs()))
+        .current_dir(&built.folder)
+        .env("BALLAST_BIN", &program.path);
+    if !skips.is_empty() {
+        command.arg(format!("-test.skip={skips}"));
+    }
+    if args.suite.is_etcd_suite() {
+        remove_data_dirs(&built.folder)?;
+        if extent == Extent::Short {
+            command.env("E2E_TEST_MINIMAL", "true");
+        }
+        command.arg("--bin-dir").arg(bin_dir.path());
+    }
+    say(&format!(
+        "{}: {} of {}",
+        program.name, definition.package, definition.module
+    ));
+    collect_outcomes(command, budget, args.verbose)
 }
 
 struct Built {
@@ -243,7 +254,7 @@ struct Built {
     folder: PathBuf,
 }
 
-/// Compiles the suite, unless the cache holds it in its present form.
+/// Compiles the suite, unless the cache holds an up-to-date build.
 fn build(suite: Suite, definition: &Definition) -> Result<Built> {
     let source = paths::repository()
         .join("e2e/go")
@@ -298,7 +309,7 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
             std::fs::remove_dir_all(&testserver)?;
             copy_tree(&source.join("testserver"), &testserver)?;
             let output = work.join("suite.tmp");
-            let output = output.to_str().context("the cache's path is text")?;
+            let output = output.to_str().context("the cache path is not UTF-8")?;
             go(
                 &copy,
                 &[
@@ -311,13 +322,13 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
             )?;
         }
     }
-    // The name appears only with the whole file.
+    // Renamed last, so that an interrupted build is not mistaken for a finished one.
     std::fs::rename(work.join("suite.tmp"), &built.binary)?;
     Ok(built)
 }
 
-/// Some of etcd's tests have servers keep their data in the working directory, and begin with none.
-fn forget_data(folder: &Path) -> Result<()> {
+/// Removes the data directories that some of etcd's tests leave behind and expect to be absent.
+fn remove_data_dirs(folder: &Path) -> Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
         if path
@@ -330,7 +341,7 @@ fn forget_data(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Over all files of the folder and the compiler's version.
+/// Hashes the Go version and all files in the folder.
 fn hash(folder: &Path, go_version: &str) -> Result<String> {
     let mut files = Vec::new();
     list_files(folder, &mut files)?;
@@ -362,7 +373,7 @@ fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     list_files(from, &mut files)?;
     for file in files {
         let target = to.join(file.strip_prefix(from)?);
-        std::fs::create_dir_all(target.parent().context("a file lies in a folder")?)?;
+        std::fs::create_dir_all(target.parent().context("the path has no parent")?)?;
         std::fs::write(&target, std::fs::read(&file)?)?;
     }
     Ok(())
@@ -392,10 +403,10 @@ fn run_go(definition: &Definition, folder: &Path, arguments: &[&str]) -> Result<
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// What a run of a suite told.
+/// The results of one run of a suite.
 struct Run {
     outcomes: BTreeMap<String, Outcome>,
-    overran: bool,
+    timed_out: bool,
 }
 
 /// One line of `go tool test2json`.
@@ -411,8 +422,9 @@ struct Event {
     elapsed: f64,
 }
 
-/// Reads the events to the end, shows what fails, and ends the process group at the deadline.
-fn watch_run(mut command: Command, budget: Duration, verbose: bool) -> Result<Run> {
+/// Runs the command and collects its outcomes. Prints failures, and kills the process group at the
+/// deadline.
+fn collect_outcomes(mut command: Command, budget: Duration, verbose: bool) -> Result<Run> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -421,15 +433,15 @@ fn watch_run(mut command: Command, budget: Duration, verbose: bool) -> Result<Ru
         .context("start the suite")?;
     let group = rustix::process::Pid::from_child(&child);
     let ended = Arc::new(AtomicBool::new(false));
-    let overran = Arc::new(AtomicBool::new(false));
-    // The suite's own timeout comes first and says which test hangs; this one is for a suite that cannot even do that.
+    let timed_out = Arc::new(AtomicBool::new(false));
+    // Go's own timeout fires first and names the hanging test. This deadline is the fallback.
     let deadline = wait::now() + budget + Duration::from_secs(20);
-    let guard = {
-        let (ended, overran) = (Arc::clone(&ended), Arc::clone(&overran));
+    let watchdog = {
+        let (ended, timed_out) = (Arc::clone(&ended), Arc::clone(&timed_out));
         std::thread::spawn(move || {
             while !ended.load(Ordering::Acquire) {
                 if wait::now() >= deadline {
-                    overran.store(true, Ordering::Release);
+                    timed_out.store(true, Ordering::Release);
                     let _ =
                         rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
                     return;
@@ -480,10 +492,10 @@ fn watch_run(mut command: Command, budget: Duration, verbose: bool) -> Result<Ru
     }
     child.wait()?;
     ended.store(true, Ordering::Release);
-    guard.join().expect("the guard does not panic");
+    watchdog.join().expect("the watchdog does not panic");
     Ok(Run {
         outcomes,
-        overran: overran.load(Ordering::Acquire),
+        timed_out: timed_out.load(Ordering::Acquire),
     })
 }
 

@@ -1,0 +1,116 @@
+//! Reads a server's resource use: CPU, memory and disk writes from /proc, and its database size.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+
+use crate::store_server::StoreServer;
+
+/// Bytes in a MiB.
+pub const MIB: f64 = 1_048_576.0;
+/// A server that wrote nothing for this long has flushed all pending writes.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(2);
+const SETTLE_CHECKS_MAX: u32 = 150;
+/// Linux's `USER_HZ`, the unit of times in /proc.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// A reading of one process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cost {
+    /// User and system time since its start.
+    pub cpu: Duration,
+    /// Bytes it caused to be written to the disk.
+    pub written: u64,
+    pub rss: u64,
+    /// Resident bytes that are not file pages.
+    pub anonymous: u64,
+    pub rss_peak: u64,
+}
+
+impl Cost {
+    pub fn of(pid: u32) -> Result<Self> {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        // The command name in parentheses may contain spaces, so split only the rest.
+        let fields: Vec<&str> = stat
+            .rsplit_once(')')
+            .context("no command name in /proc/PID/stat")?
+            .1
+            .split_whitespace()
+            .collect();
+        let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let io = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+        Ok(Self {
+            cpu: Duration::from_secs_f64(ticks as f64 / TICKS_PER_SECOND),
+            written: number_after(&io, "write_bytes:")?,
+            rss: number_after(&status, "VmRSS:")? * 1024,
+            anonymous: number_after(&status, "RssAnon:")? * 1024,
+            rss_peak: number_after(&status, "VmHWM:")? * 1024,
+        })
+    }
+}
+
+/// Parses the number on the line of a /proc file that starts with `name`.
+pub fn number_after(text: &str, name: &str) -> Result<u64> {
+    let line = text
+        .lines()
+        .find(|line| line.starts_with(name))
+        .with_context(|| format!("no {name}"))?;
+    line.split_whitespace()
+        .nth(1)
+        .with_context(|| format!("{name} without a number"))?
+        .parse()
+        .with_context(|| format!("{name} is not a number"))
+}
+
+/// Allocated bytes of the database: everything in the data directory but the log.
+pub fn database_bytes(data_dir: &Path) -> Result<u64> {
+    let mut sum = 0;
+    for entry in std::fs::read_dir(data_dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            if path.file_name().is_none_or(|name| name != "wal") {
+                sum += database_bytes(&path)?;
+            }
+        } else if let Ok(meta) = path.metadata() {
+            // A file may be deleted while the directory is read.
+            sum += meta.blocks() * 512;
+        }
+    }
+    Ok(sum)
+}
+
+pub fn database_mib(server: &StoreServer) -> Result<f64> {
+    Ok(database_bytes(&server.data_dir())? as f64 / MIB)
+}
+
+/// Waits until the server has stopped writing.
+pub async fn settle(server: &StoreServer) -> Result<()> {
+    for _ in 0..SETTLE_CHECKS_MAX {
+        let before = Cost::of(server.pid()?)?.written;
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        if Cost::of(server.pid()?)?.written == before {
+            return Ok(());
+        }
+    }
+    bail!(
+        "the server still writes {:?} after the last request",
+        SETTLE_INTERVAL * SETTLE_CHECKS_MAX
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_reported_in_bytes() {
+        let touched = std::hint::black_box(vec![1_u8; 32 << 20]);
+        let cost = Cost::of(std::process::id()).expect("this process is in /proc");
+        for bytes in [cost.anonymous, cost.rss, cost.rss_peak] {
+            assert!(bytes >= touched.len() as u64, "{cost:?}");
+        }
+    }
+}

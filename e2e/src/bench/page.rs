@@ -1,0 +1,64 @@
+//! Renders docs/bench.md and docs/bench-members.md: an introduction, then one section per row.
+//!
+//! Each section states its own conditions, so one row can be measured again without the others.
+
+use super::table::Table;
+use crate::markdown::{self, wrap};
+
+const INTRODUCTION: &str = "\
+In each round a row runs on etcd and then on Ballast, each with a new data directory. A cell shows
+the median of the rounds and, if they differ, (minimum - maximum). The ratio is Ballast's median
+over etcd's, with the lowest and highest ratio that those extremes give. Higher is better for
+throughput, lower for times and sizes.
+
+The load generator shares the cores with the servers, so CPU time says more than throughput. CPU,
+memory and bytes written to disk are those of the server processes, summed over the members. `file`
+is the allocated size of the database without the log, or the size of a snapshot. A single Ballast
+member runs with `--auto-defrag=off` unless the row says otherwise. `benchmark` is etcd's own tool.
+";
+
+/// Renders the body of a row's section. `setup` describes the programs and the machine.
+pub fn section(method: &str, setup: &str, table: &Table) -> String {
+    let rounds = table.rounds.len();
+    let plural = if rounds == 1 { "" } else { "s" };
+    let conditions = wrap(&format!("Measured in {rounds} round{plural} with {setup}."));
+    format!("{method}\n\n{conditions}\n\n{}", table.markdown())
+}
+
+/// Returns `page` with a row's section replaced. The other sections are kept, provided that the
+/// page is about the same number of members.
+pub fn with_row(page: &str, members: usize, row: &str, section: &str) -> String {
+    let title = match members {
+        1 => "# Benchmark\n".to_owned(),
+        _ => format!("# Benchmark of {members} members\n"),
+    };
+    let kept = page.strip_prefix(&title).map_or("", markdown::sections);
+    let page = format!(
+        "{title}\n`make bench MEMBERS={members}` writes this page. To replace only some sections, \
+         run\n`ballast-e2e bench --members {members} --rows NAME,NAME --write FILE`.\n\n\
+         {INTRODUCTION}{kept}"
+    );
+    markdown::with_section(&page, row, section)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn measuring_one_row_keeps_the_rest_of_the_page() {
+        let page = with_row("", 1, "put", "FIRST\n");
+        let page = with_row(&page, 1, "watch", "OTHER\n");
+        assert!(page.ends_with("\n\n## put\n\nFIRST\n\n## watch\n\nOTHER\n"));
+        assert_eq!(
+            with_row(&page, 1, "put", "SECOND\n"),
+            page.replace("FIRST", "SECOND")
+        );
+    }
+
+    #[test]
+    fn results_of_different_cluster_sizes_are_not_mixed() {
+        let page = with_row("", 1, "put", "SINGLE\n");
+        assert!(!with_row(&page, 3, "watch", "THREE\n").contains("SINGLE"));
+    }
+}

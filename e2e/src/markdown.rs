@@ -1,0 +1,55 @@
+//! Formats the Markdown that the benchmarks and the nemesis write into docs.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use textwrap::{Options, WordSplitter};
+
+/// Breaks prose at spaces into lines of at most 100 columns.
+pub fn wrap(prose: &str) -> String {
+    let options = Options::new(100).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::fill(prose, options.break_words(false))
+}
+
+/// Replaces a page by `edit` of its text. A missing page counts as empty.
+pub fn update(path: &Path, edit: impl FnOnce(&str) -> String) -> Result<()> {
+    let page = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        read => read.with_context(|| format!("read {}", path.display()))?,
+    };
+    std::fs::write(path, edit(&page)).with_context(|| format!("write {}", path.display()))
+}
+
+/// Sets the body of the section `## title`, and appends the section if the page lacks it.
+pub fn with_section(page: &str, title: &str, body: &str) -> String {
+    let heading = format!("\n## {title}\n");
+    let (before, rest) = page.split_once(&heading).unwrap_or((page, ""));
+    format!("{}\n{heading}\n{body}{}", before.trim_end(), sections(rest))
+}
+
+/// Returns the text from its first `##` heading on, including the line break before it.
+pub fn sections(text: &str) -> &str {
+    text.find("\n## ").map_or("", |start| &text[start..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_section_is_appended_once() {
+        let page = with_section("# A\n\ntext\n", "put", "new\n");
+        assert_eq!(page, "# A\n\ntext\n\n## put\n\nnew\n");
+        assert_eq!(with_section(&page, "put", "new\n"), page);
+    }
+
+    #[test]
+    fn only_the_section_with_the_exact_title_is_replaced() {
+        let page = "# A\n\n## put-1\n\none\n\n## put\n\nold\n\n## B\n\ntwo\n";
+        assert_eq!(
+            with_section(page, "put", "new\n"),
+            page.replace("old", "new")
+        );
+    }
+}
