@@ -1,19 +1,19 @@
-//! A short differential run: the same scripts on real etcd and on the server under test. `make diff` runs longer ones.
+//! Compares the server with real etcd on a few short scripts. `make diff` runs longer ones.
 
 use ballast_e2e::diff;
 use ballast_e2e::store_server::Program;
 
 const OPS: usize = 250;
-/// Always the same, so that what passed yesterday passes today.
+/// Fixed seeds, for repeatable coverage.
 const SEEDS: [u64; 2] = [1, 2];
 
-/// All at a time: servers that start and sync leave the cores idle.
+/// The scripts run concurrently, since each mostly waits for starts and fsyncs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edges_fixed_scripts_and_one_of_the_day_are_answered_as_by_etcd() {
+async fn the_server_matches_etcd_on_edge_cases_and_random_scripts() {
     let program = Program::under_test().expect("the server under test is built");
-    // The seed is in the message of a failure; `ballast-e2e diff --seeds 1 --seed N --ops 250` runs it again.
-    let of_the_day = rand::random::<u32>().into();
-    let scripts = SEEDS.into_iter().chain([of_the_day]);
+    // A failure names its seed. Repeat it with `ballast-e2e diff --seeds 1 --seed N --ops 250`.
+    let random_seed = rand::random::<u32>().into();
+    let scripts = SEEDS.into_iter().chain([random_seed]);
     let scripts = scripts.map(|seed| diff::run_seed(&program, &[], seed, OPS));
     let outcome = futures::future::try_join(
         futures::future::try_join_all(scripts),

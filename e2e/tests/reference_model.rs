@@ -1,4 +1,4 @@
-//! Random scripts and the edges on one real server, judged by the reference model alone: what `make diff` compares with etcd, without etcd.
+//! Compares the server with the reference model on the scripts of `make diff`, without etcd.
 //!
 //! A failure names its seed; `BALLAST_SEED=n` runs one again, `BALLAST_OPS=n` makes scripts longer.
 
@@ -9,10 +9,10 @@ const OPS: usize = 200;
 
 /// The server that `cargo test --workspace` built beside this test.
 fn program() -> Program {
-    let me = std::env::current_exe().expect("a program knows where it lies");
-    let folder = me.parent().and_then(|deps| deps.parent());
+    let test_binary = std::env::current_exe().expect("the test binary has a path");
+    let folder = test_binary.parent().and_then(|deps| deps.parent());
     let path = folder
-        .expect("tests lie in target/debug/deps")
+        .expect("test binaries are in target/debug/deps")
         .join("ballast");
     assert!(
         path.is_file(),
@@ -25,32 +25,35 @@ fn program() -> Program {
     }
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name)
         .ok()
         .map(|text| text.parse().expect("a number"))
 }
 
-async fn as_the_model_says(seed: u64) {
-    let ops = number("BALLAST_OPS").map_or(OPS, |ops| ops as usize);
+async fn assert_matches_model(seed: u64) {
+    let ops = env_number("BALLAST_OPS").map_or(OPS, |ops| ops as usize);
     if let Err(error) = diff::run_seed_alone(&program(), seed, ops).await {
         panic!("{error:#}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edges_are_answered_as_the_model_says() {
+async fn the_server_matches_the_model_on_edge_cases() {
     if let Err(error) = diff::run_edges_alone(&program()).await {
         panic!("{error:#}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fixed_script_is_answered_as_the_model_says() {
-    as_the_model_says(2).await;
+async fn the_server_matches_the_model_on_a_fixed_script() {
+    assert_matches_model(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_script_of_the_day_is_answered_as_the_model_says() {
-    as_the_model_says(number("BALLAST_SEED").unwrap_or_else(|| rand::random::<u32>().into())).await;
+async fn the_server_matches_the_model_on_a_random_script() {
+    assert_matches_model(
+        env_number("BALLAST_SEED").unwrap_or_else(|| rand::random::<u32>().into()),
+    )
+    .await;
 }

@@ -1,7 +1,7 @@
-//! How often each call was made, with what, and how often it was refused.
+//! Counts the calls of a differential run, with their options and error codes.
 //!
-//! Promises: operations inside transactions and watch sessions count under their own names ("txn.put"), so that the first column is of
-//! calls over the wire. Not here: what scripts hold.
+//! Operations inside transactions and watch streams are counted under their own names, such as
+//! `txn.put`, so that the RPC names count only calls over the wire.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use anyhow::{Result, bail};
 use ballast_api::etcdserverpb as pb;
 use pb::request_op::Request;
 
+use super::op::{Op, Step};
 use super::perform::Answer;
-use super::script::{Op, Step};
 
-/// What a full run makes each call at least.
+/// A full run must make each call at least this often.
 pub const CALLS_MIN: u64 = 200;
 
 /// The calls that a full run must make.
@@ -42,7 +42,7 @@ const CALLS: [&str; 20] = [
 #[derive(Clone, Debug, Default)]
 pub struct Counts {
     calls: BTreeMap<&'static str, u64>,
-    /// By call and what was asked or answered.
+    /// Counts by call and by option or error code.
     options: BTreeMap<(&'static str, String), u64>,
 }
 
@@ -63,20 +63,20 @@ impl Counts {
         }
     }
 
-    /// One line a call: how often, then the options.
+    /// Returns one line per call, with its count and the counts of its options.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (call, count) in &self.calls {
             let options = self.options.iter().filter(|((of, _), _)| of == call);
-            let told: Vec<String> = options
+            let described: Vec<String> = options
                 .map(|((_, option), count)| format!("{option} {count}"))
                 .collect();
-            lines.push(format!("{call:<16} {count:>7}  {}", told.join(", ")));
+            lines.push(format!("{call:<16} {count:>7}  {}", described.join(", ")));
         }
         lines
     }
 
-    /// An error when a call was made too seldom.
+    /// Fails if a call was made fewer than [`CALLS_MIN`] times.
     pub fn check(&self) -> Result<()> {
         for call in CALLS {
             let count = self.calls.get(call).copied().unwrap_or(0);
@@ -278,7 +278,7 @@ impl Counts {
                 Step::Progress => {
                     self.call("  watch.progress");
                 }
-                // It may be left out.
+                // Not counted, because the plan may skip it.
                 Step::Write(Op::Compact(_)) => {}
                 Step::Write(op) => {
                     self.op(op);

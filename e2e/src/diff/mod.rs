@@ -1,15 +1,18 @@
-//! The differential suite: the same script on real etcd, on the program under test and on a reference model, every answer compared.
+//! Runs the same script on etcd, the server under test and a model, and compares every response.
 //!
 //!     script (seed) --op--> etcd, server, model --text--> equal?
 //!
-//! Promises: what is compared is what `perform` leaves of an answer, and all of a watch that `watch` keeps. At the end, after SIGKILL and
-//! after SIGTERM, and after restarts within a script, HashKV and the whole keyspace are equal. The seed of a failure is printed, with the
-//! operation. Without etcd (`run_seed_alone`) the model alone says what is right.
-//! Not here: what a script holds (`script`, `edges`).
+//! Promises: responses are compared as `perform` and `watch` normalize them. HashKV and the whole
+//! keyspace are compared at the end of a script, and again after SIGKILL and after SIGTERM. A
+//! failure names the seed and the operation. Without etcd ([`run_seed_alone`]) the model is the
+//! only reference.
+//!
+//! Not here: the scripts (`script`, `edges`).
 
 pub mod counts;
 pub mod edges;
 pub mod model;
+pub mod op;
 pub mod perform;
 pub mod script;
 pub mod watch;
@@ -30,51 +33,53 @@ use crate::wait;
 
 pub use counts::Counts;
 use model::Model;
+pub use op::prefix_end;
+use op::{Op, REQUEST_BYTES_MAX, TXN_OPS_MAX};
 use perform::{Answer, perform};
-pub use script::prefix_end;
-use script::{Op, REQUEST_BYTES_MAX, Script, TXN_OPS_MAX};
+use script::Script;
 use watch::Plan;
 
-/// For one operation, however busy the machine: a server that does not answer is no server.
-const OP_DEADLINE: Duration = Duration::from_mins(1);
-/// From so many operations on, a run must have made every call often enough.
+/// The time limit of one operation, long enough for a loaded machine.
+const OP_TIMEOUT: Duration = Duration::from_mins(1);
+/// A run of at least this many operations must pass [`Counts::check`].
 const FULL_OPS: usize = 100_000;
-/// Texts are cut in reports: a value may be long.
+/// Requests and responses are truncated to this length in reports.
 const TEXT_BYTES_MAX: usize = 6_000;
 
-/// What to run.
+/// Arguments of `ballast-e2e diff`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// How many scripts, beside the one of edges.
+    /// Number of random scripts, in addition to the script of edge cases.
     #[arg(long, default_value_t = 5)]
     seeds: u64,
-    /// Operations of each.
+    /// Operations per random script.
     #[arg(long, default_value_t = 500)]
     ops: usize,
     /// The first seed; random when absent.
     #[arg(long)]
     seed: Option<u64>,
-    /// Scripts at a time: starting and syncing leave the cores idle.
+    /// Scripts to run concurrently. A single one mostly waits for starts and fsyncs.
     #[arg(long, default_value_t = 6)]
     jobs: usize,
-    /// Only random scripts.
+    /// Skip the script of edge cases.
     #[arg(long)]
     without_edges: bool,
-    /// End with the first script that differs.
+    /// Stop at the first script that differs.
     #[arg(long)]
     fail_fast: bool,
-    /// Goes on within a script until so many answers differed; after the first they may be consequences of it.
+    /// Continue a script until this many responses differ. Later differences may follow from the
+    /// first.
     #[arg(long, default_value_t = 1)]
     differences: usize,
     /// The storage engine of the server under test; its own default when absent.
     #[arg(long)]
     engine: Option<String>,
-    /// Further flags of the server under test.
+    /// An extra flag for the server under test; may be repeated.
     #[arg(long)]
     flag: Vec<String>,
 }
 
-/// Runs the scripts of the command line.
+/// Runs the scripts that the command line selects.
 pub async fn run(args: &Args) -> Result<()> {
     let first = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let mut flags = args.flag.clone();
@@ -82,7 +87,7 @@ pub async fn run(args: &Args) -> Result<()> {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     tools::ensure(&["etcd"], &Progress::new())?;
     let program = Program::under_test()?;
-    let begun = wait::now();
+    let started = wait::now();
     let edges = (!args.without_edges).then_some(None);
     let scripts = edges
         .into_iter()
@@ -93,10 +98,10 @@ pub async fn run(args: &Args) -> Result<()> {
             let (program, flags) = (&program, &flags);
             async move {
                 let outcome = match seed {
-                    None => beside_etcd(program, flags, args.differences, None).await,
+                    None => run_with_etcd(program, flags, args.differences, None).await,
                     Some(seed) => {
                         let script = Some((seed, args.ops));
-                        beside_etcd(program, flags, args.differences, script).await
+                        run_with_etcd(program, flags, args.differences, script).await
                     }
                 };
                 let name = seed.map_or("edges".to_owned(), |seed| format!("seed {seed}"));
@@ -107,9 +112,9 @@ pub async fn run(args: &Args) -> Result<()> {
     let (mut counts, mut failed) = (Counts::default(), 0);
     while let Some((name, outcome)) = running.next().await {
         match outcome {
-            Ok(of_script) => {
+            Ok(script_counts) => {
                 say(&format!("{name}: no difference"));
-                counts.merge(of_script);
+                counts.merge(script_counts);
             }
             Err(error) => {
                 failed += 1;
@@ -125,7 +130,7 @@ pub async fn run(args: &Args) -> Result<()> {
         say(&line);
     }
     let passed = total - failed;
-    let secs = begun.elapsed().as_secs();
+    let secs = started.elapsed().as_secs();
     say(&format!("{passed} passed, {failed} failed in {secs} s"));
     if failed > 0 {
         bail!("{failed} of {total} scripts differ");
@@ -136,29 +141,29 @@ pub async fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// One random script on two fresh members; an error names the seed and the operation.
+/// Runs a random script on `program` and on etcd. An error names the seed and the operation.
 pub async fn run_seed(program: &Program, flags: &[&str], seed: u64, ops: usize) -> Result<Counts> {
-    beside_etcd(program, flags, 1, Some((seed, ops))).await
+    run_with_etcd(program, flags, 1, Some((seed, ops))).await
 }
 
-/// The script written by hand.
+/// Runs the edge cases on `program` and on etcd.
 pub async fn run_edges(program: &Program, flags: &[&str]) -> Result<Counts> {
-    beside_etcd(program, flags, 1, None).await
+    run_with_etcd(program, flags, 1, None).await
 }
 
-/// One random script on one fresh member, which the model alone judges.
+/// Runs a random script on `program` and compares it with the model only.
 pub async fn run_seed_alone(program: &Program, seed: u64, ops: usize) -> Result<Counts> {
-    let run = Run::on(&[(program, &[])], 1).await?;
-    run.either(Some((seed, ops))).await
+    let run = Run::start(&[(program, &[])], 1).await?;
+    run.execute(Some((seed, ops))).await
 }
 
-/// The script written by hand on one fresh member, which the model alone judges.
+/// Runs the edge cases on `program` and compares it with the model only.
 pub async fn run_edges_alone(program: &Program) -> Result<Counts> {
-    let run = Run::on(&[(program, &[])], 1).await?;
-    run.either(None).await
+    let run = Run::start(&[(program, &[])], 1).await?;
+    run.execute(None).await
 }
 
-async fn beside_etcd(
+async fn run_with_etcd(
     program: &Program,
     flags: &[&str],
     differences_max: usize,
@@ -166,8 +171,8 @@ async fn beside_etcd(
 ) -> Result<Counts> {
     let etcd = Program::etcd()?;
     let programs: [(&Program, &[&str]); 2] = [(&etcd, &[]), (program, flags)];
-    let run = Run::on(&programs, differences_max).await?;
-    run.either(script).await
+    let run = Run::start(&programs, differences_max).await?;
+    run.execute(script).await
 }
 
 fn random(seed: u64, ops: usize) -> impl FnMut(&Model) -> Option<Op> {
@@ -179,7 +184,7 @@ fn random(seed: u64, ops: usize) -> impl FnMut(&Model) -> Option<Op> {
     }
 }
 
-/// One script on some servers.
+/// The state of one script's run on one or two servers.
 struct Run {
     servers: Vec<StoreServer>,
     clients: Vec<Client>,
@@ -190,8 +195,8 @@ struct Run {
 }
 
 impl Run {
-    /// A random script, of a seed and so many operations, or the one written by hand.
-    async fn either(self, script: Option<(u64, usize)>) -> Result<Counts> {
+    /// Runs the random script of `(seed, operations)`, or the edge cases for `None`.
+    async fn execute(self, script: Option<(u64, usize)>) -> Result<Counts> {
         match script {
             Some((seed, ops)) => {
                 let script = self.script(random(seed, ops)).await;
@@ -201,7 +206,7 @@ impl Run {
         }
     }
 
-    async fn on(programs: &[(&Program, &[&str])], differences_max: usize) -> Result<Self> {
+    async fn start(programs: &[(&Program, &[&str])], differences_max: usize) -> Result<Self> {
         let limits = [
             format!("--max-txn-ops={TXN_OPS_MAX}"),
             format!("--max-request-bytes={REQUEST_BYTES_MAX}"),
@@ -235,7 +240,7 @@ impl Run {
         Ok(())
     }
 
-    /// The script, and then the whole store three times over.
+    /// Runs the script. Then compares the whole store: at once, after SIGKILL and after SIGTERM.
     async fn script(mut self, mut next: impl FnMut(&Model) -> Option<Op>) -> Result<Counts> {
         let mut number = 0;
         while let Some(op) = next(&self.model) {
@@ -252,13 +257,13 @@ impl Run {
             number += 1;
         }
         if !self.differences.is_empty() {
-            let told = self.differences.iter().map(|error| format!("{error:#}"));
-            bail!("{}", told.collect::<Vec<_>>().join("\n"));
+            let lines = self.differences.iter().map(|error| format!("{error:#}"));
+            bail!("{}", lines.collect::<Vec<_>>().join("\n"));
         }
-        self.compare_whole().await.context("at the end")?;
+        self.compare_stores().await.context("at the end")?;
         for kill in [true, false] {
             self.step(&Op::Restart { kill }).await?;
-            self.compare_whole()
+            self.compare_stores()
                 .await
                 .with_context(|| format!("after a restart, SIGKILL: {kill}"))?;
         }
@@ -275,35 +280,35 @@ impl Run {
     }
 
     async fn compare(&self, op: &Op, expected: &Answer, plan: &Plan) -> Result<()> {
-        let asked = self
+        let calls = self
             .clients
             .iter()
             .zip(&self.servers)
             .map(|(client, server)| async move {
                 let name = &server.program().name;
-                let answer = match timeout(OP_DEADLINE, perform(client, op, plan)).await {
+                let answer = match timeout(OP_TIMEOUT, perform(client, op, plan)).await {
                     Ok(answer) => answer,
-                    Err(_) => Err(anyhow::anyhow!("no answer within {OP_DEADLINE:?}")),
+                    Err(_) => Err(anyhow::anyhow!("no answer within {OP_TIMEOUT:?}")),
                 };
                 anyhow::Ok((name, answer.with_context(|| format!("{name}: {op:?}"))?))
             });
-        let answers = futures::future::try_join_all(asked).await?;
+        let answers = futures::future::try_join_all(calls).await?;
         if answers
             .iter()
             .all(|(_, answer)| answer.text == expected.text)
         {
             return Ok(());
         }
-        let mut told: Vec<(&str, &str)> = answers
+        let mut lines: Vec<(&str, &str)> = answers
             .iter()
             .map(|(name, answer)| (name.as_str(), answer.text.as_str()))
             .collect();
-        told.push(("model", &expected.text));
-        let told: Vec<String> = told
+        lines.push(("model", &expected.text));
+        let lines: Vec<String> = lines
             .iter()
-            .map(|(name, text)| format!("  {name:>8}: {}", cut(text)))
+            .map(|(name, text)| format!("  {name:>8}: {}", truncate(text)))
             .collect();
-        bail!("{}\n{}", cut(&format!("{op:?}")), told.join("\n"))
+        bail!("{}\n{}", truncate(&format!("{op:?}")), lines.join("\n"))
     }
 
     async fn restart(&mut self, kill: bool) -> Result<()> {
@@ -319,8 +324,8 @@ impl Run {
         self.connect().await
     }
 
-    /// HashKV, every key with all its fields, every lease with its keys, every alarm.
-    async fn compare_whole(&mut self) -> Result<()> {
+    /// Compares HashKV, every key with all its fields, every lease with its keys, and the alarms.
+    async fn compare_stores(&mut self) -> Result<()> {
         let everything = pb::RangeRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
@@ -344,7 +349,7 @@ impl Run {
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     match text.char_indices().nth(TEXT_BYTES_MAX) {
         Some((at, _)) => format!("{}... ({} bytes)", &text[..at], text.len()),
         None => text.to_owned(),

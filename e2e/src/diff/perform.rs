@@ -1,9 +1,11 @@
-//! One operation on one server, and its answer as text, without what may differ.
+//! Sends one operation to a server and normalizes the response into text for comparison.
 //!
-//! Promises: left out are ids of cluster and member, terms and counters of Raft, sizes, addresses, what is left of a lease's time, the
-//! value of Hash and the bytes of Snapshot (but its own checksum must hold), and how a stream is cut into messages; everything else of an
-//! answer is in the text, errors by code and text. A server that is unavailable is an error here, not an answer.
-//! Not here: watches (`watch`), what should be answered (`model`).
+//! Promises: the text omits cluster and member ids, Raft terms and indexes, sizes, ports, a lease's
+//! remaining time, the value of Hash, the bytes of a snapshot (whose checksum is verified), and how
+//! a stream is split into messages. It includes everything else, and errors with code and message.
+//! `Unavailable` is a failure of the run and is not compared.
+//!
+//! Not here: watches (`watch`) and the expected responses (`model`).
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -16,23 +18,23 @@ use sha2::Digest as _;
 use tokio_stream::StreamExt as _;
 use tonic::{Response, Status};
 
-use super::script::Op;
+use super::op::Op;
 use super::watch::{self, Plan};
 use crate::store_server::Client;
 use crate::wait;
 
-/// A short lease must be revoked within this, or it may have expired before.
-const SHORT_LEASE_DEADLINE: Duration = Duration::from_millis(1_500);
-/// How long a compaction may go on in the background.
-const COMPACTION_DEADLINE: Duration = Duration::from_secs(45);
-const COMPACTION_STEP: Duration = Duration::from_millis(1);
+/// After this time a short lease may have expired, so its revocation may fail.
+const SHORT_LEASE_LIFETIME: Duration = Duration::from_millis(1_500);
+/// How long to wait for a background compaction.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(45);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const SHA256_BYTES: usize = 32;
 
-/// An answer with everything left out that may differ.
+/// A normalized response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub text: String,
-    /// Why it was refused, for the counts: "" when it was not.
+    /// The gRPC error code, or empty on success.
     pub code: String,
 }
 
@@ -52,13 +54,13 @@ impl Answer {
     }
 }
 
-/// A message that says what of it may differ.
+/// A response that can clear the fields in which correct servers may differ.
 pub trait Comparable: Debug {
-    fn clear(&mut self);
+    fn normalize(&mut self);
 }
 
 pub fn answered<T: Comparable>(mut response: T) -> Answer {
-    response.clear();
+    response.normalize();
     Answer::text(format!("{response:?}"))
 }
 
@@ -76,7 +78,7 @@ fn refusal(status: &Status) -> Result<Answer> {
     Ok(Answer::refused(status))
 }
 
-/// Sends one operation. `plan` tells of a watch what it will bring.
+/// Sends one operation. For a watch, `plan` says which responses to wait for.
 pub async fn perform(client: &Client, op: &Op, plan: &Plan) -> Result<Answer> {
     let Client {
         mut kv,
@@ -97,7 +99,7 @@ pub async fn perform(client: &Client, op: &Op, plan: &Plan) -> Result<Answer> {
         Op::Compact(request) => {
             let answer = answer(kv.compact(request).await)?;
             if answer.code.is_empty() && !request.physical {
-                compacted(client, request.revision).await?;
+                wait_compacted(client, request.revision).await?;
             }
             Ok(answer)
         }
@@ -123,29 +125,30 @@ pub async fn perform(client: &Client, op: &Op, plan: &Plan) -> Result<Answer> {
                 .await,
         ),
         Op::Watch(steps) => watch::perform(client, &steps, plan).await,
-        Op::Restart { .. } => bail!("a restart is nothing to ask of a server"),
+        Op::Restart { .. } => bail!("a restart is not a request"),
     }
 }
 
-/// Waits for a compaction in the background, since HashKV tells whether it is through: it then knows the hash of what was there before.
-async fn compacted(client: &Client, revision: i64) -> Result<()> {
-    let end = wait::now() + COMPACTION_DEADLINE;
+/// Waits for a background compaction. Once that is done, HashKV at its revision returns the stored
+/// hash, which carries the previous compact revision.
+async fn wait_compacted(client: &Client, revision: i64) -> Result<()> {
+    let end = wait::now() + COMPACTION_TIMEOUT;
     while wait::now() < end {
-        let told = client
+        let response = client
             .maintenance
             .clone()
             .hash_kv(pb::HashKvRequest { revision })
             .await?
             .into_inner();
-        if told.compact_revision != revision {
+        if response.compact_revision != revision {
             return Ok(());
         }
-        tokio::time::sleep(COMPACTION_STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the compaction at {revision} did not end within {COMPACTION_DEADLINE:?}")
+    bail!("the compaction at {revision} did not end within {COMPACTION_TIMEOUT:?}")
 }
 
-/// The parts put together; what only the last may hold is checked to be there alone.
+/// Joins the chunks of a stream, and checks that only the last has a header, `more` or a count.
 async fn range_stream(mut parts: tonic::Streaming<pb::RangeStreamResponse>) -> Result<Answer> {
     let mut whole: Option<pb::RangeResponse> = None;
     while let Some(part) = parts.next().await {
@@ -157,7 +160,7 @@ async fn range_stream(mut parts: tonic::Streaming<pb::RangeStreamResponse>) -> R
             None => part,
             Some(before) => {
                 if before.header.is_some() || before.more || before.count != 0 {
-                    bail!("a part after the one with the header");
+                    bail!("a chunk follows the one with the header");
                 }
                 pb::RangeResponse {
                     kvs: before.kvs.into_iter().chain(part.kvs).collect(),
@@ -166,15 +169,15 @@ async fn range_stream(mut parts: tonic::Streaming<pb::RangeStreamResponse>) -> R
             }
         });
     }
-    Ok(answered(whole.context("a stream without a part")?))
+    Ok(answered(whole.context("the range stream is empty")?))
 }
 
 async fn short_lease(client: &Client, request: pb::LeaseGrantRequest) -> Result<Answer> {
-    let begun = wait::now();
+    let started = wait::now();
     let granted = answer(client.lease.clone().lease_grant(request).await)?;
     let revoke = pb::LeaseRevokeRequest { id: request.id };
     let revoked = answer(client.lease.clone().lease_revoke(revoke).await)?;
-    let slow = begun.elapsed() > SHORT_LEASE_DEADLINE;
+    let slow = started.elapsed() > SHORT_LEASE_LIFETIME;
     if !revoked.code.is_empty() && !slow {
         bail!("a lease just granted cannot be revoked: {}", revoked.text);
     }
@@ -198,7 +201,8 @@ async fn keep_alive(client: &Client, ids: Vec<i64>) -> Result<Answer> {
     Ok(Answer::text(texts.join("\n    ")))
 }
 
-/// What a snapshot says of itself; its last message must be the hash of all before.
+/// Reads a snapshot. Checks `remaining_bytes`, and that the last message is the SHA-256 of the
+/// data.
 async fn snapshot(client: &Client) -> Result<Answer> {
     let request = pb::SnapshotRequest {};
     let mut maintenance = client.maintenance.clone();
@@ -219,18 +223,18 @@ async fn snapshot(client: &Client) -> Result<Answer> {
             }
             total = Some(data.remaining_bytes);
             if data.header.is_some() {
-                bail!("a header in a snapshot");
+                bail!("a snapshot message has a header");
             }
         }
     }
-    let last = before.context("an empty snapshot")?;
+    let last = before.context("the snapshot stream is empty")?;
     if total != Some(0) || last.blob.len() != SHA256_BYTES || last.blob != hash.finalize()[..] {
         bail!("the last message is not the hash of {total:?} remaining bytes: {last:?}");
     }
     Ok(snapshot_text(&last))
 }
 
-/// Of the last message.
+/// Describes a snapshot by its last message.
 pub fn snapshot_text(last: &pb::SnapshotResponse) -> Answer {
     Answer::text(format!(
         "a snapshot, version {:?}, {} remain, header {:?}",
@@ -245,11 +249,11 @@ fn header(header: &mut Option<pb::ResponseHeader>) {
 }
 
 macro_rules! comparable {
-    ($($response:ty $(, |$it:ident| $clear:expr)?;)*) => {
+    ($($response:ty $(, |$it:ident| $normalize:expr)?;)*) => {
         $(impl Comparable for $response {
-            fn clear(&mut self) {
+            fn normalize(&mut self) {
                 header(&mut self.header);
-                $(let $it = self; $clear;)?
+                $(let $it = self; $normalize;)?
             }
         })*
     };
@@ -261,10 +265,10 @@ comparable! {
     pb::DeleteRangeResponse;
     pb::TxnResponse, |it| for inner in &mut it.responses {
         match &mut inner.response {
-            Some(Inner::ResponseRange(inner)) => inner.clear(),
-            Some(Inner::ResponsePut(inner)) => inner.clear(),
-            Some(Inner::ResponseDeleteRange(inner)) => inner.clear(),
-            Some(Inner::ResponseTxn(inner)) => inner.clear(),
+            Some(Inner::ResponseRange(inner)) => inner.normalize(),
+            Some(Inner::ResponsePut(inner)) => inner.normalize(),
+            Some(Inner::ResponseDeleteRange(inner)) => inner.normalize(),
+            Some(Inner::ResponseTxn(inner)) => inner.normalize(),
             None => {}
         }
     };
@@ -272,13 +276,12 @@ comparable! {
     pb::LeaseGrantResponse;
     pb::LeaseRevokeResponse;
     pb::LeaseKeepAliveResponse;
-    // A second may have passed on one side only.
-    // Nor have the keys an order there.
+    // The remaining TTL depends on timing, and etcd returns the keys in no fixed order.
     pb::LeaseTimeToLiveResponse, |it| {
         it.ttl = it.ttl.min(0);
         it.keys.sort();
     };
-    // etcd orders them by when they end.
+    // etcd orders leases by expiry.
     pb::LeaseLeasesResponse, |it| it.leases.sort_by_key(|lease| lease.id);
     pb::HashKvResponse;
     pb::HashResponse, |it| it.hash = 0;
@@ -295,7 +298,7 @@ comparable! {
     pb::MemberListResponse, |it| for member in &mut it.members {
         member.id = member.id.min(1);
         for url in member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls) {
-            // The port is the member's own.
+            // Each server has different ports.
             url.truncate(url.rfind(':').unwrap_or(0));
         }
     };

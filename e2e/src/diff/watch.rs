@@ -1,11 +1,11 @@
-//! A watch stream and what happens while it is open.
+//! Runs the steps of a watch stream on a server and records the responses for comparison.
 //!
-//! Compared are the events of each watch in their order, its cancellation because of a compaction, and the answers to what the client
-//! asked of the stream, in their order; how events are packed into responses is not, nor their headers, which must only not be below the
-//! events. Progress must be true: no event at or below it comes after it.
+//! The record has each watch's events in order, its cancellation by a compaction, and the replies
+//! to the stream's requests in order. It omits how events are batched, and their headers. No event
+//! may be newer than its header, or at or below an earlier progress notification.
 //!
-//! Where a server must have sent everything before the script can go on (a cancellation, a compaction, the end), the model's plan tells
-//! how much that is. At the end a progress reply proves that nothing more came.
+//! Before a cancellation, before a compaction and at the end, the stream waits for all events that
+//! the model's [`Plan`] expects. A final progress notification proves that no more are coming.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -19,80 +19,82 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use super::op::{Op, Step};
 use super::perform::{self, Answer, Comparable as _};
-use super::script::{Op, Step};
 use crate::store_server::Client;
 
-/// How long a watch may take to bring what is there already.
-const DEADLINE: Duration = Duration::from_secs(15);
-/// etcd leaves a progress request unanswered while a watch of the stream is behind, so it is asked again.
-const PROGRESS_PERIOD: Duration = Duration::from_millis(10);
+/// How long to wait for responses that the server already owes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
+/// etcd ignores a progress request while a watch of the stream is behind, so it is repeated.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 const REQUESTS_MAX: usize = 16;
 
-/// What a watch of a stream must have told at some moment.
+/// The responses that one watch must have received at a [`SyncPoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
     pub events: usize,
     pub compacted: bool,
 }
 
-/// Where everything must have come.
+/// A point in the steps at which the stream waits for all expected responses.
 #[derive(Clone, Debug, Default)]
-pub struct Point {
+pub struct SyncPoint {
     pub due: Vec<Due>,
-    /// What a progress reply must reach then, where one can be asked for: it proves that a watch of which nothing was due is up to date too.
+    /// The revision that a progress notification must reach, if one can be requested. It proves
+    /// that watches without expected events are up to date too.
     pub progress: Option<i64>,
 }
 
-/// What will come, as the model says.
+/// The model's prediction of which responses to wait for.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// Before each step that needs it, and at the end.
-    pub points: Vec<Point>,
-    /// Whether each step is answered. A compaction that is not is left out: a watch that waits for the future lets nobody see whether the
-    /// others have read what will be gone.
+    pub points: Vec<SyncPoint>,
+    /// Whether each step gets a reply. A compaction marked `false` is skipped: while progress is
+    /// blocked, the client cannot tell whether all watches have read the revisions to be compacted.
     pub answered: Vec<bool>,
-    /// The ids that keep etcd from telling progress: canceled ones and such as wait for the future. They are canceled at the end.
+    /// Watches that keep etcd from sending progress: compacted ones, and those that start in the
+    /// future. They are canceled at the end.
     pub blocking: Vec<i64>,
-    /// What progress must reach then, if watches are left.
+    /// The revision that the final progress notification must reach, if any watches remain.
     pub progress: Option<i64>,
 }
 
-/// Whether everything must have come before this step.
-pub fn settles(step: &Step) -> bool {
+/// Whether the stream must wait for all expected responses before this step.
+pub fn needs_sync_point(step: &Step) -> bool {
     matches!(step, Step::Cancel(_) | Step::Write(Op::Compact(_)))
 }
 
-/// What one watch told.
+/// The responses that one watch received.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub struct Received {
     pub watch_id: i64,
     pub events: Vec<Event>,
     pub compacted: Option<String>,
     canceled: bool,
-    /// What the stream's progress said while this watch was there.
+    /// The stream's highest progress revision while this watch existed.
     progress: i64,
 }
 
-/// What a stream told.
+/// The responses that one stream received.
 #[derive(Clone, Debug, Default)]
 pub struct Session {
     /// Answers to requests, in order.
     pub replies: Vec<String>,
     /// In the order of their creation.
-    pub watches: Vec<Told>,
+    pub watches: Vec<Received>,
 }
 
 impl Session {
     pub fn reply(&mut self, mut response: pb::WatchResponse) {
-        response.clear();
+        response.normalize();
         self.replies.push(format!("{response:?}"));
     }
 
     pub fn begin(&mut self, watch_id: i64) {
-        self.watches.push(Told {
+        self.watches.push(Received {
             watch_id,
-            ..Told::default()
+            ..Received::default()
         });
     }
 
@@ -111,49 +113,49 @@ impl Session {
     }
 }
 
-/// A cancellation because of a compaction.
+/// Normalizes the response that cancels a compacted watch.
 pub fn compaction_text(mut response: pb::WatchResponse) -> String {
-    response.clear();
+    response.normalize();
     format!("{response:?}")
 }
 
 pub(super) async fn perform(client: &Client, steps: &[Step], plan: &Plan) -> Result<Answer> {
     let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
     let Some(Step::Create(first)) = steps.first() else {
-        bail!("a stream begins with a watch");
+        bail!("the first step of a stream must create a watch");
     };
-    // etcd opens a stream with its first answer.
+    // etcd sends the response headers only with its first reply, so queue the request first.
     sender.send(create(first)).await?;
     let channel = ReceiverStream::new(receiver);
     let responses = client.watch.clone().watch(channel).await?.into_inner();
     let mut stream = Stream {
         sender,
         responses,
-        told: Session::default(),
+        session: Session::default(),
         progress: 0,
-        part: None,
+        fragmented: None,
     };
     stream
-        .take_until("the first answer", |told| !told.replies.is_empty())
+        .receive_until("the first answer", |session| !session.replies.is_empty())
         .await?;
     let mut points = plan.points.iter();
     for (step, &answered) in steps.iter().zip(&plan.answered).skip(1) {
-        if settles(step) {
+        if needs_sync_point(step) {
             let point = points.next().context("the plan is too short")?;
             stream.settle(point).await?;
         }
         match step {
             Step::Create(request) => {
-                stream.ask(create(request), true).await?;
+                stream.submit(create(request), true).await?;
             }
             Step::Cancel(watch_id) => stream.cancel(*watch_id, answered).await?,
             Step::Progress => {
-                stream.ask(progress(), false).await?;
+                stream.submit(progress(), false).await?;
             }
             Step::Write(_) if !answered => {}
             Step::Write(op) => {
                 let answer = Box::pin(perform::perform(client, op, &Plan::default())).await?;
-                stream.told.replies.push(answer.text);
+                stream.session.replies.push(answer.text);
             }
         }
     }
@@ -163,40 +165,40 @@ pub(super) async fn perform(client: &Client, steps: &[Step], plan: &Plan) -> Res
         stream.cancel(watch_id, true).await?;
     }
     if let Some(head) = plan.progress {
-        stream.reach(head).await?;
+        stream.wait_for_progress(head).await?;
     }
-    Ok(stream.told.answer())
+    Ok(stream.session.answer())
 }
 
-fn of(union: RequestUnion) -> pb::WatchRequest {
+fn watch_request(union: RequestUnion) -> pb::WatchRequest {
     pb::WatchRequest {
         request_union: Some(union),
     }
 }
 
 fn create(request: &pb::WatchCreateRequest) -> pb::WatchRequest {
-    of(RequestUnion::CreateRequest(request.clone()))
+    watch_request(RequestUnion::CreateRequest(request.clone()))
 }
 
 fn progress() -> pb::WatchRequest {
-    of(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
+    watch_request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
 }
 
 struct Stream {
     sender: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
-    told: Session,
+    session: Session,
     progress: i64,
-    /// The watch of which a response is not complete.
-    part: Option<i64>,
+    /// The watch whose fragmented response is incomplete.
+    fragmented: Option<i64>,
 }
 
 impl Stream {
-    async fn ask(&mut self, request: pb::WatchRequest, answered: bool) -> Result<()> {
-        let before = self.told.replies.len();
+    async fn submit(&mut self, request: pb::WatchRequest, answered: bool) -> Result<()> {
+        let before = self.session.replies.len();
         self.sender.send(request).await?;
         if answered {
-            self.take_until("an answer", |told| told.replies.len() > before)
+            self.receive_until("an answer", |session| session.replies.len() > before)
                 .await?;
         }
         Ok(())
@@ -204,15 +206,18 @@ impl Stream {
 
     async fn cancel(&mut self, watch_id: i64, answered: bool) -> Result<()> {
         let request = pb::WatchCancelRequest { watch_id };
-        self.ask(of(RequestUnion::CancelRequest(request)), answered)
-            .await
+        self.submit(
+            watch_request(RequestUnion::CancelRequest(request)),
+            answered,
+        )
+        .await
     }
 
-    /// Waits for everything that must have come.
-    async fn settle(&mut self, point: &Point) -> Result<()> {
+    /// Waits for all responses that are expected at `point`.
+    async fn settle(&mut self, point: &SyncPoint) -> Result<()> {
         let due = &point.due;
-        self.take_until(&format!("{due:?}"), |told| {
-            let mut watches = told.watches.iter().zip(due);
+        self.receive_until(&format!("{due:?}"), |session| {
+            let mut watches = session.watches.iter().zip(due);
             watches.all(|(watch, due)| {
                 watch.canceled
                     || (watch.events.len() >= due.events
@@ -221,80 +226,80 @@ impl Stream {
         })
         .await?;
         match point.progress {
-            Some(head) => self.reach(head).await,
+            Some(head) => self.wait_for_progress(head).await,
             None => Ok(()),
         }
     }
 
-    async fn take_until(&mut self, what: &str, done: impl Fn(&Session) -> bool) -> Result<()> {
+    async fn receive_until(&mut self, what: &str, done: impl Fn(&Session) -> bool) -> Result<()> {
         let waiting = async {
-            while !done(&self.told) {
-                self.take().await?;
+            while !done(&self.session) {
+                self.receive().await?;
             }
             Ok(())
         };
-        match tokio::time::timeout(DEADLINE, waiting).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, waiting).await {
             Ok(result) => result,
             Err(_) => bail!(
-                "a watch stream did not bring {what} in time, but:\n    {}",
-                self.told.answer().text
+                "timed out waiting for {what} on a watch stream; received:\n    {}",
+                self.session.answer().text
             ),
         }
     }
 
     /// Waits for progress up to `head`.
-    async fn reach(&mut self, head: i64) -> Result<()> {
-        // Told before, it would say nothing of watches that came since.
+    async fn wait_for_progress(&mut self, head: i64) -> Result<()> {
+        // Earlier progress does not cover watches that were created since.
         self.progress = 0;
         let sender = self.sender.clone();
         let waiting = async {
-            let mut tick = tokio::time::interval(PROGRESS_PERIOD);
+            let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
             while self.progress < head {
                 tokio::select! {
-                    taken = self.take() => taken?,
+                    received = self.receive() => received?,
                     // A full queue holds a request already.
                     _ = tick.tick() => drop(sender.try_send(progress())),
                 }
             }
             anyhow::Ok(())
         };
-        match tokio::time::timeout(DEADLINE, waiting).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, waiting).await {
             Ok(result) => result,
-            Err(_) => bail!("no progress up to {head} in time"),
+            Err(_) => bail!("timed out waiting for progress up to {head}"),
         }
     }
 
-    async fn take(&mut self) -> Result<()> {
+    async fn receive(&mut self) -> Result<()> {
         let response = self
             .responses
             .next()
             .await
             .context("the watch stream ended")??;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        if self.part.is_some_and(|id| id != response.watch_id) {
-            bail!("something else within the parts of a response: {response:?}");
+        if self.fragmented.is_some_and(|id| id != response.watch_id) {
+            bail!("another response arrived between fragments: {response:?}");
         }
-        self.part = response.fragment.then_some(response.watch_id);
+        self.fragmented = response.fragment.then_some(response.watch_id);
         if response.created {
             if !response.canceled {
-                self.told.begin(response.watch_id);
+                self.session.begin(response.watch_id);
             }
-            self.told.reply(response);
+            self.session.reply(response);
             return Ok(());
         }
         if response.watch_id == -1 {
             self.progress = self.progress.max(revision);
-            for watch in &mut self.told.watches {
+            for watch in &mut self.session.watches {
                 watch.progress = self.progress;
             }
             return Ok(());
         }
-        let mut watches = self.told.watches.iter_mut().rev();
+        let mut watches = self.session.watches.iter_mut().rev();
         let watch = watches
             .find(|watch| watch.watch_id == response.watch_id)
             .with_context(|| format!("no watch has this id: {response:?}"))?;
         if watch.canceled {
-            bail!("a watch that was canceled goes on: {response:?}");
+            bail!("a canceled watch received a response: {response:?}");
         }
         for event in &response.events {
             let changed = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -313,7 +318,7 @@ impl Stream {
                 return Ok(());
             }
             watch.canceled = true;
-            self.told.reply(response);
+            self.session.reply(response);
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
-//! What is wrong with a request whatever the store holds.
+//! Models the validation of requests that does not depend on the store's contents.
 //!
-//! etcd: server/etcdserver/api/v3rpc/key.go, by what it refuses.
+//! The server's own checks are deliberately not reused: they are under test.
+//!
+//! etcd: the behaviour of server/etcdserver/api/v3rpc/key.go.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +11,7 @@ use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
 use pb::request_op::Request;
 
-use super::super::script::TXN_OPS_MAX;
+use super::super::op::TXN_OPS_MAX;
 
 pub(super) fn range(request: &pb::RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
@@ -35,13 +37,13 @@ pub(super) fn put(request: &pb::PutRequest) -> Result<(), Error> {
 }
 
 pub(super) fn txn(request: &pb::TxnRequest) -> Result<(), Error> {
-    form(request, TXN_OPS_MAX)?;
+    structure(request, TXN_OPS_MAX)?;
     writes(&request.success)?;
     writes(&request.failure)?;
     Ok(())
 }
 
-fn form(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
+fn structure(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
     let lists = [
         request.compare.len(),
         request.success.len(),
@@ -62,7 +64,7 @@ fn form(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
                 return Err(Error::EmptyKey);
             }
             Some(Request::RequestDeleteRange(_)) => {}
-            Some(Request::RequestTxn(inner)) => form(inner, ops_max - widest)?,
+            Some(Request::RequestTxn(inner)) => structure(inner, ops_max - widest)?,
             None => return Err(Error::KeyNotFound),
         }
     }
@@ -83,7 +85,7 @@ fn writes(ops: &[pb::RequestOp]) -> Result<Writes, Error> {
     let deleted = |deletes: &[(Bytes, Bytes)], key: &Bytes| {
         deletes.iter().any(|(from, to)| match to.as_ref() {
             [] => key == from,
-            // "To the end" is not seen here.
+            // Like etcd, this treats an open-ended range as empty.
             to => from <= key && key.as_ref() < to,
         })
     };
@@ -93,7 +95,8 @@ fn writes(ops: &[pb::RequestOp]) -> Result<Writes, Error> {
         };
         let (then_puts, then_deletes) = writes(&inner.success)?;
         let (else_puts, else_deletes) = writes(&inner.failure)?;
-        // The branches exclude each other, so both may put a key; the rest of the list may not put it too.
+        // The branches exclude each other, so both may put a key; the rest of the list may not put
+        // it too.
         for key in then_puts.union(&else_puts) {
             if !puts.insert(key.clone()) || deleted(&deletes, key) {
                 return Err(Error::DuplicateKey);

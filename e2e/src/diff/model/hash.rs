@@ -1,9 +1,9 @@
-//! HashKV over the list of changes, and what compactions remove from it.
+//! Models HashKV and the removal of records by compactions.
 //!
-//! A compaction leaves the hash of what it went through, and HashKV at its revision answers that one, until ten newer ones came or the
-//! member was restarted.
+//! A compaction stores the hash of the records that it scanned. HashKV at its revision returns that
+//! hash until ten newer ones are stored or the member restarts.
 //!
-//! etcd: server/storage/mvcc/hash.go, kvstore_compaction.go, by what they do.
+//! etcd: the behaviour of server/storage/mvcc/hash.go and kvstore_compaction.go.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use super::{Change, Model};
 
-/// Compactions of which the hash is known.
+/// How many compaction hashes a member keeps.
 const STORED_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ struct Stored {
 #[derive(Debug, Default)]
 pub(super) struct Hashes {
     stored: BTreeMap<i64, Stored>,
-    /// Revisions of compactions before a restart, which may have been carried out once more.
+    /// Revisions of compactions before a restart. A member that replayed one has its hash again.
     uncertain: BTreeSet<i64>,
 }
 
@@ -52,14 +52,14 @@ impl Hashes {
 
 impl Model {
     pub(super) fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, Error> {
-        let told = |hash, compact_revision, hash_revision| pb::HashKvResponse {
+        let response = |hash, compact_revision, hash_revision| pb::HashKvResponse {
             header: self.header(),
             hash,
             compact_revision,
             hash_revision,
         };
         if let Some(stored) = self.hashes.stored.get(&revision) {
-            return Ok(told(stored.hash, stored.compact_revision, revision));
+            return Ok(response(stored.hash, stored.compact_revision, revision));
         }
         if revision > 0 && revision < self.compacted {
             return Err(Error::Compacted);
@@ -70,10 +70,11 @@ impl Model {
         let revision = if revision == 0 { self.head() } else { revision };
         let kept = self.newest(revision, false);
         let hash = self.hash(self.compacted, revision, &kept);
-        Ok(told(hash, self.compacted, revision))
+        Ok(response(hash, self.compacted, revision))
     }
 
-    /// Removes what the compaction at the present compact revision does not keep; `before` was the one before.
+    /// Marks the changes that the latest compaction removes. `before` is the previous compact
+    /// revision.
     pub(super) fn remove_compacted(&mut self, before: i64) {
         let kept = self.newest(self.compacted, true);
         let hash = self.hash(before, self.compacted, &kept);
@@ -88,7 +89,8 @@ impl Model {
         }
     }
 
-    /// The last change of each key up to a revision, without deletions, or with those exactly there.
+    /// Returns each key's last change up to `revision`. A deletion is included only if it is
+    /// exactly at `revision` and `with_deletions` is set.
     fn newest(&self, revision: i64, with_deletions: bool) -> BTreeSet<(i64, i64)> {
         let mut newest: BTreeMap<&Bytes, &Change> = BTreeMap::new();
         for change in self.changes.iter().filter(|c| c.main <= revision) {
@@ -118,7 +120,7 @@ impl Model {
     }
 }
 
-/// As etcd stores it.
+/// Encodes a change as the key and value of etcd's bucket `key`.
 fn record(change: &Change) -> (Vec<u8>, Vec<u8>) {
     let mut key = change.main.to_be_bytes().to_vec();
     key.push(b'_');

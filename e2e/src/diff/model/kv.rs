@@ -1,4 +1,4 @@
-//! Reads, writes and transactions on whole states.
+//! Models reads, writes and transactions on full copies of the keyspace.
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
@@ -11,13 +11,13 @@ use pb::response_op::Response;
 use prost::Message as _;
 use tonic::Status;
 
-use super::super::script::REQUEST_BYTES_MAX;
-use super::{Change, Model, Refused, State, Work, check, header};
+use super::super::op::REQUEST_BYTES_MAX;
+use super::{Change, Model, PendingTxn, RpcResult, State, check, header};
 
-/// Keys in the first part of a streamed range; the next ones follow the size of what came.
+/// Keys in the first chunk of RangeStream. Later chunks adapt to the size of the previous one.
 const STREAM_FIRST_KEYS: i64 = 10;
 
-/// The keys of an interval as requests write it.
+/// Returns the keys that a request's `key` and `range_end` select.
 pub(super) fn within<'a>(
     state: &'a State,
     key: &'a [u8],
@@ -34,7 +34,7 @@ pub(super) fn contains(key: &[u8], end: &[u8], candidate: &[u8]) -> bool {
     }
 }
 
-impl Work {
+impl PendingTxn {
     fn put(&mut self, request: &pb::PutRequest) -> pb::PutResponse {
         let before = self.state.get(&request.key).cloned();
         let main = self.head + 1;
@@ -68,8 +68,8 @@ impl Work {
     }
 
     pub(super) fn delete(&mut self, key: &[u8], end: &[u8]) -> Vec<KeyValue> {
-        let gone: Vec<KeyValue> = within(&self.state, key, end).cloned().collect();
-        for kv in &gone {
+        let removed_kvs: Vec<KeyValue> = within(&self.state, key, end).cloned().collect();
+        for kv in &removed_kvs {
             self.state.remove(&kv.key);
             let tombstone = KeyValue {
                 key: kv.key.clone(),
@@ -78,7 +78,7 @@ impl Work {
             };
             self.change(tombstone, true);
         }
-        gone
+        removed_kvs
     }
 
     fn change(&mut self, kv: KeyValue, deletion: bool) {
@@ -92,32 +92,36 @@ impl Work {
     }
 
     fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
-        let gone = self.delete(&request.key, &request.range_end);
+        let removed_kvs = self.delete(&request.key, &request.range_end);
         pb::DeleteRangeResponse {
             header: header(self.revision()),
-            deleted: gone.len() as i64,
-            prev_kvs: if request.prev_kv { gone } else { Vec::new() },
+            deleted: removed_kvs.len() as i64,
+            prev_kvs: if request.prev_kv {
+                removed_kvs
+            } else {
+                Vec::new()
+            },
         }
     }
 }
 
 impl Model {
-    pub(super) fn work(&self) -> Work {
-        Work {
+    pub(super) fn work(&self) -> PendingTxn {
+        PendingTxn {
             state: self.state().clone(),
             changes: Vec::new(),
             head: self.head(),
         }
     }
 
-    pub(super) fn commit(&mut self, work: Work) {
+    pub(super) fn commit(&mut self, work: PendingTxn) {
         if !work.changes.is_empty() {
             self.states.push(work.state);
             self.changes.extend(work.changes);
         }
     }
 
-    pub(super) fn put(&mut self, request: &pb::PutRequest) -> Refused<pb::PutResponse> {
+    pub(super) fn put(&mut self, request: &pb::PutRequest) -> RpcResult<pb::PutResponse> {
         check::put(request)?;
         self.check_put(request)?;
         let mut work = self.work();
@@ -129,7 +133,7 @@ impl Model {
     pub(super) fn delete(
         &mut self,
         request: &pb::DeleteRangeRequest,
-    ) -> Refused<pb::DeleteRangeResponse> {
+    ) -> RpcResult<pb::DeleteRangeResponse> {
         if request.key.is_empty() {
             return Err(Error::EmptyKey.into());
         }
@@ -150,15 +154,15 @@ impl Model {
         Ok(())
     }
 
-    pub(super) fn range(&self, request: &pb::RangeRequest) -> Refused<pb::RangeResponse> {
+    pub(super) fn range(&self, request: &pb::RangeRequest) -> RpcResult<pb::RangeResponse> {
         check::range(request)?;
         Ok(self.range_in(&self.work(), request)?)
     }
 
-    /// Part by part, since a sort target without an order sorts each part for itself.
-    pub(super) fn range_stream(&self, request: &pb::RangeRequest) -> Refused<pb::RangeResponse> {
+    /// Reads chunk by chunk, because a sort target without an order sorts each chunk separately.
+    pub(super) fn range_stream(&self, request: &pb::RangeRequest) -> RpcResult<pb::RangeResponse> {
         check::range(request)?;
-        if !comes_in_order(request) {
+        if !is_key_order(request) {
             return Err(Status::unimplemented(
                 "RangeStream does not support custom sort orders",
             ));
@@ -183,12 +187,12 @@ impl Model {
             let mut response = self.range_in(&work, &part)?;
             let bytes = response.encoded_len();
             kvs.append(&mut response.kvs);
-            let told = kvs.len() as i64;
+            let sent = kvs.len() as i64;
             let after = kvs
                 .last()
                 .map_or(Bytes::new(), |kv| [&kv.key[..], &b"\0"[..]].concat().into());
-            if !response.more || told == total {
-                response.count = told;
+            if !response.more || sent == total {
+                response.count = sent;
                 if response.more {
                     part.key = after;
                     part.count_only = true;
@@ -203,14 +207,14 @@ impl Model {
             } else if bytes > REQUEST_BYTES_MAX * 2 {
                 part.limit = (part.limit / 2).max(1);
             }
-            part.limit = part.limit.min(total - told);
+            part.limit = part.limit.min(total - sent);
         }
     }
 
     /// A range within a transaction sees what the transaction did so far.
     fn range_in(
         &self,
-        work: &Work,
+        work: &PendingTxn,
         request: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Error> {
         if request.revision > work.revision() {
@@ -234,8 +238,8 @@ impl Model {
         if request.count_only {
             return Ok(response);
         }
-        if request.limit > 0 && comes_in_order(request) && !is_filtered(request) {
-            // One more than asked is read, and only that is sorted.
+        if request.limit > 0 && is_key_order(request) && !is_filtered(request) {
+            // etcd reads only `limit + 1` keys here, and sorts only those.
             kvs.truncate((request.limit as usize).saturating_add(1));
         }
         let [min_mod, max_mod, min_create, max_create] = filters(request);
@@ -253,7 +257,7 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                // The lease is where the value is, and who sorts by value has read it.
+                // etcd knows the lease only if it read the record, which sorting by value requires.
                 if request.sort_target != SortTarget::Value as i32 {
                     kv.lease = 0;
                 }
@@ -263,7 +267,7 @@ impl Model {
         Ok(response)
     }
 
-    pub(super) fn txn(&mut self, request: &pb::TxnRequest) -> Refused<pb::TxnResponse> {
+    pub(super) fn txn(&mut self, request: &pb::TxnRequest) -> RpcResult<pb::TxnResponse> {
         check::txn(request)?;
         self.check_txn(request)?;
         let mut work = self.work();
@@ -274,7 +278,7 @@ impl Model {
     }
 
     fn branch<'a>(&self, request: &'a pb::TxnRequest) -> (bool, &'a [pb::RequestOp]) {
-        // Judged on the state before the transaction, at every depth.
+        // Compares see the state before the transaction, at every depth.
         if request.compare.iter().all(|compare| self.holds(compare)) {
             (true, &request.success)
         } else {
@@ -301,7 +305,11 @@ impl Model {
         Ok(())
     }
 
-    fn execute(&self, work: &mut Work, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
+    fn execute(
+        &self,
+        work: &mut PendingTxn,
+        request: &pb::TxnRequest,
+    ) -> Result<pb::TxnResponse, Error> {
         let (succeeded, ops) = self.branch(request);
         let mut responses = Vec::new();
         for op in ops {
@@ -320,7 +328,7 @@ impl Model {
             });
         }
         Ok(pb::TxnResponse {
-            // Inside another only a shell.
+            // A nested transaction's header is empty.
             header: header(0),
             succeeded,
             responses,
@@ -342,8 +350,8 @@ fn is_filtered(request: &pb::RangeRequest) -> bool {
     filters(request).into_iter().any(|bound| bound != 0)
 }
 
-/// No order is the order of keys, whatever the target.
-fn comes_in_order(request: &pb::RangeRequest) -> bool {
+/// Whether the request counts as ordered by key. Without a sort order it does, whatever the target.
+fn is_key_order(request: &pb::RangeRequest) -> bool {
     let by_key = request.sort_target == SortTarget::Key as i32;
     request.sort_order == SortOrder::None as i32
         || (by_key && request.sort_order == SortOrder::Ascend as i32)

@@ -1,10 +1,10 @@
-//! The reference model: what a store that does as etcd does must answer to a script, worked out from a naive history.
+//! Predicts etcd's response to each operation from a naive model of the store.
 //!
-//! Every state there ever was is kept whole, every change in a list; nothing is indexed, shared or forgotten. What a compaction removes is
-//! only marked, since HashKV needs to know it. On etcd the model is itself under test: `make diff` compares both servers with it.
-//! Not here: watches (`watch`), transactions and reads (`kv`), hashes (`hash`).
+//! The model keeps a full copy of the keyspace for every revision and a list of all changes. A
+//! compaction only marks changes as removed, which HashKV needs to know. `make diff` also compares
+//! real etcd with the model, which tests the model itself.
 //!
-//! etcd: server/etcdserver/txn, server/storage/mvcc, server/lease, by what they do.
+//! etcd: the behaviour of server/etcdserver/txn, server/storage/mvcc and server/lease.
 
 mod check;
 mod hash;
@@ -19,11 +19,11 @@ use ballast_api::{API_VERSION, CLUSTER_VERSION, etcdserverpb as pb};
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::op::{Op, REQUEST_BYTES_MAX};
 use super::perform::{self, Answer, answered};
-use super::script::{Op, REQUEST_BYTES_MAX};
 use super::watch::Plan;
 
-/// gRPC's room for what is around a request.
+/// How far etcd's gRPC message limit is above its request limit.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 const LEASE_TTL_SECS_MIN: i64 = 2;
 const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
@@ -31,7 +31,7 @@ const QUOTA_BYTES: i64 = 2 * 1024 * 1024 * 1024;
 
 /// All keys at one revision.
 type State = BTreeMap<Bytes, KeyValue>;
-type Refused<T> = Result<T, tonic::Status>;
+type RpcResult<T> = Result<T, tonic::Status>;
 
 /// One change of one key.
 #[derive(Clone, Debug)]
@@ -39,16 +39,16 @@ struct Change {
     main: i64,
     sub: i64,
     deletion: bool,
-    /// Of a deletion only the key, and the revision as events have it.
+    /// For a deletion, only the key and the mod revision, as in its event.
     kv: KeyValue,
-    /// By a compaction.
+    /// Whether a compaction has removed this change.
     removed: bool,
 }
 
-/// What a store must hold.
+/// The expected state of a store.
 #[derive(Debug)]
 pub struct Model {
-    /// By revision; there is no revision 0, and nothing at 1.
+    /// The keyspace by revision. Index 0 is unused, and revision 1 is empty.
     states: Vec<State>,
     changes: Vec<Change>,
     compacted: i64,
@@ -69,14 +69,14 @@ impl Default for Model {
     }
 }
 
-/// A transaction, or a write of its own, under way.
-struct Work {
+/// An uncommitted transaction or single write.
+struct PendingTxn {
     state: State,
     changes: Vec<Change>,
     head: i64,
 }
 
-impl Work {
+impl PendingTxn {
     fn revision(&self) -> i64 {
         self.head + i64::from(!self.changes.is_empty())
     }
@@ -87,7 +87,7 @@ impl Model {
         self.states.len() as i64 - 1
     }
 
-    /// -1 when nothing was.
+    /// Returns the compact revision, or -1 before the first compaction.
     pub fn compacted(&self) -> i64 {
         self.compacted
     }
@@ -113,27 +113,28 @@ impl Model {
         self.leases.keys().copied()
     }
 
-    /// How many keys a range goes through.
+    /// Counts the keys in a request's range, ignoring its limit and filters.
     pub fn keys_in(&self, request: &pb::RangeRequest) -> usize {
         let revision = request.revision.min(self.head());
         let state = &self.states[if revision <= 0 { self.head() } else { revision } as usize];
         kv::within(state, &request.key, &request.range_end).count()
     }
 
-    /// Whether every server must answer the same to HashKV there: after a restart a member may or may not know a compaction's hash.
+    /// Whether HashKV at `revision` is predictable. After a restart a member may or may not have a
+    /// compaction's stored hash.
     pub fn hash_is_certain(&self, revision: i64) -> bool {
         self.hashes.certain(revision)
     }
 
     fn state(&self) -> &State {
-        self.states.last().expect("there is always one")
+        self.states.last().expect("the model starts with a state")
     }
 
     fn header(&self) -> Option<pb::ResponseHeader> {
         header(self.head())
     }
 
-    /// What the operation answers, and what it leaves.
+    /// Applies the operation and returns its expected response.
     pub fn answer(&mut self, op: &Op) -> (Answer, Plan) {
         if let Op::Watch(steps) = op {
             return self.watch(steps);
@@ -143,8 +144,8 @@ impl Model {
         (answer, Plan::default())
     }
 
-    fn unary(&mut self, op: &Op) -> Refused<Answer> {
-        fits(op)?;
+    fn unary(&mut self, op: &Op) -> RpcResult<Answer> {
+        check_size(op)?;
         Ok(match op {
             Op::Range(request) => answered(self.range(request)?),
             Op::RangeStream(request) => answered(self.range_stream(request)?),
@@ -190,7 +191,7 @@ impl Model {
                 version: CLUSTER_VERSION.to_owned(),
                 ..pb::SnapshotResponse::default()
             }),
-            // Without a header.
+            // etcd sends no header here.
             Op::Defragment => answered(pb::DefragmentResponse::default()),
             Op::Members(_) => answered(members()),
             Op::Downgrade(target) => answered(self.downgrade(target)?),
@@ -198,11 +199,11 @@ impl Model {
                 self.hashes.forget();
                 Answer::text(String::new())
             }
-            Op::Watch(_) => unreachable!("watches are answered apart"),
+            Op::Watch(_) => unreachable!("`answer` handles watches"),
         })
     }
 
-    fn grant(&mut self, request: &pb::LeaseGrantRequest) -> Refused<pb::LeaseGrantResponse> {
+    fn grant(&mut self, request: &pb::LeaseGrantRequest) -> RpcResult<pb::LeaseGrantResponse> {
         if request.ttl > LEASE_TTL_SECS_MAX {
             return Err(Error::LeaseTTLTooLarge.into());
         }
@@ -219,7 +220,7 @@ impl Model {
         })
     }
 
-    fn revoke(&mut self, id: i64) -> Refused<pb::LeaseRevokeResponse> {
+    fn revoke(&mut self, id: i64) -> RpcResult<pb::LeaseRevokeResponse> {
         if self.leases.remove(&id).is_none() {
             return Err(Error::LeaseNotFound.into());
         }
@@ -255,7 +256,7 @@ impl Model {
         }
     }
 
-    fn compact(&mut self, revision: i64) -> Refused<pb::CompactionResponse> {
+    fn compact(&mut self, revision: i64) -> RpcResult<pb::CompactionResponse> {
         if revision <= self.compacted {
             return Err(Error::Compacted.into());
         }
@@ -283,8 +284,8 @@ impl Model {
         }
     }
 
-    /// One minor version down, from 3.7.
-    fn downgrade(&self, target: &str) -> Refused<pb::DowngradeResponse> {
+    /// Accepts only a downgrade from 3.7 by one minor version.
+    fn downgrade(&self, target: &str) -> RpcResult<pb::DowngradeResponse> {
         match target {
             "3.6" | "3.6.0" => Ok(pb::DowngradeResponse {
                 header: self.header(),
@@ -296,7 +297,7 @@ impl Model {
     }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "messages hold it so")]
+#[expect(clippy::unnecessary_wraps, reason = "the header field is optional")]
 fn header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader {
         revision,
@@ -304,7 +305,7 @@ fn header(revision: i64) -> Option<pb::ResponseHeader> {
     })
 }
 
-/// The list of a cluster of one, without the revision.
+/// The member list of a single member. Its header has no revision.
 fn members() -> pb::MemberListResponse {
     pb::MemberListResponse {
         header: header(0),
@@ -318,8 +319,9 @@ fn members() -> pb::MemberListResponse {
     }
 }
 
-/// The bounds of messages and of requests; scripts stay away from where one byte would matter.
-fn fits(op: &Op) -> Refused<()> {
+/// Checks the message and request size limits. This is not exact to the byte, so scripts avoid
+/// sizes near the limits.
+fn check_size(op: &Op) -> RpcResult<()> {
     let bytes = match op {
         Op::Put(request) => request.encoded_len(),
         Op::Txn(request) => request.encoded_len(),
@@ -332,7 +334,7 @@ fn fits(op: &Op) -> Refused<()> {
         )));
     }
     if bytes > REQUEST_BYTES_MAX {
-        // What is wrong in itself is told first.
+        // Validation errors take precedence.
         match op {
             Op::Put(request) => check::put(request)?,
             Op::Txn(request) => check::txn(request)?,

@@ -1,4 +1,4 @@
-//! What a watch stream tells.
+//! Models the responses of a watch stream.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,21 @@ use ballast_api::mvccpb::{Event, event::EventType};
 use bytes::Bytes;
 use pb::watch_create_request::FilterType;
 
+use super::super::op::{Op, Step};
 use super::super::perform::Answer;
-use super::super::script::{Op, Step};
-use super::super::watch::{Due, Plan, Point, Session, compaction_text, settles};
+use super::super::watch::{Due, Plan, Session, SyncPoint, compaction_text, needs_sync_point};
 use super::kv::contains;
 use super::{Change, Model, header};
 
-/// A watch of the stream, by where it stands in the session.
+/// An open watch.
 struct Watch {
-    at: usize,
+    /// Its position in `Session::watches`.
+    index: usize,
     key: Bytes,
     end: Bytes,
-    /// As asked; 0 is now.
+    /// The requested start revision; 0 means the next one.
     start: i64,
-    /// The next revision to tell.
+    /// The next revision to deliver.
     next: i64,
     filters: Vec<i32>,
     prev_kv: bool,
@@ -41,10 +42,10 @@ impl Model {
         let mut plan = Plan::default();
         for step in steps {
             let blocking = !self.blocking(&stream).is_empty();
-            if settles(step) {
+            if needs_sync_point(step) {
                 let compaction = matches!(step, Step::Write(Op::Compact(_)));
                 let provable = compaction && !blocking && !stream.watches.is_empty();
-                plan.points.push(Point {
+                plan.points.push(SyncPoint {
                     due: stream.due(),
                     progress: provable.then(|| self.head()),
                 });
@@ -64,9 +65,9 @@ impl Model {
                 }
             };
             plan.answered.push(answered);
-            self.tell(&mut stream);
+            self.deliver(&mut stream);
         }
-        plan.points.push(Point {
+        plan.points.push(SyncPoint {
             due: stream.due(),
             progress: None,
         });
@@ -78,7 +79,7 @@ impl Model {
         (stream.session.answer(), plan)
     }
 
-    /// The watches because of which etcd tells the stream no progress.
+    /// Returns the watches that keep etcd from sending progress on this stream.
     fn blocking(&self, stream: &Stream) -> Vec<i64> {
         let watches = stream.watches.iter();
         watches
@@ -135,7 +136,7 @@ impl Model {
         stream.watches.insert(
             watch_id,
             Watch {
-                at: stream.session.watches.len(),
+                index: stream.session.watches.len(),
                 key,
                 end: request.range_end.clone(),
                 start: request.start_revision,
@@ -155,10 +156,10 @@ impl Model {
             .reply(pb::WatchResponse { watch_id, ..reply });
     }
 
-    /// False when there is no such watch: nobody answers then.
+    /// Returns false for an unknown watch, whose cancellation gets no reply.
     fn cancel(&self, stream: &mut Stream, watch_id: i64) -> bool {
-        let there = stream.watches.remove(&watch_id).is_some();
-        if there {
+        let existed = stream.watches.remove(&watch_id).is_some();
+        if existed {
             stream.session.reply(pb::WatchResponse {
                 header: header(self.head()),
                 watch_id,
@@ -166,20 +167,20 @@ impl Model {
                 ..pb::WatchResponse::default()
             });
         }
-        there
+        existed
     }
 
-    /// Brings every watch up to the head.
-    fn tell(&self, stream: &mut Stream) {
+    /// Delivers all events up to the current revision.
+    fn deliver(&self, stream: &mut Stream) {
         for (&watch_id, watch) in &mut stream.watches {
-            let told = &mut stream.session.watches[watch.at];
+            let received = &mut stream.session.watches[watch.index];
             if watch.compacted || watch.next > self.head() {
                 continue;
             }
             if watch.next < self.compacted {
                 watch.compacted = true;
-                told.compacted = Some(compaction_text(pb::WatchResponse {
-                    // Of no revision.
+                received.compacted = Some(compaction_text(pb::WatchResponse {
+                    // etcd sends revision 0 here.
                     header: header(0),
                     watch_id,
                     canceled: true,
@@ -197,7 +198,7 @@ impl Model {
                 let wanted = contains(&watch.key, &watch.end, &change.kv.key)
                     && !watch.filters.contains(&(filter as i32));
                 if wanted {
-                    told.events.push(self.event(change, watch.prev_kv));
+                    received.events.push(self.event(change, watch.prev_kv));
                 }
             }
             watch.next = self.head() + 1;
@@ -210,7 +211,7 @@ impl Model {
         } else {
             EventType::Put
         };
-        // What was before the revision, if a compaction left that readable.
+        // `prev_kv` is read at the previous revision, unless that is compacted.
         let before = change.main - 1;
         let created = !change.deletion && change.kv.create_revision == change.main;
         let readable = prev_kv && !created && before >= self.compacted;
@@ -228,9 +229,9 @@ impl Stream {
     fn due(&self) -> Vec<Due> {
         let watches = self.session.watches.iter();
         watches
-            .map(|told| Due {
-                events: told.events.len(),
-                compacted: told.compacted.is_some(),
+            .map(|received| Due {
+                events: received.events.len(),
+                compacted: received.compacted.is_some(),
             })
             .collect()
     }

@@ -1,21 +1,23 @@
-//! The script written by hand: what random operations meet seldom or never.
+//! Defines the fixed script of edge cases that random operations rarely or never hit.
 //!
-//! Groups are made up one after the other, each with the model as it then is, so that revisions can be told relative to the head.
+//! Each group of operations is built when its turn comes, so that it can take the current revision
+//! from the model.
+
+mod txn;
 
 use std::collections::VecDeque;
 
 use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
-use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::SortTarget;
 use pb::request_op::Request;
 
 use super::model::Model;
-use super::script::{Op, Step, TXN_OPS_MAX, op};
+use super::op::{Op, Step, op};
 
-const LARGEST: i64 = 9_000_000_000;
+const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
-/// The whole script, operation by operation.
+/// Returns a generator that yields the script's operations one by one.
 pub fn edges() -> impl FnMut(&Model) -> Option<Op> {
     let mut groups = VecDeque::from(GROUPS);
     let mut queue = VecDeque::new();
@@ -36,11 +38,11 @@ const GROUPS: [fn(&Model) -> Vec<Op>; 17] = [
     limits,
     streams,
     leases,
-    a_lease_moves,
-    what_a_put_keeps,
-    written_twice,
-    nested,
-    compares,
+    keys_change_leases,
+    ignore_value_and_lease,
+    txn::duplicate_keys,
+    txn::nested,
+    txn::compares,
     compaction_on_a_deletion,
     compacting_everything_away,
     watches,
@@ -143,7 +145,7 @@ fn empty_store(_: &Model) -> Vec<Op> {
     ops
 }
 
-/// etcd-io/etcd#6567 and its like: the first compactions there can be.
+/// The earliest possible compactions (etcd-io/etcd#6567).
 fn compacting_nothing(_: &Model) -> Vec<Op> {
     let mut ops: Vec<Op> = [-1, 2, i64::MAX, 0, 0, 1, 1].map(compact).to_vec();
     ops.extend([hash(0), hash(1), Op::Range(at(1)), Op::Range(at(0))]);
@@ -154,7 +156,7 @@ fn compacting_nothing(_: &Model) -> Vec<Op> {
     ops
 }
 
-/// P04: etcd-io/etcd#9833, #4697.
+/// Empty keys, and keys with the bytes 0x00 and 0xff (etcd-io/etcd#9833, #4697).
 fn odd_keys(_: &Model) -> Vec<Op> {
     let keys: [&[u8]; 5] = [b"\0", b"p\xfe", b"p\xff", b"p\xff\xff", b"q"];
     let mut ops: Vec<Op> = keys.map(|key| Op::Put(put(key, "v"))).to_vec();
@@ -275,8 +277,9 @@ fn limits(_: &Model) -> Vec<Op> {
     ops
 }
 
-/// More keys than the first part of a stream has. With a sort target and no order each part is sorted for itself, and what is counted behind the
-/// last part begins at its last key. By nothing of which keys have the same: so many equal ones come from etcd in an order of its own.
+/// Streams more keys than fit in the first chunk. With a sort target and no order, etcd sorts each
+/// chunk separately and counts the remaining keys from the last key sent. No target has ties,
+/// because etcd's sort is unstable for this many keys.
 fn streams(_: &Model) -> Vec<Op> {
     const KEYS: usize = 40;
     let mut ops: Vec<Op> = (0..KEYS)
@@ -299,7 +302,7 @@ fn streams(_: &Model) -> Vec<Op> {
     ops
 }
 
-/// P17: etcd-io/etcd#9374, #14857, #19261.
+/// Extreme TTLs, and unknown or negative lease ids (etcd-io/etcd#9374, #14857, #19261).
 fn leases(_: &Model) -> Vec<Op> {
     let grant = |id, ttl| Op::Grant(pb::LeaseGrantRequest { id, ttl });
     let revoke = |id| Op::Revoke(pb::LeaseRevokeRequest { id });
@@ -308,13 +311,13 @@ fn leases(_: &Model) -> Vec<Op> {
         .map(|ttl| Op::ShortLease(pb::LeaseGrantRequest { id: 40, ttl }))
         .to_vec();
     ops.extend([
-        grant(41, LARGEST),
-        grant(43, LARGEST + 1),
+        grant(41, LEASE_TTL_MAX),
+        grant(43, LEASE_TTL_MAX + 1),
         grant(43, 86_400_000_000_000),
         grant(42, 1_000),
         grant(42, 1_000),
-        // What is wrong with the time is told before what is wrong with the id.
-        grant(42, LARGEST + 1),
+        // An invalid TTL is reported before a duplicate id.
+        grant(42, LEASE_TTL_MAX + 1),
         grant(-42, 1_000),
         grant(i64::MAX, 1_000),
         Op::Leases,
@@ -338,8 +341,8 @@ fn leases(_: &Model) -> Vec<Op> {
     ops
 }
 
-/// P18: etcd-io/etcd#6102, #14758.
-fn a_lease_moves(_: &Model) -> Vec<Op> {
+/// Keys that move between leases or lose theirs, across restarts (etcd-io/etcd#6102, #14758).
+fn keys_change_leases(_: &Model) -> Vec<Op> {
     let grant = |id| Op::Grant(pb::LeaseGrantRequest { id, ttl: 10_000 });
     let ttl = |id| Op::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: true });
     let revoke = |id| Op::Revoke(pb::LeaseRevokeRequest { id });
@@ -373,7 +376,7 @@ fn a_lease_moves(_: &Model) -> Vec<Op> {
         revoke(2),
         Op::Range(get("la/", "la0")),
         ttl(1),
-        // The same id once more holds nothing.
+        // A new lease with the same id has no keys.
         grant(1),
         ttl(1),
         revoke(1),
@@ -381,7 +384,7 @@ fn a_lease_moves(_: &Model) -> Vec<Op> {
     ops
 }
 
-fn what_a_put_keeps(_: &Model) -> Vec<Op> {
+fn ignore_value_and_lease(_: &Model) -> Vec<Op> {
     let keep = |key: &'static str, value, lease, flags: (bool, bool)| {
         Op::Put(pb::PutRequest {
             lease,
@@ -404,245 +407,94 @@ fn what_a_put_keeps(_: &Model) -> Vec<Op> {
         Op::Range(get("keep", "")),
         Op::Delete(delete("keep", "")),
         keep("keep", "", 0, (true, true)),
-        // A key that comes again begins anew.
+        // A recreated key starts again at version 1.
         Op::Put(put("keep", "3")),
         Op::Range(get("keep", "")),
     ]
 }
 
-fn written_twice(_: &Model) -> Vec<Op> {
-    let p = |key: &'static str| Request::RequestPut(put(key, "w"));
-    let d = |key: &'static str, end: &'static str| Request::RequestDeleteRange(delete(key, end));
-    let n = |then: Vec<Request>, otherwise: Vec<Request>| {
-        Request::RequestTxn(pb::TxnRequest {
-            failure: otherwise.into_iter().map(op).collect(),
-            ..txn(then)
-        })
-    };
-    let lists = vec![
-        vec![p("w/a"), p("w/b")],
-        vec![p("w/a"), p("w/a")],
-        vec![p("w/a"), d("w/a", "")],
-        vec![d("w/a", ""), p("w/a")],
-        vec![p("w/b"), d("w/a", "w/c")],
-        vec![p("w/c"), d("w/a", "w/c")],
-        vec![p("w/a"), d("w/a", "w/a")],
-        vec![p("w/b"), d("w/c", "w/a")],
-        // "To the end" is not seen by the check; here it deletes nothing.
-        vec![d("zzz", "\0"), p("zzzz")],
-        vec![d("w/a", "w/c"), d("w/b", "w/d")],
-        vec![p("w/a"), n(vec![p("w/a")], vec![])],
-        vec![n(vec![p("w/a")], vec![p("w/a")])],
-        vec![n(vec![p("w/a")], vec![]), n(vec![], vec![p("w/a")])],
-        vec![n(vec![p("w/e")], vec![]), n(vec![d("w/e", "")], vec![])],
-        vec![n(vec![d("w/e", "")], vec![]), n(vec![p("w/e")], vec![])],
-        vec![d("w/a", ""), n(vec![], vec![p("w/a")])],
-        vec![p("w/b"), n(vec![d("w/a", "w/c")], vec![])],
-        vec![n(
-            vec![n(vec![p("w/f")], vec![])],
-            vec![n(vec![p("w/f")], vec![])],
-        )],
-        vec![n(vec![p("w/f"), n(vec![p("w/f")], vec![])], vec![])],
-        vec![Request::RequestPut(pb::PutRequest {
-            ignore_lease: true,
-            ..put("w/none", "")
-        })],
-        vec![p("w/g"), Request::RequestPut(put("", "v"))],
-        vec![p("w/g"), d("", "")],
-        vec![p("w/g"), Request::RequestRange(get("", ""))],
-        vec![
-            p("w/g"),
-            Request::RequestPut(pb::PutRequest {
-                lease: 777,
-                ..put("w/h", "")
-            }),
-        ],
-    ];
-    let mut ops = Vec::new();
-    for list in lists {
-        ops.push(Op::Txn(txn(list.clone())));
-        ops.push(Op::Txn(pb::TxnRequest {
-            compare: vec![pb::Compare {
-                key: "w/none".into(),
-                target: CompareTarget::Version.into(),
-                result: CompareResult::Greater.into(),
-                ..pb::Compare::default()
-            }],
-            success: Vec::new(),
-            failure: list.into_iter().map(op).collect(),
-        }));
-    }
-    ops.push(Op::Txn(pb::TxnRequest {
-        success: vec![pb::RequestOp { request: None }],
-        ..pb::TxnRequest::default()
-    }));
-    ops.push(Op::Range(get("w/", "w0")));
-    ops
-}
-
-fn nested(model: &Model) -> Vec<Op> {
-    let p = |n: usize| Request::RequestPut(put(format!("n/{n:02}"), "v"));
-    let range = |revision| {
-        Request::RequestRange(pb::RangeRequest {
-            revision,
-            ..get("n/", "n0")
-        })
-    };
-    let mut ops = Vec::new();
-    // Depth takes one of the operations allowed each time.
-    for depth in [
-        TXN_OPS_MAX - 2,
-        TXN_OPS_MAX - 1,
-        TXN_OPS_MAX,
-        TXN_OPS_MAX + 1,
-        40,
-    ] {
-        let mut deep = txn(vec![p(0)]);
-        for _ in 0..depth {
-            deep = txn(vec![Request::RequestTxn(deep)]);
-        }
-        ops.push(Op::Txn(deep));
-    }
-    for count in [TXN_OPS_MAX, TXN_OPS_MAX + 1] {
-        ops.push(Op::Txn(txn((0..count).map(p).collect())));
-        ops.push(Op::Txn(txn(vec![Request::RequestTxn(txn((1..count)
-            .map(p)
-            .collect()))])));
-    }
-    // Reads between writes, at revisions before, at and after the transaction's own.
-    let head = model.head();
-    for revision in [0, -1, 1, head, head + 1_000] {
-        ops.push(Op::Txn(txn(vec![
-            range(revision),
-            Request::RequestDeleteRange(delete("n/", "n0")),
-            range(revision),
-            Request::RequestTxn(txn(vec![p(50), range(revision)])),
-            p(51),
-            range(revision),
-        ])));
-        ops.push(Op::Txn(txn(vec![range(revision)])));
-    }
-    ops.push(Op::Delete(delete("n/", "n0")));
-    ops
-}
-
-/// P01: etcd-io/etcd#19678, and the like.
-fn compares(_: &Model) -> Vec<Op> {
-    let mut ops = vec![Op::Put(put("c/a", "")), Op::Put(put("c/b", "1"))];
-    let operands = [
-        None,
-        Some(TargetUnion::Version(1)),
-        Some(TargetUnion::CreateRevision(1)),
-        Some(TargetUnion::ModRevision(-1)),
-        Some(TargetUnion::Value("".into())),
-        Some(TargetUnion::Value("1".into())),
-        Some(TargetUnion::Lease(0)),
-    ];
-    for (key, range_end) in [
-        ("c/none", ""),
-        ("c/a", ""),
-        ("c/a", "c0"),
-        ("c/c", "c/a"),
-        ("c/", "\0"),
-    ] {
-        for target in -1..6 {
-            for result in -1..5 {
-                let compare = operands.clone().map(|target_union| pb::Compare {
-                    result,
-                    target,
-                    key: key.into(),
-                    range_end: range_end.into(),
-                    target_union,
-                });
-                // One transaction for each operand would be many: nested ones answer each for itself.
-                let each = compare.map(|compare| {
-                    Request::RequestTxn(pb::TxnRequest {
-                        compare: vec![compare],
-                        ..pb::TxnRequest::default()
-                    })
-                });
-                ops.push(Op::Txn(txn(each.to_vec())));
-            }
-        }
-    }
-    ops.push(Op::Txn(pb::TxnRequest {
-        compare: vec![pb::Compare::default()],
-        ..pb::TxnRequest::default()
-    }));
-    ops.push(Op::Delete(delete("c/", "c0")));
-    ops
-}
-
-/// P07, P12, P13, P14: etcd-io/etcd#18089, #6567, #14325; kine#215.
+/// A compaction at the revision of a deletion (etcd-io/etcd#18089, #6567, #14325; kine#215).
 fn compaction_on_a_deletion(model: &Model) -> Vec<Op> {
     let head = model.head();
-    let gone = head + 3;
+    let deleted_at = head + 3;
     let mut ops = vec![
         Op::Put(put("kb/a", "1")),
         Op::Put(put("kb/b", "1")),
         Op::Delete(delete("kb/a", "")),
-        hash(gone),
-        hash(gone - 1),
-        compact(gone),
+        hash(deleted_at),
+        hash(deleted_at - 1),
+        compact(deleted_at),
     ];
-    let look = |ops: &mut Vec<Op>| {
+    let read_back = |ops: &mut Vec<Op>| {
         ops.push(Op::Watch(vec![
-            Step::Create(watch("kb/", "kb0", gone)),
-            Step::Create(watch("kb/", "kb0", gone - 1)),
-            Step::Create(watch("kb/", "kb0", gone + 1)),
+            Step::Create(watch("kb/", "kb0", deleted_at)),
+            Step::Create(watch("kb/", "kb0", deleted_at - 1)),
+            Step::Create(watch("kb/", "kb0", deleted_at + 1)),
         ]));
-        for revision in [gone - 1, gone, gone + 1, 0] {
+        for revision in [deleted_at - 1, deleted_at, deleted_at + 1, 0] {
             ops.push(Op::Range(at(revision)));
             ops.push(Op::RangeStream(at(revision)));
             ops.push(Op::Txn(txn(vec![Request::RequestRange(at(revision))])));
         }
-        ops.extend([hash(0), hash(gone - 1), hash(gone + 1)]);
+        ops.extend([hash(0), hash(deleted_at - 1), hash(deleted_at + 1)]);
     };
-    ops.push(hash(gone));
-    look(&mut ops);
-    ops.extend([compact(gone), compact(gone - 1), compact(gone + 1)]);
+    ops.push(hash(deleted_at));
+    read_back(&mut ops);
+    ops.extend([
+        compact(deleted_at),
+        compact(deleted_at - 1),
+        compact(deleted_at + 1),
+    ]);
     ops.push(Op::Restart { kill: false });
-    look(&mut ops);
+    read_back(&mut ops);
     ops.push(Op::Restart { kill: true });
-    look(&mut ops);
-    // A revision before that of a key that is still there.
+    read_back(&mut ops);
+    // Compact to a revision before the latest version of a live key.
     ops.extend([
         Op::Put(put("kb/b", "2")),
         Op::Put(put("kb/b", "3")),
-        compact(gone + 1),
-        Op::Range(at(gone + 1)),
-        Op::Watch(vec![Step::Create(watch("kb/b", "", gone + 1))]),
+        compact(deleted_at + 1),
+        Op::Range(at(deleted_at + 1)),
+        Op::Watch(vec![Step::Create(watch("kb/b", "", deleted_at + 1))]),
         hash(0),
     ]);
     ops
 }
 
-/// A store of which nothing is left: hashes count what the compaction before it kept.
+/// Hashes of an emptied store, which depend on the records that the previous compaction kept.
 fn compacting_everything_away(model: &Model) -> Vec<Op> {
-    let gone = model.head() + 1;
+    let deleted_at = model.head() + 1;
     vec![
         delete_all(),
         hash(0),
-        compact(gone),
+        compact(deleted_at),
         hash(0),
-        hash(gone),
+        hash(deleted_at),
         Op::Range(all()),
         Op::Put(put("e/1", "v")),
         Op::Delete(delete("e/1", "")),
-        compact(gone + 1),
+        compact(deleted_at + 1),
         hash(0),
-        compact(gone + 2),
-        hash(gone + 1),
+        compact(deleted_at + 2),
+        hash(deleted_at + 1),
         hash(0),
         Op::Restart { kill: true },
         hash(0),
-        Op::Range(at(gone + 2)),
-        Op::Range(at(gone + 1)),
+        Op::Range(at(deleted_at + 2)),
+        Op::Range(at(deleted_at + 1)),
         Op::Put(put("e/1", "v")),
     ]
 }
 
 fn watches(model: &Model) -> Vec<Op> {
+    [
+        watch_options(model),
+        watches_across_compactions_and_transactions(model),
+    ]
+    .concat()
+}
+
+fn watch_options(model: &Model) -> Vec<Op> {
     let head = model.head();
     let create = |watch: pb::WatchCreateRequest| Step::Create(watch);
     let with_id = |watch_id| pb::WatchCreateRequest {
@@ -656,7 +508,7 @@ fn watches(model: &Model) -> Vec<Op> {
     let write = |key: &'static str| Step::Write(Op::Put(put(key, "v")));
     let erase = |key: &'static str| Step::Write(Op::Delete(delete(key, "")));
     vec![
-        // Ids that are chosen, taken, given back and taken again.
+        // Watch ids that are assigned, chosen, duplicated, canceled and reused.
         Op::Watch(vec![
             create(with_id(0)),
             create(with_id(1)),
@@ -686,7 +538,7 @@ fn watches(model: &Model) -> Vec<Op> {
             erase("o/b"),
             erase("o/none"),
         ]),
-        // Starts: refused, compacted, now, of the future, and never.
+        // Start revisions that are invalid, compacted, current, in the future and never reached.
         Op::Watch(vec![
             create(watch("o/", "o0", -1)),
             create(watch("o/", "o0", i64::MIN)),
@@ -705,7 +557,14 @@ fn watches(model: &Model) -> Vec<Op> {
             Step::Cancel(0),
             Step::Cancel(1),
         ]),
-        // A compaction while watches are open takes nothing from who was told already.
+    ]
+}
+
+fn watches_across_compactions_and_transactions(model: &Model) -> Vec<Op> {
+    let create = Step::Create;
+    let write = |key: &'static str| Step::Write(Op::Put(put(key, "v")));
+    vec![
+        // A compaction does not affect watchers that are up to date.
         Op::Watch(vec![
             create(watch("o/", "o0", 0)),
             write("o/d"),
@@ -728,24 +587,24 @@ fn watches(model: &Model) -> Vec<Op> {
                 Request::RequestTxn(txn(vec![Request::RequestPut(put("o/g", "1"))])),
                 Request::RequestTxn(txn(vec![Request::RequestDeleteRange(delete("o/g", ""))])),
             ]))),
-            create(watch("o/", "o0", head + 1)),
+            create(watch("o/", "o0", model.head() + 1)),
         ]),
     ]
 }
 
-/// P05: etcd-io/etcd#10749.
+/// Requests around the size limits (etcd-io/etcd#10749).
 fn sizes(_: &Model) -> Vec<Op> {
-    let of = |bytes: usize| put("size", vec![b's'; bytes]);
+    let put_of_size = |bytes: usize| put("size", vec![b's'; bytes]);
     let mut ops: Vec<Op> = [60_000, 70_000, 500_000, 620_000, 3_000_000]
         .into_iter()
         .flat_map(|bytes| {
             [
-                Op::Put(of(bytes)),
-                Op::Txn(txn(vec![Request::RequestPut(of(bytes))])),
-                // What is wrong in itself is told before what is too large.
+                Op::Put(put_of_size(bytes)),
+                Op::Txn(txn(vec![Request::RequestPut(put_of_size(bytes))])),
+                // An invalid request is reported as invalid, even if it is also too large.
                 Op::Put(pb::PutRequest {
                     ignore_value: true,
-                    ..of(bytes)
+                    ..put_of_size(bytes)
                 }),
             ]
         })

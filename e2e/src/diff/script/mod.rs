@@ -1,10 +1,13 @@
-//! Random scripts: one operation after the other, from a seed.
+//! Generates random scripts from a seed.
 //!
-//! Promises: the same seed gives the same script, whatever the servers answer: what it needs to know of the store it asks the model.
-//! Keys are few, so that operations meet. A range that sorts holds at most twelve of them, since etcd's sort keeps the order of equal
-//! elements only up to twelve. Leases live long enough never to expire by themselves, save those of `ShortLease`, which nobody else uses.
-//! Nothing is asked that would end etcd itself: a put that keeps its value, or a compaction, after a transaction that deleted and wrote a key.
-//! Not here: sending (`perform`), predicting (`model`), what is written by hand (`edges`).
+//! Promises: a seed always gives the same script, because the generator consults only the model.
+//! Keys are few, so that operations collide. A sorted range has at most twelve keys, because etcd's
+//! sort is stable only up to twelve. Only the leases of `ShortLease` can expire during a run, and
+//! no other operation uses them. Requests that crash etcd are avoided (`avoid_etcd_crash`).
+//!
+//! Not here: sending (`perform`), predicting (`model`), fixed edge cases (`edges`).
+
+mod watch;
 
 use std::collections::VecDeque;
 
@@ -16,6 +19,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::model::Model;
+use super::op::{Op, Step, TXN_OPS_MAX, op, prefix_end};
 
 const KEYS: [&[u8]; 12] = [
     b"\0",
@@ -40,70 +44,22 @@ const VALUES: [&str; 6] = [
     "a longer value, of more than thirty bytes",
 ];
 const LEASES: std::ops::RangeInclusive<i64> = 101..=106;
-/// Of leases that may expire while the script runs.
+/// Ids of the leases that may expire while the script runs.
 const SHORT_LEASES: std::ops::RangeInclusive<i64> = 901..=903;
 /// Depth of transactions inside transactions.
 const NESTING_MAX: u32 = 3;
 /// Elements up to which etcd's sort is stable.
 const SORTED_KEYS_MAX: usize = 12;
 
-/// `--max-txn-ops` of the servers of a differential run.
-pub const TXN_OPS_MAX: usize = 16;
-/// `--max-request-bytes` of the servers of a differential run.
-pub const REQUEST_BYTES_MAX: usize = 65_536;
-/// The largest value of a script that fits, and sizes that do not: as a request, and as a message of gRPC.
+/// Value sizes that fit, that exceed the request limit, and that exceed gRPC's message limit.
 const VALUE_BYTES_MAX: usize = 60_000;
 const TOO_LARGE_BYTES: usize = 70_000;
 const MESSAGE_TOO_LARGE_BYTES: usize = 620_000;
 
-/// One operation.
-#[derive(Clone, Debug)]
-pub enum Op {
-    Range(pb::RangeRequest),
-    RangeStream(pb::RangeRequest),
-    Put(pb::PutRequest),
-    Delete(pb::DeleteRangeRequest),
-    Txn(pb::TxnRequest),
-    Compact(pb::CompactionRequest),
-    Grant(pb::LeaseGrantRequest),
-    /// Granted and revoked at once, since its time is short.
-    ShortLease(pb::LeaseGrantRequest),
-    Revoke(pb::LeaseRevokeRequest),
-    /// On one stream.
-    KeepAlive(Vec<i64>),
-    TimeToLive(pb::LeaseTimeToLiveRequest),
-    Leases,
-    HashKv(pb::HashKvRequest),
-    Hash,
-    Status,
-    Alarms(pb::AlarmRequest),
-    Snapshot,
-    Defragment,
-    Members(pb::MemberListRequest),
-    /// Whether one could go back to this version; nothing changes.
-    Downgrade(String),
-    /// On one stream.
-    Watch(Vec<Step>),
-    /// Of the server, by SIGKILL or SIGTERM.
-    Restart {
-        kill: bool,
-    },
-}
-
-/// What happens while a watch stream is open.
-#[derive(Clone, Debug)]
-pub enum Step {
-    Create(pb::WatchCreateRequest),
-    Cancel(i64),
-    Progress,
-    /// Put, delete, transaction, compaction or revocation.
-    Write(Op),
-}
-
-/// A script in the making.
+/// A generator of random operations.
 pub struct Script {
     random: StdRng,
-    /// Operations that belong together, to come next.
+    /// The remaining operations of a sequence, which come next.
     queued: VecDeque<Op>,
 }
 
@@ -176,7 +132,7 @@ impl Script {
     }
 
     fn key(&mut self) -> Bytes {
-        // An empty key is refused everywhere but as an end.
+        // Sometimes an empty key, which most requests reject.
         if self.chance(60) {
             return Bytes::new();
         }
@@ -187,7 +143,7 @@ impl Script {
         VALUES[self.below(VALUES.len())].into()
     }
 
-    /// What a put of its own may carry.
+    /// A value for a put outside a transaction: rarely a large one, or one over a limit.
     fn any_value(&mut self) -> Bytes {
         match self.random.random_range(0..1_200) {
             0..6 => vec![b'x'; self.number(20_000..VALUE_BYTES_MAX)].into(),
@@ -219,7 +175,8 @@ impl Script {
         (key, end)
     }
 
-    /// Mostly now; else something between long compacted and not yet there.
+    /// Returns 0 half of the time, else a revision that may be readable, compacted or in the
+    /// future.
     fn revision(&mut self, model: &Model) -> i64 {
         let (head, compacted) = (model.head(), model.compacted());
         match self.random.random_range(0..40) {
@@ -237,7 +194,7 @@ impl Script {
         if self.chance(20) {
             return -1;
         }
-        // Changes of the last revisions are what is there.
+        // Favor recent revisions, which most live keys have.
         let oldest = if self.chance(2) {
             1
         } else {
@@ -275,14 +232,14 @@ impl Script {
         request
     }
 
-    /// What a streamed range may ask, and now and then what it may not.
+    /// A request for RangeStream, sometimes with options that it does not support.
     fn range_stream(&mut self, model: &Model) -> pb::RangeRequest {
         if self.chance(8) {
             return self.range(model);
         }
         let mut request = self.plain_range(model);
         if self.chance(4) {
-            // Ascending by key is the order that there is anyway.
+            // Ascending by key is the natural order, which RangeStream accepts.
             request.sort_order = 1;
         }
         request
@@ -327,14 +284,14 @@ impl Script {
         };
         if self.chance(3) {
             request.lease = self.lease();
-            // Half of them exist, or most such puts would be refused.
+            // Often pick an existing lease, or most leased puts would be rejected.
             if self.chance(2)
                 && let Some(lease) = model.any_lease(self.below(64))
             {
                 request.lease = lease;
             }
         }
-        // Both at once are refused, which one in a while is enough to see.
+        // An `ignore_*` flag together with its field is an error, so keep that rare.
         if request.ignore_value && !self.chance(5) {
             request.value = Bytes::new();
         }
@@ -373,7 +330,7 @@ impl Script {
         let revision = match self.random.random_range(0..8) {
             0 => self.random.random_range((compacted - 2).max(-1)..=head + 2),
             1 => head,
-            // A revision that deleted something is the delicate one.
+            // Compacting at the revision of a deletion is the error-prone case.
             2 | 3 => model.last_deletion().clamp(compacted, head),
             _ => self.random.random_range(compacted..=head),
         };
@@ -401,7 +358,7 @@ impl Script {
             27..29 => self.deep(),
             _ => self.txn(model, NESTING_MAX),
         };
-        spare_etcd(&mut txn);
+        avoid_etcd_crash(&mut txn);
         txn
     }
 
@@ -443,7 +400,7 @@ impl Script {
                 .map(|_| {
                     let mut range = self.range(model);
                     range.serializable |= serializable;
-                    // A branch that cannot be read is the rarer case.
+                    // Make most ranges valid, since one invalid range fails the transaction.
                     if !self.chance(10) {
                         range.revision = range.revision.clamp(0, model.head());
                         if range.revision < model.compacted() {
@@ -478,7 +435,7 @@ impl Script {
         txn
     }
 
-    /// A put below many transactions, each of which takes one of the operations allowed.
+    /// A put nested about as deep as `--max-txn-ops` allows.
     fn deep(&mut self) -> pb::TxnRequest {
         let mut txn = pb::TxnRequest {
             success: vec![op(Request::RequestPut(pb::PutRequest {
@@ -508,26 +465,34 @@ impl Script {
         } else {
             Bytes::new()
         };
-        // What is there now, so that branches succeed as often as they fail.
+        // Often compare with the key's current state, so that both branches are taken.
         let now = model.current(&key).unwrap_or_default();
-        let truly = self.chance(2);
+        let use_current = self.chance(2);
         let number = self.bound(model);
         let (target, union) = match self.random.random_range(0..5) {
             0 => (
                 CompareTarget::Version,
-                TargetUnion::Version(if truly { now.version } else { number % 5 }),
+                TargetUnion::Version(if use_current { now.version } else { number % 5 }),
             ),
             1 => (
                 CompareTarget::Create,
-                TargetUnion::CreateRevision(if truly { now.create_revision } else { number }),
+                TargetUnion::CreateRevision(if use_current {
+                    now.create_revision
+                } else {
+                    number
+                }),
             ),
             2 => (
                 CompareTarget::Mod,
-                TargetUnion::ModRevision(if truly { now.mod_revision } else { number }),
+                TargetUnion::ModRevision(if use_current {
+                    now.mod_revision
+                } else {
+                    number
+                }),
             ),
             3 => (
                 CompareTarget::Value,
-                TargetUnion::Value(if truly && now.value.len() < 100 {
+                TargetUnion::Value(if use_current && now.value.len() < 100 {
                     now.value
                 } else {
                     self.value()
@@ -535,7 +500,7 @@ impl Script {
             ),
             _ => (
                 CompareTarget::Lease,
-                TargetUnion::Lease(if truly { now.lease } else { self.lease() }),
+                TargetUnion::Lease(if use_current { now.lease } else { self.lease() }),
             ),
         };
         let mut compare = pb::Compare {
@@ -545,7 +510,7 @@ impl Script {
             range_end,
             target_union: Some(union),
         };
-        if truly && self.chance(2) {
+        if use_current && self.chance(2) {
             compare.result = 0;
         }
         match self.random.random_range(0..100) {
@@ -558,65 +523,8 @@ impl Script {
         compare
     }
 
-    /// Several watches, and what happens while they are open.
-    fn watch(&mut self, model: &Model) -> Vec<Step> {
-        let mut steps = Vec::new();
-        for _ in 0..self.number(1..5) {
-            steps.push(Step::Create(self.create(model)));
-        }
-        for _ in 0..self.number(0..8) {
-            steps.push(match self.random.random_range(0..20) {
-                0..8 => Step::Write(Op::Put(self.small_put(model))),
-                8..11 => Step::Write(Op::Delete(self.delete())),
-                11..14 => {
-                    let mut txn = self.txn(model, 1);
-                    spare_etcd(&mut txn);
-                    Step::Write(Op::Txn(txn))
-                }
-                14 => Step::Write(Op::Revoke(pb::LeaseRevokeRequest { id: self.lease() })),
-                15 => Step::Write(Op::Compact(self.compact(model))),
-                16 => Step::Progress,
-                17 => Step::Create(self.create(model)),
-                _ => Step::Cancel([0, 1, 2, 3, 7, 42][self.below(6)]),
-            });
-        }
-        steps
-    }
-
-    fn create(&mut self, model: &Model) -> pb::WatchCreateRequest {
-        let (key, range_end) = self.interval();
-        let (head, compacted) = (model.head(), model.compacted());
-        let mut request = pb::WatchCreateRequest {
-            key,
-            range_end,
-            start_revision: match self.random.random_range(0..20) {
-                0..6 => 0,
-                6..11 => self.random.random_range(compacted.max(1)..=head),
-                11 => compacted.max(0),
-                12 => (compacted - 1).max(0),
-                13 => head + 1,
-                14 | 15 => head + self.random.random_range(2..6),
-                16 => self.random.random_range(-2..0),
-                17 => model.last_deletion(),
-                _ => self.random.random_range((head - 10).max(1)..=head),
-            },
-            prev_kv: self.chance(2),
-            fragment: self.chance(3),
-            progress_notify: self.chance(4),
-            ..pb::WatchCreateRequest::default()
-        };
-        if self.chance(3) {
-            request.filters = (0..self.number(1..4))
-                .map(|_| self.random.random_range(0..2))
-                .collect();
-        }
-        if self.chance(4) {
-            request.watch_id = [1, 2, 7, 42, i64::MAX, -7][self.below(6)];
-        }
-        request
-    }
-
-    /// Many keys for a moment: more than the first part of a streamed range, or more than fits into one watch response.
+    /// Writes and then deletes more data than fits in one chunk of RangeStream or one watch
+    /// response.
     fn burst(&mut self, model: &Model) -> Op {
         let all = (Bytes::from_static(b"z/"), Bytes::from_static(b"z0"));
         let delete = Op::Delete(pb::DeleteRangeRequest {
@@ -640,7 +548,7 @@ impl Script {
                 prev_kv: self.chance(3),
                 ..pb::WatchCreateRequest::default()
             });
-            // Live, and then all of them once more from history.
+            // Watch the puts live, then again from history.
             self.queued
                 .push_back(Op::Watch(vec![Step::Create(pb::WatchCreateRequest {
                     key: "z/".into(),
@@ -681,20 +589,16 @@ impl Script {
             }));
         }
         self.queued.push_back(delete);
-        self.queued.pop_front().expect("it was filled just now")
+        self.queued.pop_front().expect("the queue was just filled")
     }
 }
 
-pub(super) fn op(request: Request) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
-    }
-}
-
-/// etcd's check for keys written twice takes a deletion "to the end" for an empty one, and lets it pass beside a put. Where both then meet,
-/// a put that keeps its value ends etcd, and so does a read after a compaction at that revision. So transactions with puts delete by
-/// prefix instead; the one case that is harmless is among the edges.
-fn spare_etcd(txn: &mut pb::TxnRequest) {
+/// Replaces open-ended deletions by prefix deletions in a transaction that also puts.
+///
+/// etcd's check for duplicate keys treats an open-ended range as empty, so it lets a transaction
+/// delete and put the same key. etcd then crashes on a put with `ignore_value`, or on a read after
+/// a compaction at that revision. `edges` covers the harmless case.
+fn avoid_etcd_crash(txn: &mut pb::TxnRequest) {
     fn puts(txn: &pb::TxnRequest) -> bool {
         let mut ops = txn.success.iter().chain(&txn.failure);
         ops.any(|op| match &op.request {
@@ -722,24 +626,12 @@ fn spare_etcd(txn: &mut pb::TxnRequest) {
     }
 }
 
-/// The end of the interval of all keys that begin with `prefix`.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    Bytes::from_static(b"\0")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_is_one_script() {
+    fn the_same_seed_gives_the_same_script() {
         let script = |seed| {
             let (mut script, mut model) = (Script::new(seed), Model::default());
             (0..300)
@@ -752,12 +644,5 @@ mod tests {
         };
         assert_eq!(script(7), script(7));
         assert_ne!(script(7), script(8));
-    }
-
-    #[test]
-    fn the_end_of_a_prefix_is_the_next_string_of_its_length() {
-        assert_eq!(prefix_end(b"a/1"), "a/2");
-        assert_eq!(prefix_end(&[0x61, 0xff]), "b");
-        assert_eq!(prefix_end(&[0xff]), "\0");
     }
 }
