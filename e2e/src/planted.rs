@@ -1,13 +1,14 @@
-//! Planted bugs: patches against the server, each of which some suite must find.
+//! Plants known bugs in the server, one patch at a time, and checks that the suites catch them.
 //!
 //!     tree --copy--> cache/planted/tree --patch--> build --> the suite named in it --> must fail
 //!
-//! A patch is `e2e/planted/NAME.patch`: a line `Bug: what is wrong`, a line `Caught-by: SUITE, ...`, then a unified diff. SUITE is `diff`,
-//! `nemesis`, or the name of a test in `e2e/tests`; each of them must find it. For the nemesis a line `Faults: ...` says with which faults.
+//! A patch is `e2e/planted/NAME.patch`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
+//! then a unified diff. SUITE is `diff`, `nemesis` or a test file in `e2e/tests`, and every named
+//! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults.
 //!
-//! Promises: the tree itself is never touched; a patch that no longer applies or compiles fails the run, as does one whose bug nobody
-//! finds, or whose suite ends before it compared anything. The copy and its target folder stay, so that the next patch builds quickly.
-//! Not here: the suites.
+//! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
+//! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
+//! target folder are kept, so that the next patch builds quickly.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -24,66 +25,69 @@ use crate::progress::Progress;
 use crate::up::say;
 use crate::{paths, suites, tools, wait};
 
-/// What `diff` gets to find a bug: scripts, and operations of each.
+/// The number of random scripts that `diff` runs, and their length.
 const DIFF_SEEDS: &str = "10";
 const DIFF_OPS: &str = "1000";
-/// A suite that has found nothing by then has not found it.
-const SUITE_DEADLINE: Duration = Duration::from_mins(20);
-/// The nemesis has found it within this.
+/// A suite that runs longer is killed, and the bug counts as missed.
+const SUITE_TIMEOUT: Duration = Duration::from_mins(20);
+/// The nemesis must catch a bug within this time.
 const NEMESIS_MINUTES: &str = "10";
 const SHOWN_BYTES_MAX: usize = 4_000;
 const REPORT_HEAD: &str = "# Planted bugs
 
-Written by `make planted`: each patch of `e2e/planted` is applied to the server alone, and the suites named must find it. `diff` looks twice: with
-the edges written by hand, and with random scripts of 1000 operations from seed 1 on. The nemesis has ten minutes.
+`make planted` writes this page. It applies each patch in `e2e/planted` to a copy of the server, one
+at a time, and every suite that the patch names must fail. The last column shows where it did.
+
+`diff` runs its fixed edge cases (`edges`) and 10 random scripts of 1,000 operations from seed 1
+(`random`). One of the two must catch the bug. The nemesis runs for at most ten minutes.
 
 ";
 
-/// What to plant.
+/// Arguments of `ballast-e2e planted`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only patches whose name contains this.
     #[arg(long)]
     name: Option<String>,
-    /// Leave out those that were found in this very tree.
+    /// Skip bugs that were already caught with the current sources.
     #[arg(long)]
     resume: bool,
-    /// Write the table there, as Markdown.
+    /// Write the results to this Markdown page.
     #[arg(long)]
     report: Option<PathBuf>,
 }
 
 /// One patch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Plant {
+struct Patch {
     name: String,
     #[serde(skip)]
     path: PathBuf,
     bug: String,
     caught_by: String,
-    /// Of the nemesis.
+    /// The nemesis's `--fault` list.
     #[serde(default)]
     faults: Option<String>,
 }
 
-/// How a suite found it: for each way it was looked for, when.
+/// For each check that ran, its name and where it caught the bug, if it did.
 type Found = Vec<(String, Option<String>)>;
 
-/// What became of a patch, kept so that a run of one of them does not forget the others.
+/// The result for one patch. It is saved, so that a partial run can still report all patches.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Outcome {
-    plant: Plant,
-    /// What the patch was planted into.
+    plant: Patch,
+    /// Identifies the sources that were patched.
     tree: String,
     found: Found,
     failure: Option<String>,
 }
 
 impl Outcome {
-    /// By all that were named; of the ways of `diff`, one is enough.
+    /// Whether every named suite caught the bug. For `diff`, one of its two checks is enough.
     fn caught(&self) -> bool {
         let by = |suite: &str| {
-            (self.found.iter()).any(|(way, when)| when.is_some() && way_of(suite, way))
+            (self.found.iter()).any(|(check, when)| when.is_some() && is_check_of(suite, check))
         };
         self.failure.is_none() && self.plant.suites().all(by)
     }
@@ -93,33 +97,33 @@ impl Outcome {
             let line = failure.lines().next().unwrap_or_default();
             return format!("FAILED: {line}");
         }
-        let told: Vec<String> = self
+        let places: Vec<String> = self
             .found
             .iter()
-            .map(|(way, when)| format!("{way}: {}", when.as_deref().unwrap_or("not found")))
+            .map(|(check, when)| format!("{check}: {}", when.as_deref().unwrap_or("not found")))
             .collect();
-        told.join("; ")
+        places.join("; ")
     }
 }
 
-impl Plant {
+impl Patch {
     fn suites(&self) -> impl Iterator<Item = &str> {
         self.caught_by.split(',').map(str::trim)
     }
 }
 
-/// Whether the suite looks in this way.
-fn way_of(suite: &str, way: &str) -> bool {
+/// Whether the check belongs to the suite.
+fn is_check_of(suite: &str, check: &str) -> bool {
     match suite {
-        "diff" => ["edges", "random"].contains(&way),
-        _ => suite == way,
+        "diff" => ["edges", "random"].contains(&check),
+        _ => suite == check,
     }
 }
 
-/// Plants every bug, one at a time, and prints who found it.
+/// Plants each bug and prints where the suites caught it.
 pub fn run(args: &Args) -> Result<()> {
     let root = paths::repository();
-    if plants(&root, args.name.as_deref())?.is_empty() {
+    if read_patches(&root, args.name.as_deref())?.is_empty() {
         bail!("no patch matches");
     }
     tools::ensure(&["etcd"], &Progress::new())?;
@@ -132,16 +136,16 @@ pub fn run(args: &Args) -> Result<()> {
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .unwrap_or_default();
     let mut missed = Vec::new();
-    for plant in plants(&root, args.name.as_deref())? {
+    for plant in read_patches(&root, args.name.as_deref())? {
         let known = outcomes
             .iter()
             .find(|o| o.plant.name == plant.name && o.tree == tree && o.caught());
         if let (true, Some(known)) = (args.resume, known) {
-            say(&format!("{}: known: {}", plant.name, known.text()));
+            say(&format!("{}: already caught: {}", plant.name, known.text()));
             continue;
         }
         say(&format!("== {}: {}", plant.name, plant.bug));
-        let (found, failure) = match find(&root, &folder, &plant) {
+        let (found, failure) = match plant_and_test(&root, &folder, &plant) {
             Ok(found) => (found, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
@@ -162,25 +166,25 @@ pub fn run(args: &Args) -> Result<()> {
         outcomes.push(outcome);
         fs::write(&record, serde_json::to_vec_pretty(&outcomes)?)?;
     }
-    // Nothing of the last patch stays behind.
+    // Undo the last patch.
     copy(&root, &folder.join("tree"))?;
     let before = args.report.as_deref().map(fs::read_to_string);
     let before = before.and_then(Result::ok).unwrap_or_default();
-    let table = table(&plants(&root, None)?, &outcomes, &before);
+    let table = table(&read_patches(&root, None)?, &outcomes, &before);
     say(&table);
     if let Some(path) = &args.report {
         let text = format!("{REPORT_HEAD}{table}");
         fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
     }
     if !missed.is_empty() {
-        bail!("not found: {}", missed.join(", "));
+        bail!("planted bugs not caught: {}", missed.join(", "));
     }
     Ok(())
 }
 
-fn plants(root: &Path, name: Option<&str>) -> Result<Vec<Plant>> {
+fn read_patches(root: &Path, name: Option<&str>) -> Result<Vec<Patch>> {
     let folder = root.join("e2e/planted");
-    let mut plants = Vec::new();
+    let mut patches = Vec::new();
     for entry in fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
         let path = entry?.path();
         if path
@@ -189,7 +193,7 @@ fn plants(root: &Path, name: Option<&str>) -> Result<Vec<Plant>> {
         {
             continue;
         }
-        let stem = path.file_stem().context("a patch has a name")?;
+        let stem = path.file_stem().context("the patch has no file name")?;
         let text = fs::read_to_string(&path)?;
         let field = |field: &str| {
             let mut lines = text.lines();
@@ -197,7 +201,7 @@ fn plants(root: &Path, name: Option<&str>) -> Result<Vec<Plant>> {
             let found = found.with_context(|| format!("{}: no {field}", path.display()))?;
             anyhow::Ok(found.trim().to_owned())
         };
-        let plant = Plant {
+        let plant = Patch {
             name: stem.to_string_lossy().into_owned(),
             bug: field("Bug:")?,
             caught_by: field("Caught-by:")?,
@@ -205,14 +209,14 @@ fn plants(root: &Path, name: Option<&str>) -> Result<Vec<Plant>> {
             path: path.clone(),
         };
         if name.is_none_or(|name| plant.name.contains(name)) {
-            plants.push(plant);
+            patches.push(plant);
         }
     }
-    plants.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(plants)
+    patches.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(patches)
 }
 
-fn find(root: &Path, folder: &Path, plant: &Plant) -> Result<Found> {
+fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
     let tree = folder.join("tree");
     copy(root, &tree)?;
     let mut apply = Command::new("git");
@@ -220,17 +224,17 @@ fn find(root: &Path, folder: &Path, plant: &Plant) -> Result<Found> {
         .arg("apply")
         .arg(&plant.path)
         .current_dir(&tree)
-        // The copy must not be taken for a part of whatever repository the cache may lie in.
+        // Keep git from treating the copy as part of a repository that contains the cache.
         .env("GIT_CEILING_DIRECTORIES", folder);
-    finish(apply, "the patch does not apply")?;
+    run_checked(apply, "the patch does not apply")?;
     let target = folder.join("target");
     let mut build = Command::new("cargo");
     build
-        // The whole workspace's features, so that dependencies are those of every other build.
+        // `--workspace` selects the same dependency features as every other build.
         .args(["build", "--workspace", "--locked", "--bin", "ballast"])
         .current_dir(&tree)
         .env("CARGO_TARGET_DIR", &target);
-    finish(build, "the planted server does not compile")?;
+    run_checked(build, "the planted server does not compile")?;
     let server = target.join("debug/ballast");
     let mut found = Found::new();
     for suite in plant.suites() {
@@ -242,9 +246,9 @@ fn find(root: &Path, folder: &Path, plant: &Plant) -> Result<Found> {
                 if let Some(faults) = &plant.faults {
                     nemesis.args(["--fault", faults]);
                 }
-                let begun = wait::now();
-                let when = suite_fails(nemesis, &server, "window ")?;
-                let when = when.map(|when| format!("{when}, {} s", begun.elapsed().as_secs()));
+                let started = wait::now();
+                let when = failure_place(nemesis, &server, "window ")?;
+                let when = when.map(|when| format!("{when}, {} s", started.elapsed().as_secs()));
                 found.push((suite.to_owned(), when));
             }
             test => {
@@ -253,7 +257,7 @@ fn find(root: &Path, folder: &Path, plant: &Plant) -> Result<Found> {
                     .args(["test", "--workspace", "--locked", "--test", test])
                     .args(["--", "--nocapture", "--test-threads=1"])
                     .current_dir(root);
-                let when = suite_fails(suite, &server, "round ")?;
+                let when = failure_place(suite, &server, "round ")?;
                 found.push((test.to_owned(), when));
             }
         }
@@ -267,7 +271,7 @@ fn by_diff(server: &Path) -> Result<Found> {
         suite
             .args(["diff", "--fail-fast", "--jobs=1", "--seed=1"])
             .args(arguments);
-        suite_fails(suite, server, "operation ")
+        failure_place(suite, server, "operation ")
     };
     Ok(vec![
         ("edges".to_owned(), diff(&["--seeds=0"])?),
@@ -278,8 +282,9 @@ fn by_diff(server: &Path) -> Result<Found> {
     ])
 }
 
-/// None when the suite passes; else where it failed, which it tells as a number after `unit`, or in words of its own.
-fn suite_fails(mut suite: Command, server: &Path, unit: &str) -> Result<Option<String>> {
+/// Runs a suite and returns where it failed, or `None` if it passed. The suite's output names the
+/// place as `unit` and a number.
+fn failure_place(mut suite: Command, server: &Path, unit: &str) -> Result<Option<String>> {
     let (reader, writer) = std::io::pipe()?;
     let mut child = suite
         .env("BALLAST_BIN", server)
@@ -288,10 +293,10 @@ fn suite_fails(mut suite: Command, server: &Path, unit: &str) -> Result<Option<S
         .stderr(writer)
         .process_group(0)
         .spawn()?;
-    // The writing ends of the command would keep the pipe open.
+    // The command holds write ends of the pipe, which would keep it open.
     drop(suite);
     let reading = std::thread::spawn(move || std::io::read_to_string(reader));
-    let end = wait::now() + SUITE_DEADLINE;
+    let end = wait::now() + SUITE_TIMEOUT;
     let group = rustix::process::Pid::from_child(&child);
     let status = loop {
         if let Some(status) = child.try_wait()? {
@@ -300,7 +305,7 @@ fn suite_fails(mut suite: Command, server: &Path, unit: &str) -> Result<Option<S
         if wait::now() >= end {
             rustix::process::kill_process_group(group, rustix::process::Signal::KILL)?;
             child.wait()?;
-            bail!("the suite did not end within {SUITE_DEADLINE:?}");
+            bail!("the suite did not end within {SUITE_TIMEOUT:?}");
         }
         std::thread::sleep(Duration::from_millis(50));
     };
@@ -312,15 +317,15 @@ fn suite_fails(mut suite: Command, server: &Path, unit: &str) -> Result<Option<S
     }
     let shown: String = output.chars().take(SHOWN_BYTES_MAX).collect();
     say(&shown);
-    let told = output.lines().rev().find_map(|line| place(line, unit));
-    match told {
+    let found = output.lines().rev().find_map(|line| place(line, unit));
+    match found {
         Some(place) => Ok(Some(place)),
         None if output.contains("panicked at") => Ok(Some("yes".to_owned())),
         None => bail!("the suite failed before it compared anything"),
     }
 }
 
-/// "seed 3, operation 71" of a line of a report.
+/// Extracts a place such as "seed 3, operation 71" from a line of output.
 fn place(line: &str, unit: &str) -> Option<String> {
     for phrase in ["at the end", "after a restart"] {
         if line.contains(phrase) && (line.contains("seed ") || line.contains("edges")) {
@@ -339,7 +344,7 @@ fn place(line: &str, unit: &str) -> Option<String> {
     })
 }
 
-fn finish(mut command: Command, what: &str) -> Result<()> {
+fn run_checked(mut command: Command, what: &str) -> Result<()> {
     let output = command.stdin(Stdio::null()).output()?;
     if !output.status.success() {
         bail!("{what}:\n{}", String::from_utf8_lossy(&output.stderr));
@@ -347,7 +352,8 @@ fn finish(mut command: Command, what: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes `tree` equal to the files of the repository; those that are equal already keep their time, so that nothing is built in vain.
+/// Mirrors the repository's files into `tree`. Unchanged files are not rewritten, so that cargo
+/// does not rebuild them.
 fn copy(root: &Path, tree: &Path) -> Result<()> {
     let list = |folder: &Path, arguments: &[&str]| -> Result<BTreeSet<PathBuf>> {
         let output = Command::new("git")
@@ -374,13 +380,13 @@ fn copy(root: &Path, tree: &Path) -> Result<()> {
     fs::create_dir_all(tree)?;
     for name in &wanted {
         let from = root.join(name);
-        // Deleted, and not yet committed so.
+        // Skip files whose deletion is not committed yet.
         let Ok(bytes) = fs::read(&from) else { continue };
         let to = tree.join(name);
         if fs::read(&to).is_ok_and(|there| there == bytes) {
             continue;
         }
-        fs::create_dir_all(to.parent().context("a file lies in a folder")?)?;
+        fs::create_dir_all(to.parent().context("the path has no parent")?)?;
         fs::write(&to, bytes).with_context(|| to.display().to_string())?;
         fs::set_permissions(&to, fs::metadata(&from)?.permissions())?;
     }
@@ -400,15 +406,16 @@ fn copy(root: &Path, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-/// `before`: the report so far, perhaps of another machine, whose rows stay for what was not planted here.
-fn table(present: &[Plant], outcomes: &[Outcome], before: &str) -> String {
-    let mut text = String::from("| bug | what is wrong | caught by | found |\n|---|---|---|---|\n");
+/// Renders the table. A patch without an outcome keeps its row from the previous report, `before`.
+fn table(present: &[Patch], outcomes: &[Outcome], before: &str) -> String {
+    let mut text =
+        String::from("| bug | description | caught by | caught at |\n|---|---|---|---|\n");
     for plant in present {
         let outcome = outcomes.iter().find(|o| o.plant.name == plant.name);
         let _ = match (outcome, suites::row_of(before, &plant.name)) {
             (None, Some(row)) => writeln!(text, "{row}"),
             (outcome, _) => {
-                let Plant {
+                let Patch {
                     name,
                     bug,
                     caught_by,
@@ -426,8 +433,8 @@ fn table(present: &[Plant], outcomes: &[Outcome], before: &str) -> String {
 mod tests {
     use super::*;
 
-    fn plant(name: &str, caught_by: &str) -> Plant {
-        Plant {
+    fn plant(name: &str, caught_by: &str) -> Patch {
+        Patch {
             name: name.to_owned(),
             path: PathBuf::new(),
             bug: "a bug".to_owned(),
@@ -437,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_keeps_the_rows_of_what_was_not_planted_here() {
+    fn a_report_keeps_the_rows_of_patches_that_did_not_run() {
         let present = ["a", "b", "c"].map(|name| plant(name, "diff"));
         let here = Outcome {
             plant: present[0].clone(),
@@ -457,13 +464,13 @@ mod tests {
     }
 
     #[test]
-    fn each_suite_that_is_named_must_find_it() {
+    fn every_named_suite_must_catch_the_bug() {
         let plant = plant("x", "diff, nemesis");
         let outcome = |found: &[(&str, Option<&str>)]| Outcome {
             plant: plant.clone(),
             tree: String::new(),
             found: (found.iter())
-                .map(|(way, when)| ((*way).to_owned(), when.map(str::to_owned)))
+                .map(|(check, when)| ((*check).to_owned(), when.map(str::to_owned)))
                 .collect(),
             failure: None,
         };

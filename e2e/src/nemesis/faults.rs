@@ -1,8 +1,10 @@
-//! What is done to the members, one fault at a time, and undone again.
+//! Injects one fault into the cluster and undoes it.
 //!
-//! Promises: [`strike`] returns when what it did is undone (links whole, disks as they should be, everybody started), not when the members
-//! have recovered from it. Everything chosen is chosen by the given random numbers.
-//! Not here: when (`run.rs`).
+//! Promises: [`inject`] returns once the fault is undone (links restored, disks healthy, all
+//! members started), without waiting for recovery. Every random choice comes from the given
+//! generator.
+//!
+//! Not here: the schedule (`run.rs`).
 
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
 use super::traffic::Shared;
-use super::watching::Watching;
+use super::watching::Watchers;
 use crate::lab::Links;
 use crate::members::{Member, Members};
 use crate::store_server::Program;
@@ -23,38 +25,50 @@ use crate::wait;
 /// Kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Fault {
-    /// kill -9 of one member, the leader as often as another.
+    /// SIGKILL of one member, at least half of the time the leader.
     Kill,
+    /// SIGKILL of all members.
     KillAll,
     /// SIGSTOP for longer than an election takes.
     Pause,
-    /// The leader alone on one side.
+    /// The leader is cut off from all other members.
     PartitionMajority,
-    /// Another alone.
+    /// A follower is cut off from all other members.
     PartitionMinority,
-    /// The leader hears nobody, or nobody hears it.
+    /// The leader's links drop all packets in one direction.
     OneWay,
-    /// Two that do not hear each other, and one that hears both.
+    /// The leader and one follower are cut off from each other, but not from the others.
     Bridge,
+    /// Peer links lose packets.
     Loss,
+    /// Peer links have little bandwidth.
     Delay,
+    /// One member's syncs are slow.
     SlowDisk,
     /// The leader's syncs take several election timeouts; another member must lead before they end.
     HungDisk,
-    /// Syncs fail, and what they should have written is lost.
+    /// A sync fails, and its data is lost.
     FailedSync,
-    /// One member lags, all go down, and another comes back with an empty disk: it must stay away until it is replaced.
+    /// One member lags, all are killed, and another restarts with an empty disk. It must refuse to
+    /// run until it is replaced.
     EmptyDisk,
+    /// One member's disk fills up.
     FullDisk,
+    /// One member loses power, and with it any unsynced writes.
     PowerCut,
+    /// All members lose power.
     PowerCutAll,
+    /// One member's wall clock jumps.
     ClockJump,
     /// A member's disk is lost; another joins as a learner in its place.
     Replace,
+    /// Leadership is transferred several times.
     MoveLeader,
+    /// The history is compacted close to the current revision.
     Compact,
+    /// Each member is defragmented in turn.
     Defragment,
-    /// All members, one after the other, by another build.
+    /// A rolling restart onto another build.
     Upgrade,
 }
 
@@ -92,41 +106,41 @@ impl Fault {
     }
 }
 
-/// How far the clock goes, in seconds.
+/// Offsets of the wall clock, in seconds.
 const CLOCK_JUMPS: [&str; 4] = ["-3600", "+3600", "+86400", "-20"];
-const RESTART_DEADLINE: Duration = Duration::from_secs(60);
-/// A member with its disk full may have stopped itself.
-const STOPPED_DEADLINE: Duration = Duration::from_secs(2);
-const HANG: Duration = Duration::from_secs(6);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait and see whether a member exits after its disk was full.
+const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
+const HUNG_SYNC_TIME: Duration = Duration::from_secs(6);
 const LOSS_PERCENT: std::ops::Range<u8> = 10..50;
 const KILOBITS: std::ops::Range<u32> = 150..1_000;
 const SLOW_SYNC_MS: std::ops::Range<u64> = 50..400;
-/// Left of a disk that is about to be full.
-const LEFT_BYTES: std::ops::Range<u64> = 0..50_000;
-/// An answer of a member that is not well.
-const ASK_DEADLINE: Duration = Duration::from_secs(10);
+/// Free space on a disk that is about to fill up.
+const FREE_BYTES: std::ops::Range<u64> = 0..50_000;
+/// The time limit of a maintenance request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a fault needs beside the members.
+/// The state of the run that some faults need.
 #[derive(Debug)]
-pub struct Around<'a> {
+pub struct FaultContext<'a> {
     pub shared: &'a Shared,
-    pub watching: &'a Watching,
-    /// The builds that members are changed between.
+    pub watching: &'a Watchers,
+    /// The two builds that an upgrade alternates between.
     pub builds: &'a [Program],
 }
 
-/// Does it and undoes it; what was done to whom.
-pub async fn strike(
+/// Injects a fault and undoes it. Returns a description for the log.
+pub async fn inject(
     fault: Fault,
     members: &mut Members,
     random: &mut StdRng,
-    around: &Around<'_>,
+    context: &FaultContext<'_>,
 ) -> Result<String> {
     let hold = Duration::from_millis(random.random_range(1_500..4_000));
     match fault {
         Fault::Kill | Fault::KillAll => kill(fault, members, random).await,
         Fault::Pause => {
-            let index = either(members, random).await?;
+            let index = pick_member(members, random).await?;
             members.all[index].pause()?;
             tokio::time::sleep(hold).await;
             members.all[index].resume()?;
@@ -145,9 +159,9 @@ pub async fn strike(
             Ok(format!("{links:?} for {hold:?}"))
         }
         Fault::SlowDisk => {
-            let index = either(members, random).await?;
+            let index = pick_member(members, random).await?;
             let slow = random.random_range(SLOW_SYNC_MS);
-            let disk = members.all[index].disk.as_ref().context("no such disk")?;
+            let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
             disk.ask(&format!("slow-sync {slow}"))?;
             tokio::time::sleep(hold).await;
             disk.ask("slow-sync 0")?;
@@ -158,7 +172,7 @@ pub async fn strike(
         Fault::EmptyDisk => empty_disk(members, random, hold).await,
         Fault::FullDisk => full_disk(members, random, hold).await,
         Fault::PowerCut => {
-            let index = either(members, random).await?;
+            let index = pick_member(members, random).await?;
             power_cut(members, random, &[index]).await
         }
         Fault::PowerCutAll => {
@@ -166,7 +180,7 @@ pub async fn strike(
             power_cut(members, random, &all).await
         }
         Fault::ClockJump => {
-            let index = either(members, random).await?;
+            let index = pick_member(members, random).await?;
             let jump = CLOCK_JUMPS[random.random_range(0..CLOCK_JUMPS.len())];
             members.all[index].set_clock(jump)?;
             tokio::time::sleep(hold).await;
@@ -174,40 +188,44 @@ pub async fn strike(
             Ok(format!("member {index} by {jump} s for {hold:?}"))
         }
         Fault::Replace => {
-            let index = either(members, random).await?;
+            let index = pick_member(members, random).await?;
             members.replace(index).await?;
             Ok(format!("member {index}"))
         }
-        Fault::MoveLeader => {
-            let mut done = 0;
-            for _ in 0..4 {
-                let others = members.present();
-                let to = others[random.random_range(0..others.len())];
-                // It may be the leader already, or the leader have changed meanwhile.
-                done += u32::from(members.move_leader(to).await.is_ok());
-                tokio::time::sleep(hold / 4).await;
-            }
-            Ok(format!("{done} times"))
-        }
-        Fault::Compact => compact(members, random, around, hold).await,
-        Fault::Defragment => {
-            for index in members.present() {
-                let mut maintenance = members.client(index)?.maintenance;
-                let asked = maintenance.defragment(pb::DefragmentRequest {});
-                tokio::time::timeout(ASK_DEADLINE, asked)
-                    .await
-                    .with_context(|| format!("member {index} does not end"))?
-                    .with_context(|| format!("member {index}"))?;
-                tokio::time::sleep(hold / 3).await;
-            }
-            Ok("all members".to_owned())
-        }
-        Fault::Upgrade => upgrade(members, around.builds).await,
+        Fault::MoveLeader => Ok(move_leader(members, random, hold).await),
+        Fault::Compact => compact(members, random, context, hold).await,
+        Fault::Defragment => defragment(members, hold).await,
+        Fault::Upgrade => upgrade(members, context.builds).await,
     }
 }
 
-/// The leader half of the time.
-async fn either(members: &Members, random: &mut StdRng) -> Result<usize> {
+async fn move_leader(members: &Members, random: &mut StdRng, hold: Duration) -> String {
+    let mut done = 0;
+    for _ in 0..4 {
+        let others = members.present();
+        let to = others[random.random_range(0..others.len())];
+        // This may fail: the target may already lead, or the leader may just have changed.
+        done += u32::from(members.move_leader(to).await.is_ok());
+        tokio::time::sleep(hold / 4).await;
+    }
+    format!("{done} times")
+}
+
+async fn defragment(members: &Members, hold: Duration) -> Result<String> {
+    for index in members.present() {
+        let mut maintenance = members.client(index)?.maintenance;
+        let call = maintenance.defragment(pb::DefragmentRequest {});
+        tokio::time::timeout(REQUEST_TIMEOUT, call)
+            .await
+            .with_context(|| format!("defragmenting member {index} timed out"))?
+            .with_context(|| format!("member {index}"))?;
+        tokio::time::sleep(hold / 3).await;
+    }
+    Ok("all members".to_owned())
+}
+
+/// Picks the leader half of the time, and otherwise any member.
+async fn pick_member(members: &Members, random: &mut StdRng) -> Result<usize> {
     if random.random_bool(0.5) {
         return members.leader().await;
     }
@@ -219,7 +237,7 @@ async fn kill(fault: Fault, members: &mut Members, random: &mut StdRng) -> Resul
     let victims = if fault == Fault::KillAll {
         members.present()
     } else {
-        vec![either(members, random).await?]
+        vec![pick_member(members, random).await?]
     };
     for &index in &victims {
         members.all[index].kill()?;
@@ -253,9 +271,13 @@ async fn links(fault: Fault, members: &Members, random: &mut StdRng) -> Result<L
             }
         }
         Fault::OneWay => {
-            let deaf = random.random_bool(0.5);
+            let inbound = random.random_bool(0.5);
             for &peer in &others {
-                let link = if deaf { (peer, leader) } else { (leader, peer) };
+                let link = if inbound {
+                    (peer, leader)
+                } else {
+                    (leader, peer)
+                };
                 links.cut.insert(link);
             }
         }
@@ -272,32 +294,32 @@ async fn links(fault: Fault, members: &Members, random: &mut StdRng) -> Result<L
                 links.kilobits.insert(number, kilobits);
             }
         }
-        _ => bail!("{fault:?} is not one of links"),
+        _ => bail!("{fault:?} is not a network fault"),
     }
     Ok(links)
 }
 
 async fn hung_disk(members: &Members) -> Result<String> {
     let index = members.leader().await?;
-    let disk = members.all[index].disk.as_ref().context("no such disk")?;
-    disk.ask(&format!("slow-sync {}", HANG.as_millis()))?;
-    let began = wait::now();
-    wait::wait_for("another member leads", RESTART_DEADLINE, || async {
+    let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
+    disk.ask(&format!("slow-sync {}", HUNG_SYNC_TIME.as_millis()))?;
+    let started = wait::now();
+    wait::wait_for("another member leads", RESTART_TIMEOUT, || async {
         Ok((members.leader().await? != index).then_some(()))
     })
     .await?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     disk.ask("slow-sync 0")?;
-    Ok(format!("member {index}, succeeded after {took:?}"))
+    Ok(format!("member {index}, new leader after {took:?}"))
 }
 
 async fn failed_sync(members: &mut Members, random: &mut StdRng) -> Result<String> {
-    let index = either(members, random).await?;
+    let index = pick_member(members, random).await?;
     let file = if random.random_bool(0.5) { "wal" } else { "db" };
     let member = &mut members.all[index];
-    let disk = member.disk.as_ref().context("no such disk")?;
+    let disk = member.disk.as_ref().context("no lossy disk")?;
     disk.ask(&format!("fail-sync {file} 1"))?;
-    wait_ended(member, RESTART_DEADLINE).await?;
+    wait_ended(member, RESTART_TIMEOUT).await?;
     member.server.spawn()?;
     Ok(format!("member {index}, its {file}"))
 }
@@ -305,9 +327,9 @@ async fn failed_sync(members: &mut Members, random: &mut StdRng) -> Result<Strin
 async fn empty_disk(members: &mut Members, random: &mut StdRng, hold: Duration) -> Result<String> {
     let mut order = members.present();
     order.shuffle(random);
-    let (lags, emptied) = (order[0], order[1]);
+    let (lagging, emptied) = (order[0], order[1]);
     let id = members.id(emptied).await?;
-    members.all[lags].kill()?;
+    members.all[lagging].kill()?;
     tokio::time::sleep(hold).await;
     for &index in &order[1..] {
         members.all[index].kill()?;
@@ -319,31 +341,31 @@ async fn empty_disk(members: &mut Members, random: &mut StdRng, hold: Duration) 
         members.all[index].server.spawn()?;
         tokio::time::sleep(apart).await;
     }
-    wait_ended(&mut members.all[emptied], RESTART_DEADLINE).await?;
-    let said = members.all[emptied].server.log_tail();
-    ensure!(said.contains("has already been bootstrapped"), "{said}");
+    wait_ended(&mut members.all[emptied], RESTART_TIMEOUT).await?;
+    let log = members.all[emptied].server.log_tail();
+    ensure!(log.contains("has already been bootstrapped"), "{log}");
     members.replace_ended(emptied, id).await?;
     Ok(format!(
-        "member {emptied} while {lags} lags, started as {order:?}, {apart:?} apart"
+        "member {emptied} while {lagging} lags, started as {order:?}, {apart:?} apart"
     ))
 }
 
 async fn wait_ended(member: &mut Member, deadline: Duration) -> Result<ExitStatus> {
-    wait::wait_for("the member ends", deadline, || {
+    wait::wait_for("the member exits", deadline, || {
         std::future::ready(member.server.ended())
     })
     .await
 }
 
 async fn full_disk(members: &mut Members, random: &mut StdRng, hold: Duration) -> Result<String> {
-    let index = either(members, random).await?;
+    let index = pick_member(members, random).await?;
     let member = &mut members.all[index];
-    let disk = member.disk.as_ref().context("no such disk")?;
-    let full = disk.stats()?.used_bytes + random.random_range(LEFT_BYTES);
+    let disk = member.disk.as_ref().context("no lossy disk")?;
+    let full = disk.stats()?.used_bytes + random.random_range(FREE_BYTES);
     disk.ask(&format!("full {full}"))?;
     tokio::time::sleep(hold).await;
     disk.ask("full max")?;
-    let ended = wait_ended(member, STOPPED_DEADLINE).await;
+    let ended = wait_ended(member, STOPPED_TIMEOUT).await;
     if ended.is_ok() {
         member.server.spawn()?;
     }
@@ -356,26 +378,26 @@ async fn power_cut(
     random: &mut StdRng,
     victims: &[usize],
 ) -> Result<String> {
-    // More is under way on a disk that takes its time.
+    // Slow syncs leave more unsynced data at the moment of the cut.
     let slow = random.random_range(1..30);
     for &index in victims {
-        let disk = members.all[index].disk.as_ref().context("no such disk")?;
+        let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
         disk.ask(&format!("slow-sync {slow}"))?;
     }
     tokio::time::sleep(Duration::from_millis(random.random_range(100..600))).await;
     for &index in victims {
-        let disk = members.all[index].disk.as_ref().context("no such disk")?;
+        let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
         disk.ask("off")?;
     }
-    let mut told = Vec::new();
+    let mut cuts = Vec::new();
     for &index in victims {
         let member = &mut members.all[index];
-        // It may have noticed, and ended by itself.
+        // The member may already have exited on a disk error.
         if member.server.ended()?.is_none() {
             member.kill()?;
         }
-        let disk = member.disk.as_ref().context("no such disk")?;
-        told.push(format!("member {index}: {}", disk.cut(random.random())?));
+        let disk = member.disk.as_ref().context("no lossy disk")?;
+        cuts.push(format!("member {index}: {}", disk.cut(random.random())?));
         disk.ask("slow-sync 0")?;
     }
     let down = Duration::from_millis(random.random_range(0..1_500));
@@ -383,34 +405,39 @@ async fn power_cut(
     for &index in victims {
         members.all[index].server.spawn()?;
     }
-    Ok(format!("{}; down for {down:?}", told.join(", ")))
+    Ok(format!("{}; down for {down:?}", cuts.join(", ")))
 }
 
 async fn compact(
     members: &Members,
     random: &mut StdRng,
-    around: &Around<'_>,
+    context: &FaultContext<'_>,
     hold: Duration,
 ) -> Result<String> {
     let (mut done, mut last) = (0, 0);
     for _ in 0..6 {
-        let index = either(members, random).await?;
+        let index = pick_member(members, random).await?;
         let mut kv = members.client(index)?.kv;
         let lag = random.random_range(0..40);
-        // What one watcher was told is known, whatever becomes of the others.
-        let known = around.watching.told().into_iter().max().unwrap_or_default();
+        // Compact only revisions that a watcher has received, so that the reference stays complete.
+        let known = context
+            .watching
+            .delivered()
+            .into_iter()
+            .max()
+            .unwrap_or_default();
         last = (known - lag).max(1);
         let request = pb::CompactionRequest {
             revision: last,
             physical: random.random_bool(0.5),
         };
-        // An earlier one may have gone further.
-        let asked = kv.compact(request);
-        let answer = tokio::time::timeout(ASK_DEADLINE, asked).await;
+        // This fails if an earlier compaction went further.
+        let call = kv.compact(request);
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
         done += u32::from(matches!(answer, Ok(Ok(_))));
         tokio::time::sleep(hold / 6).await;
     }
-    let head = around
+    let head = context
         .shared
         .head
         .load(std::sync::atomic::Ordering::Acquire);
@@ -429,7 +456,7 @@ async fn upgrade(members: &mut Members, builds: &[Program]) -> Result<String> {
         server.stop().await?;
         server.set_program(&next);
         server.spawn()?;
-        members.wait_healthy(RESTART_DEADLINE).await?;
+        members.wait_healthy(RESTART_TIMEOUT).await?;
     }
     Ok(format!("to {}", next.path.display()))
 }

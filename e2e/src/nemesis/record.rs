@@ -1,6 +1,7 @@
-//! What clients did and saw, as it is written to a history's file for `e2e/go/linearize`, and as the judges here read it.
+//! Defines the recorded history of a window, which the checks and `e2e/go/linearize` read.
 //!
-//! Times are nanoseconds since the run began, by the harness's one clock. A request whose outcome nobody knows has no time of return.
+//! Times are nanoseconds since the start of the run, all from the harness's clock. The field names
+//! are the JSON format that `linearize` parses.
 
 use std::time::{Duration, Instant};
 
@@ -24,12 +25,12 @@ impl Clock {
     }
 }
 
-/// As the times of a history are counted.
+/// Converts a duration to the history's unit of time.
 pub fn nanoseconds(time: Duration) -> i64 {
     time.as_nanos() as i64
 }
 
-/// A key and all that a store says of it.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kv {
     pub key: String,
@@ -58,7 +59,7 @@ impl Kv {
     }
 }
 
-/// What is asked.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -66,11 +67,11 @@ pub enum Kind {
     Delete,
     /// A linearizable read of a key or a range.
     Read,
-    /// A serializable one. The judge of the others does not see it.
+    /// A serializable read. `stale.rs` checks it; porcupine does not.
     Stale,
-    /// If `key` was last changed at `compare`: put it; else read it.
+    /// Puts `key` if its mod revision is `compare`, and otherwise reads it.
     Cas,
-    /// The same, deleting.
+    /// Like `Cas`, but deletes the key.
     CasDelete,
     /// Puts `key` and deletes `other` in one transaction.
     Pair,
@@ -78,36 +79,35 @@ pub enum Kind {
     Revoke,
 }
 
-/// One request, and its answer if there was one.
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "a flat record, as a line of a file is"
-)]
+/// One request, and its response if there was one.
+#[expect(clippy::struct_excessive_bools, reason = "mirrors a flat JSON record")]
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Op {
     pub client: usize,
     pub member: usize,
     pub kind: Kind,
     pub key: String,
-    /// Of a range, its end.
+    /// The end of a range, or empty.
     pub end: String,
     /// The other key of a pair.
     pub other: String,
-    /// Unlike all other values.
+    /// Unique within the run.
     pub value: String,
     pub lease: i64,
     pub compare: i64,
-    /// The keys before the change are asked for.
+    /// Whether `prev_kv` was requested.
     pub prev: bool,
+    /// When the request was sent.
     pub call: i64,
-    /// When it was answered; meaningless unless `known`.
+    /// When the response arrived; meaningless unless `known`.
     pub back: i64,
+    /// Whether the outcome is known.
     pub known: bool,
-    /// The answer was that there is no such lease.
+    /// Whether the response was "lease not found".
     pub no_lease: bool,
-    /// That of the answer's header.
+    /// The revision in the response header.
     pub revision: i64,
-    /// A comparison held.
+    /// Whether a transaction's compare succeeded.
     pub succeeded: bool,
     pub deleted: i64,
     pub kvs: Vec<Kv>,
@@ -137,17 +137,17 @@ impl Op {
         }
     }
 
-    /// Whether it can have changed the store though nobody was told.
-    pub fn may_write_unseen(&self) -> bool {
+    /// Whether this is a write of unknown outcome.
+    pub fn is_unknown_write(&self) -> bool {
         !self.known && !matches!(self.kind, Kind::Read | Kind::Stale)
     }
 }
 
-/// One key's change, as a watch tells it.
+/// A watch event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub deleted: bool,
-    /// Of a deletion, only key and revision.
+    /// For a deletion, only the key and the mod revision.
     pub kv: Kv,
     pub prev: Option<Kv>,
 }
@@ -156,21 +156,21 @@ impl Event {
     pub fn of(event: &mvccpb::Event) -> Result<Self> {
         Ok(Self {
             deleted: event.r#type == EventType::Delete as i32,
-            kv: Kv::of(event.kv.as_ref().context("an event has a key")?),
+            kv: Kv::of(event.kv.as_ref().context("the event has no key-value")?),
             prev: event.prev_kv.as_ref().map(Kv::of),
         })
     }
 }
 
-/// A stretch of the run that begins and ends in peace.
+/// The history of one fault, which starts and ends with a healthy cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Window {
     pub number: usize,
     pub fault: String,
-    /// The state before it.
+    /// The revision before the window. `kvs` holds the keys at that revision.
     pub revision: i64,
     pub kvs: Vec<Kv>,
-    /// Those of earlier windows whose outcome is unknown come first.
+    /// The window's requests, preceded by earlier writes whose outcome is still unknown.
     pub ops: Vec<Op>,
     pub events: Vec<Event>,
     pub begun: i64,

@@ -1,37 +1,38 @@
-//! The one true history: every change in order, put together from all watchers of everything, and the states it leads to.
+//! Builds the reference history from the events of each member's whole-keyspace watcher.
 //!
-//! Promises: no revision is missing up to [`Reference::head`]; two members that tell different changes at one revision are a complaint, as is
-//! a change that does not fit what was there before it (creation, version, the key before).
+//! Promises: no revision is missing up to [`Reference::head`]. It is a violation if two members
+//! report different events for a revision, or if an event's create revision, version or `prev_kv`
+//! contradicts the earlier events.
 
 use std::collections::BTreeMap;
 
 use super::record::{Event, Kv};
 
-/// States are kept this far apart.
-const STATE_EVERY: i64 = 500;
+/// A copy of the state is kept at this interval of revisions.
+const STATE_INTERVAL: i64 = 500;
 
 pub type State = BTreeMap<String, Kv>;
 
-/// What is known of it.
+/// All known events, and the states that they lead to.
 #[derive(Debug)]
 pub struct Reference {
     log: BTreeMap<i64, Vec<Event>>,
-    /// Everything up to here is there, and was replayed.
+    /// All revisions up to this one are present and replayed.
     head: i64,
     state: State,
     states: BTreeMap<i64, State>,
-    pub complaints: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 impl Default for Reference {
-    /// That of an empty store.
+    /// The history of an empty store.
     fn default() -> Self {
         Self {
             log: BTreeMap::new(),
             head: 1,
             state: State::new(),
             states: BTreeMap::from([(1, State::new())]),
-            complaints: Vec::new(),
+            violations: Vec::new(),
         }
     }
 }
@@ -46,11 +47,11 @@ impl Reference {
         &self.state
     }
 
-    /// Takes in all changes of one revision, as one watcher of everything was told them.
+    /// Adds all events of one revision, as one watcher received them.
     pub fn add(&mut self, revision: i64, events: &[Event]) {
         if let Some(known) = self.log.get(&revision) {
             if known != events {
-                self.complaints.push(format!(
+                self.violations.push(format!(
                     "members differ at revision {revision}: {known:?} and {events:?}"
                 ));
             }
@@ -63,7 +64,7 @@ impl Reference {
             for event in &events {
                 self.replay(event);
             }
-            if self.head % STATE_EVERY == 0 {
+            if self.head % STATE_INTERVAL == 0 {
                 self.states.insert(self.head, self.state.clone());
             }
         }
@@ -72,21 +73,21 @@ impl Reference {
     fn replay(&mut self, event: &Event) {
         let before = self.state.get(&event.kv.key).cloned();
         if event.prev != before {
-            self.complaints.push(format!(
-                "prev_kv at revision {}: {:?} was told, {before:?} was there",
+            self.violations.push(format!(
+                "prev_kv at revision {}: got {:?}, expected {before:?}",
                 self.head, event.prev
             ));
         }
         if event.kv.modified != self.head {
-            self.complaints.push(format!(
-                "revision {} is told as {}",
+            self.violations.push(format!(
+                "an event of revision {} has mod revision {}",
                 self.head, event.kv.modified
             ));
         }
         if event.deleted {
             if before.is_none() {
-                self.complaints.push(format!(
-                    "revision {} deletes {}, which is not there",
+                self.violations.push(format!(
+                    "revision {} deletes {}, which does not exist",
                     self.head, event.kv.key
                 ));
             }
@@ -98,7 +99,7 @@ impl Reference {
             None => (self.head, 1),
         };
         if (event.kv.create, event.kv.version) != (create, version) {
-            self.complaints.push(format!(
+            self.violations.push(format!(
                 "revision {}: {:?} must be created at {create} and be version {version}",
                 self.head, event.kv
             ));
@@ -114,7 +115,7 @@ impl Reference {
             .map(|(&revision, events)| (revision, events))
     }
 
-    /// What was there at a revision up to the head.
+    /// Returns the state at a revision, or `None` if that is beyond the head.
     pub fn at(&self, revision: i64) -> Option<State> {
         if revision > self.head {
             return None;
@@ -134,7 +135,8 @@ impl Reference {
     }
 }
 
-/// Whether a key lies in a range: of one key when `end` is empty, without a bound when it is the zero byte.
+/// Whether a key lies in a range: of one key when `end` is empty, without a bound when it is the
+/// zero byte.
 pub fn within(key: &str, from: &str, end: &str) -> bool {
     match end {
         "" => key == from,
@@ -147,7 +149,7 @@ pub fn within(key: &str, from: &str, end: &str) -> bool {
 pub mod tests {
     use super::*;
 
-    /// A put, as told right.
+    /// A correct put event.
     pub fn put(key: &str, value: &str, revision: i64, prev: Option<&Event>) -> Event {
         let prev = prev.map(|event| event.kv.clone());
         Event {
@@ -189,18 +191,18 @@ pub mod tests {
         assert!(reference.state().is_empty());
         assert_eq!(reference.at(3).unwrap()["a"].value, "2");
         assert_eq!(reference.at(5), None);
-        assert!(reference.complaints.is_empty());
+        assert!(reference.violations.is_empty());
     }
 
     #[test]
-    fn what_does_not_fit_is_a_complaint() {
+    fn an_event_that_contradicts_the_history_is_a_violation() {
         let first = put("a", "1", 2, None);
         let cases = [
-            // Another member tells another value.
+            // Another member reports a different value.
             (2, put("a", "9", 2, None)),
-            // A key before that was not there.
+            // A `prev_kv` for a key that did not exist.
             (3, put("b", "2", 3, Some(&first))),
-            // A deletion of nothing.
+            // A deletion of a key that does not exist.
             (
                 3,
                 Event {
@@ -213,7 +215,7 @@ pub mod tests {
             let mut reference = Reference::default();
             reference.add(2, std::slice::from_ref(&first));
             reference.add(revision, &[event]);
-            assert!(!reference.complaints.is_empty(), "{reference:?}");
+            assert!(!reference.violations.is_empty(), "{reference:?}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! A run: window after window until the time is up, and the report.
+//! Runs fault windows until the time is up, checks each and reports the totals.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,17 +11,17 @@ use ballast_api::etcdserverpb as pb;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
-use serde::Deserialize;
 use tokio::task::JoinSet;
 
-use super::faults::{ALL, Around, Fault, strike};
+use super::faults::{ALL, Fault, FaultContext, inject};
+use super::linearize::{self, Verdict};
 use super::record::{Clock, Kind, Kv, Op, Window};
 use super::reference::Reference;
 use super::stale::{Leases, serializable};
 use super::summary::Summary;
-use super::traffic::{self, Shared};
+use super::traffic::{self, Expiring, Shared};
 use super::watch_check::Session;
-use super::watching::Watching;
+use super::watching::Watchers;
 use crate::lab::Lab;
 use crate::members::{Members, Setup};
 use crate::progress::Progress;
@@ -30,28 +29,30 @@ use crate::store_server::{Client, Program};
 use crate::up::say;
 use crate::{packages, tools, wait};
 
-/// Few entries are kept, so that a member that was away for a window needs a snapshot.
+/// A short log, so that a member that was down during a window needs a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 /// From the end of a fault until all members serve.
-const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
-/// From the end of the load until every watcher was told everything.
-const TOLD_DEADLINE: Duration = Duration::from_secs(30);
-/// For a lease that is left alone to run out while no leader changes: several times its time to live.
-const RUN_OUT_DEADLINE: Duration = Duration::from_secs(15);
-const HASH_DEADLINE: Duration = Duration::from_secs(20);
-const WINDOW_DEADLINE: Duration = Duration::from_mins(4);
-const CALM: Duration = Duration::from_millis(400);
-/// A request of unknown outcome may be done so many windows later.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// From the end of the load until every watcher has received all events.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an overdue lease may take to expire under a stable leader: several times its TTL.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(15);
+const HASH_TIMEOUT: Duration = Duration::from_secs(20);
+const WINDOW_TIMEOUT: Duration = Duration::from_mins(4);
+/// How long the load runs before the fault and after the recovery.
+const QUIET_TIME: Duration = Duration::from_millis(400);
+/// A write of unknown outcome may still take effect this many windows later.
 const UNKNOWN_WINDOWS: usize = 3;
-/// Histories at porcupine at once.
-const JUDGES: usize = 1;
+/// How many histories porcupine may still be checking when the next window starts.
+const PENDING_CHECKS_MAX: usize = 1;
 
-/// What to run.
+/// Arguments of `ballast-e2e nemesis`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// How long to run.
     #[arg(long, default_value_t = 1.0)]
     pub minutes: f64,
-    /// Of which fault strikes whom; a random one by default.
+    /// Determines the faults and their targets; random by default.
     #[arg(long)]
     pub seed: Option<u64>,
     /// Real etcd instead of the program under test.
@@ -63,20 +64,21 @@ pub struct Args {
     /// Only these faults.
     #[arg(long, value_delimiter = ',')]
     pub fault: Vec<Fault>,
-    /// Not these.
+    /// Leave out these faults.
     #[arg(long, value_delimiter = ',')]
     pub without: Vec<Fault>,
+    /// The size of the cluster.
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// Further flags of the members.
+    /// An extra flag for the members; may be repeated.
     #[arg(long)]
     pub flag: Vec<String>,
-    /// Put the report into this document.
+    /// Write the results into this Markdown page.
     #[arg(long)]
     pub report: Option<PathBuf>,
 }
 
-/// Runs it; an error tells the first thing that was wrong.
+/// Runs the nemesis, and stops at the first window that fails a check.
 pub fn run(args: &Args) -> Result<()> {
     tools::ensure(&["etcd", "linearize"], &Progress::new())?;
     let program = if args.etcd {
@@ -90,13 +92,13 @@ pub fn run(args: &Args) -> Result<()> {
     let folder = tempfile::Builder::new()
         .prefix("ballast-nemesis-")
         .tempdir()?;
-    test_the_judge(folder.path())?;
+    linearize::self_test(folder.path())?;
     let flags: Vec<&str> = (FLAGS.into_iter())
         .chain(args.flag.iter().map(String::as_str))
         .collect();
     let mut setup = Setup::new(program.clone(), &flags);
     setup.lossy = true;
-    // Real etcd is linked statically.
+    // libfaketime cannot shift the clock of etcd, which is linked statically.
     setup.clocks = !args.etcd;
     let outcome = Lab::run(|lab| async {
         setup.lab = Some(lab);
@@ -119,7 +121,7 @@ pub fn run(args: &Args) -> Result<()> {
         Err(error) => {
             let folder = folder.keep();
             Err(error.context(format!(
-                "the nemesis of seed {seed}; all of it is in {}",
+                "the nemesis failed with seed {seed}; histories and logs are in {}",
                 folder.display()
             )))
         }
@@ -134,11 +136,11 @@ struct Nemesis {
     next: Arc<AtomicU64>,
     reference: Reference,
     leases: Leases,
-    /// Of unknown outcome, with the window they were sent in.
+    /// Writes of unknown outcome, each with the number of its window.
     unknown: Vec<(usize, Op)>,
     summary: Summary,
     folder: PathBuf,
-    judges: JoinSet<Result<Verdict>>,
+    pending_checks: JoinSet<Result<Verdict>>,
 }
 
 impl Nemesis {
@@ -147,7 +149,7 @@ impl Nemesis {
         let other = if let Some(path) = &args.other {
             path.canonicalize()?
         } else {
-            // The same build by another name: what is left is one restart after the other.
+            // With a copy of the same build, an upgrade is a plain rolling restart.
             let copy = folder.join(format!("{}-other", program.name));
             std::fs::copy(&program.path, &copy)?;
             copy
@@ -159,6 +161,7 @@ impl Nemesis {
         Ok(Self {
             summary: Summary {
                 program: program.name.clone(),
+                members: args.members,
                 seed,
                 ..Summary::default()
             },
@@ -171,7 +174,7 @@ impl Nemesis {
             leases: Leases::default(),
             unknown: Vec::new(),
             folder: folder.to_owned(),
-            judges: JoinSet::new(),
+            pending_checks: JoinSet::new(),
         })
     }
 
@@ -180,32 +183,33 @@ impl Nemesis {
             .into_iter()
             .filter(|fault| args.fault.is_empty() || args.fault.contains(fault))
             .filter(|fault| !args.without.contains(fault))
-            // etcd's clock cannot be set, and it lets a founder with an empty disk vote.
+            // etcd's clock cannot be shifted, and etcd lets an initial member with an empty disk
+            // vote.
             .filter(|fault| !args.etcd || !matches!(fault, Fault::ClockJump | Fault::EmptyDisk))
             .collect();
-        ensure!(!faults.is_empty(), "no fault is left");
+        ensure!(!faults.is_empty(), "the options exclude all faults");
         let begun = wait::now();
         let time = Duration::from_secs_f64(args.minutes * 60.0);
         let mut number = 0;
-        let mut turn = Vec::new();
+        let mut remaining = Vec::new();
         while begun.elapsed() < time {
-            if turn.is_empty() {
-                turn.clone_from(&faults);
-                turn.shuffle(&mut self.random);
+            if remaining.is_empty() {
+                remaining.clone_from(&faults);
+                remaining.shuffle(&mut self.random);
             }
-            let fault = turn.pop().context("a fault is left")?;
+            let fault = remaining.pop().context("no fault to inject")?;
             let window = self.window(number, fault);
-            tokio::time::timeout(WINDOW_DEADLINE, window)
+            tokio::time::timeout(WINDOW_TIMEOUT, window)
                 .await
-                .with_context(|| format!("does not end within {WINDOW_DEADLINE:?}"))
+                .with_context(|| format!("timed out after {WINDOW_TIMEOUT:?}"))
                 .and_then(|done| done)
                 .with_context(|| format!("window {number} ({})", fault.name()))?;
             number += 1;
-            self.collect(JUDGES).await?;
+            self.collect(PENDING_CHECKS_MAX).await?;
         }
         self.collect(0).await?;
         self.summary.time = begun.elapsed();
-        self.summary.leases = self.leases.judged;
+        self.summary.leases = self.leases.checked;
         self.summary.revisions = self.reference.head();
         Ok(std::mem::take(&mut self.summary))
     }
@@ -217,41 +221,33 @@ impl Nemesis {
         let clients = self.members.clients()?;
         let shared = Arc::new(Shared::new(self.clock, Arc::clone(&self.next), before));
         let seed = self.random.random();
-        let watching = Watching::start(&shared, &clients, before, seed);
+        let watching = Watchers::start(&shared, &clients, before, seed);
         let load = tokio::spawn({
             let (shared, clients) = (Arc::clone(&shared), clients.clone());
             async move { traffic::run(&shared, &clients, seed).await }
         });
-        tokio::time::sleep(CALM).await;
-        let around = Around {
+        tokio::time::sleep(QUIET_TIME).await;
+        let context = FaultContext {
             shared: &shared,
             watching: &watching,
             builds: &self.builds,
         };
-        let struck = strike(fault, &mut self.members, &mut self.random, &around).await?;
+        let injected = inject(fault, &mut self.members, &mut self.random, &context).await?;
         let undone = wait::now();
-        self.members.wait_healthy(RECOVERY_DEADLINE).await?;
+        self.members.wait_healthy(RECOVERY_TIMEOUT).await?;
         let recovered = undone.elapsed();
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(QUIET_TIME).await;
         shared.stop.store(true, Ordering::Release);
         load.await?;
 
         let head = self.head(&clients).await?;
-        self.wait_told(&watching, head).await?;
+        self.wait_delivered(&watching, head).await?;
         let sessions = watching.end().await;
-        self.take_in(&sessions, head)?;
+        self.extend_reference(&sessions, head)?;
         let (ops, expiring) = shared.take();
-        let mut complaints = std::mem::take(&mut self.reference.complaints);
-        for (_, session) in &sessions {
-            complaints.extend(session.judge(&self.reference));
-        }
-        complaints.extend(serializable(&ops, &self.reference));
-        complaints.extend(self.leases.judge(number, expiring, &self.reference));
-        for key in std::mem::take(&mut self.leases.overdue) {
-            if let Err(error) = wait_gone(&clients[0], &key).await {
-                complaints.push(format!("{error:#}"));
-            }
-        }
+        let violations = self
+            .check_window(number, &sessions, &ops, expiring, &clients[0])
+            .await;
         let window = Window {
             number,
             fault: fault.name(),
@@ -268,17 +264,21 @@ impl Nemesis {
         };
         let file = self.folder.join(format!("window-{number}.json"));
         std::fs::write(&file, serde_json::to_vec(&window)?)?;
-        if !complaints.is_empty() {
-            let text = complaints.join("\n");
+        if !violations.is_empty() {
+            let text = violations.join("\n");
             std::fs::write(self.folder.join("sessions.txt"), format!("{sessions:#?}"))?;
-            bail!("{struck}\n{}", text.chars().take(6_000).collect::<String>());
+            bail!(
+                "{injected}\n{}",
+                text.chars().take(6_000).collect::<String>()
+            );
         }
-        self.same_hashes(&clients).await?;
-        self.judges.spawn_blocking(move || linearize(&file, true));
+        self.compare_hashes(&clients).await?;
+        self.pending_checks
+            .spawn_blocking(move || linearize::check(&file, true));
         self.count(fault, &shared, &sessions, &window);
         self.keep_unknown(number, ops, &window);
         say(&format!(
-            "window {number}: {}, {struck}; healthy after {:.1} s; {} requests, {} changes",
+            "window {number}: {}, {injected}; healthy after {:.1} s; {} requests, {} changes",
             fault.name(),
             recovered.as_secs_f64(),
             window.ops.len(),
@@ -287,31 +287,60 @@ impl Nemesis {
         Ok(())
     }
 
-    /// The revision of a linearizable read.
+    /// Checks the window's watches, serializable reads and lease expiries against the reference.
+    async fn check_window(
+        &mut self,
+        number: usize,
+        sessions: &[(bool, Session)],
+        ops: &[Op],
+        expiring: Vec<Expiring>,
+        client: &Client,
+    ) -> Vec<String> {
+        let mut violations = std::mem::take(&mut self.reference.violations);
+        for (_, session) in sessions {
+            violations.extend(session.check(&self.reference));
+        }
+        violations.extend(serializable(ops, &self.reference));
+        violations.extend(self.leases.check(number, expiring, &self.reference));
+        for key in std::mem::take(&mut self.leases.overdue) {
+            if let Err(error) = wait_expired(client, &key).await {
+                violations.push(format!("{error:#}"));
+            }
+        }
+        violations
+    }
+
+    /// Returns the revision of a linearizable read.
     async fn head(&self, clients: &[Client]) -> Result<i64> {
         let request = pb::RangeRequest {
             key: "health".into(),
             ..pb::RangeRequest::default()
         };
         let answer = clients[0].kv.clone().range(request).await?.into_inner();
-        Ok(answer.header.context("an answer has a header")?.revision)
+        Ok(answer.header.context("no response header")?.revision)
     }
 
-    async fn wait_told(&self, watching: &Watching, head: i64) -> Result<()> {
-        let what = format!("all watchers are told up to {head}");
-        wait::wait_for(&what, TOLD_DEADLINE, || {
-            let told = watching.told();
+    async fn wait_delivered(&self, watching: &Watchers, head: i64) -> Result<()> {
+        let what = format!("all watchers reach revision {head}");
+        wait::wait_for(&what, DELIVERY_TIMEOUT, || {
+            let delivered = watching.delivered();
             async move {
-                ensure!(told.iter().all(|&told| told >= head), "told {told:?}");
+                ensure!(
+                    delivered.iter().all(|&delivered| delivered >= head),
+                    "the watchers are at {delivered:?}"
+                );
                 Ok(Some(()))
             }
         })
         .await
     }
 
-    /// Puts what the watchers of everything were told into the one history.
-    fn take_in(&mut self, sessions: &[(bool, Session)], head: i64) -> Result<()> {
-        for (_, session) in sessions.iter().filter(|(everything, _)| *everything) {
+    /// Adds the events of the whole-keyspace watchers to the reference.
+    fn extend_reference(&mut self, sessions: &[(bool, Session)], head: i64) -> Result<()> {
+        for (_, session) in sessions
+            .iter()
+            .filter(|(whole_keyspace, _)| *whole_keyspace)
+        {
             for response in &session.responses {
                 for events in response
                     .events
@@ -319,22 +348,22 @@ impl Nemesis {
                 {
                     self.reference.add(events[0].kv.modified, events);
                     for event in events {
-                        self.leases.told(event, response.at);
+                        self.leases.observe(event, response.at);
                     }
                 }
             }
         }
         ensure!(
             self.reference.head() >= head,
-            "no watcher was told revision {}, the head is {head}",
+            "no watcher received revision {}, the head is {head}",
             self.reference.head() + 1
         );
         Ok(())
     }
 
-    async fn same_hashes(&mut self, clients: &[Client]) -> Result<()> {
+    async fn compare_hashes(&mut self, clients: &[Client]) -> Result<()> {
         let revision = self.reference.head();
-        wait::wait_for("HashKV of all members", HASH_DEADLINE, || async {
+        wait::wait_for("HashKV of all members", HASH_TIMEOUT, || async {
             let mut hashes = Vec::new();
             for client in clients {
                 let request = pb::HashKvRequest { revision };
@@ -380,23 +409,23 @@ impl Nemesis {
         summary.longest_gap = summary.longest_gap.max(gap);
     }
 
-    /// Those that may still be done, or may have been and cannot be told from others.
+    /// Keeps the writes of unknown outcome that no event accounts for, for the next windows.
     fn keep_unknown(&mut self, number: usize, ops: Vec<Op>, window: &Window) {
         let done: HashSet<&str> = (window.events.iter())
             .map(|event| event.kv.value.as_str())
             .collect();
         self.unknown.extend(ops.into_iter().map(|op| (number, op)));
         self.unknown.retain(|(since, op)| {
-            op.may_write_unseen()
+            op.is_unknown_write()
                 && since + UNKNOWN_WINDOWS > number
                 && !done.contains(op.value.as_str())
         });
     }
 
-    /// Waits until no more than `left` histories are being judged.
+    /// Waits until at most `left` histories are still being checked.
     async fn collect(&mut self, left: usize) -> Result<()> {
-        while self.judges.len() > left {
-            let Some(verdict) = self.judges.join_next().await else {
+        while self.pending_checks.len() > left {
+            let Some(verdict) = self.pending_checks.join_next().await else {
                 break;
             };
             let verdict = verdict??;
@@ -408,154 +437,24 @@ impl Nemesis {
                 verdict.message
             );
             self.summary.linearizable += 1;
-            self.summary.judged_steps += verdict.operations;
+            self.summary.checked_steps += verdict.operations;
             std::fs::remove_file(&verdict.file)?;
         }
         Ok(())
     }
 }
 
-/// One line of `linearize`.
-#[derive(Debug, Deserialize)]
-struct Verdict {
-    file: PathBuf,
-    result: String,
-    operations: u64,
-    message: String,
-}
-
-impl Verdict {
-    fn window(&self) -> String {
-        let name = self.file.file_stem().unwrap_or_default();
-        name.to_string_lossy().replace('-', " ")
-    }
-}
-
-/// Has porcupine judge a history. With `nice` it leaves the machine to the members.
-fn linearize(file: &Path, nice: bool) -> Result<Verdict> {
-    let judge = tools::path("linearize")?;
-    let mut command = if nice {
-        let mut command = Command::new("nice");
-        command.arg("-n10").arg(judge);
-        command
-    } else {
-        Command::new(judge)
-    };
-    let output = command.arg(file).stdin(Stdio::null()).output()?;
-    serde_json::from_slice(&output.stdout).with_context(|| {
-        format!(
-            "linearize {}: {}",
-            file.display(),
-            String::from_utf8_lossy(&output.stderr)
-        )
-    })
-}
-
-/// A judge that lets everything pass is none: it is shown histories of which it must find all but the first wrong.
-fn test_the_judge(folder: &Path) -> Result<()> {
-    for (name, window) in known_histories() {
-        let file = folder.join(format!("known-{name}.json"));
-        std::fs::write(&file, serde_json::to_vec(&window)?)?;
-        let verdict = linearize(&file, false)?;
-        let expected = if name.starts_with("sound") {
-            "ok"
-        } else {
-            "illegal"
-        };
-        ensure!(
-            verdict.result == expected,
-            "the judge calls the history `{name}` {}: {}",
-            verdict.result,
-            verdict.message
-        );
-    }
-    Ok(())
-}
-
-/// Two puts of one key and a read after both, and what can be wrong with that.
-fn known_histories() -> BTreeMap<&'static str, Window> {
-    let kv = |value: &str, modified: i64, version: i64| Kv {
-        key: "k/1".to_owned(),
-        value: value.to_owned(),
-        create: 2,
-        modified,
-        version,
-        lease: 0,
-    };
-    let op = |kind, call: i64, revision| {
-        let mut op = Op::new(0, 0, kind, "k/1");
-        (op.call, op.back, op.known, op.revision) = (call, call + 5, true, revision);
-        op
-    };
-    let mut first = op(Kind::Put, 0, 2);
-    "v1".clone_into(&mut first.value);
-    let mut second = op(Kind::Put, 10, 3);
-    "v2".clone_into(&mut second.value);
-    let mut read = op(Kind::Read, 20, 3);
-    read.kvs = vec![kv("v2", 3, 2)];
-    let event = |kv: Kv| super::record::Event {
-        deleted: false,
-        kv,
-        prev: None,
-    };
-    let sound = Window {
-        number: 0,
-        fault: "none".to_owned(),
-        revision: 1,
-        kvs: Vec::new(),
-        ops: vec![first, second, read],
-        events: vec![event(kv("v1", 2, 1)), event(kv("v2", 3, 2))],
-        begun: 0,
-        ended: 100,
-    };
-    let with = |change: &dyn Fn(&mut Window)| {
-        let mut window = sound.clone();
-        change(&mut window);
-        window
-    };
-    BTreeMap::from([
-        (
-            "sound, though one answer was lost",
-            with(&|window| window.ops[1].known = false),
-        ),
-        (
-            "a stale read",
-            with(&|window| {
-                window.ops[2].revision = 2;
-                window.ops[2].kvs = vec![kv("v1", 2, 1)];
-            }),
-        ),
-        (
-            "a lost write",
-            with(&|window| {
-                window.ops[2].kvs.clear();
-            }),
-        ),
-        (
-            "one revision twice",
-            with(&|window| window.ops[1].revision = 2),
-        ),
-        (
-            "a write nobody made",
-            with(&|window| {
-                window.ops.remove(1);
-            }),
-        ),
-        ("sound", sound.clone()),
-    ])
-}
-
-/// Until the key of a lease that is left to run out is gone.
-async fn wait_gone(client: &Client, key: &str) -> Result<()> {
-    let what = format!("the lease of {key} runs out");
-    wait::wait_for(&what, RUN_OUT_DEADLINE, || async {
+/// Waits until the key of an expiring lease is deleted.
+async fn wait_expired(client: &Client, key: &str) -> Result<()> {
+    let what = format!("the lease of {key} expires");
+    wait::wait_for(&what, EXPIRY_TIMEOUT, || async {
         let request = pb::RangeRequest {
             key: key.to_owned().into(),
             count_only: true,
             ..pb::RangeRequest::default()
         };
         let answer = client.kv.clone().range(request).await?.into_inner();
-        ensure!(answer.count == 0, "the key is there");
+        ensure!(answer.count == 0, "the key still exists");
         Ok(Some(()))
     })
     .await

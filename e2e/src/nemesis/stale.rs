@@ -1,95 +1,96 @@
-//! The judges of what porcupine does not see: serializable reads, which may be late but never wrong, and leases that are left to run out.
+//! Checks serializable reads and lease expiry, which porcupine does not cover.
 
 use std::collections::BTreeMap;
 
 use super::record::{Event, Kind, Kv, Op};
 use super::reference::{Reference, within};
-use super::traffic::{EXPIRING, Expiring};
+use super::traffic::{EXPIRING_PREFIX, Expiring};
 
-/// Every serializable read is what the store held at the revision it names.
+/// Checks that each serializable read matches the store at the revision in its header.
 pub fn serializable(ops: &[Op], reference: &Reference) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for op in ops.iter().filter(|op| op.known && op.kind == Kind::Stale) {
         let Some(state) = reference.at(op.revision) else {
-            complaints.push(format!(
+            violations.push(format!(
                 "a serializable read of revision {}, the head is {}",
                 op.revision,
                 reference.head()
             ));
             continue;
         };
-        let there: Vec<&Kv> = state
+        let expected: Vec<&Kv> = state
             .values()
             .filter(|kv| within(&kv.key, &op.key, &op.end))
             .collect();
-        if there != op.kvs.iter().collect::<Vec<_>>() {
-            complaints.push(format!(
-                "a serializable read on member {} at revision {}: {:?}, right is {there:?}",
+        if expected != op.kvs.iter().collect::<Vec<_>>() {
+            violations.push(format!(
+                "a serializable read on member {} at revision {}: {:?}, expected {expected:?}",
                 op.member, op.revision, op.kvs
             ));
         }
     }
-    complaints
+    violations
 }
 
-/// Leases that are left to run out, over the run.
+/// Tracks the leases that are left to expire, across windows.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// Keys that must be gone some windows after the last keepalive.
+    /// For each leased key, its earliest allowed expiry and the window of its last renewal.
     waiting: BTreeMap<String, (i64, usize)>,
-    /// When a key's deletion was told first.
-    gone: BTreeMap<String, i64>,
-    pub judged: u64,
-    /// Keys that the calm after this window has to see go.
+    /// When a watcher first received each key's deletion.
+    deleted_at: BTreeMap<String, i64>,
+    pub checked: u64,
+    /// Keys that must expire before the next window starts.
     pub overdue: Vec<String>,
 }
 
-/// A leader that is new begins a lease anew, so few windows are too short. All of them may have had one: then there is time in the calm.
-const WINDOWS: usize = 6;
+/// A lease is overdue after this many windows. Each new leader restarts its TTL, which can happen
+/// in every window, so an overdue lease still gets time to expire under a stable leader.
+const OVERDUE_WINDOWS: usize = 6;
 
 impl Leases {
-    /// A watcher was told at this time.
-    pub fn told(&mut self, event: &Event, at: i64) {
-        if event.deleted && event.kv.key.starts_with(EXPIRING) {
-            let first = self.gone.entry(event.kv.key.clone()).or_insert(at);
+    /// Records an event that a watcher received at time `at`.
+    pub fn observe(&mut self, event: &Event, at: i64) {
+        if event.deleted && event.kv.key.starts_with(EXPIRING_PREFIX) {
+            let first = self.deleted_at.entry(event.kv.key.clone()).or_insert(at);
             *first = at.min(*first);
         }
     }
 
-    /// No key went before its lease could have run out. Those that are late are noted in `overdue`.
-    pub fn judge(
+    /// Checks that no key was deleted before its lease could expire. Adds late keys to `overdue`.
+    pub fn check(
         &mut self,
         window: usize,
         leases: Vec<Expiring>,
         reference: &Reference,
     ) -> Vec<String> {
-        let mut complaints = Vec::new();
+        let mut violations = Vec::new();
         for lease in leases {
             self.waiting.insert(lease.key, (lease.not_before, window));
         }
-        let gone = &mut self.gone;
-        let (judged, overdue) = (&mut self.judged, &mut self.overdue);
+        let deleted_at = &mut self.deleted_at;
+        let (checked, overdue) = (&mut self.checked, &mut self.overdue);
         self.waiting.retain(|key, (not_before, since)| {
-            if let Some(at) = gone.remove(key) {
-                *judged += 1;
+            if let Some(at) = deleted_at.remove(key) {
+                *checked += 1;
                 if at < *not_before {
-                    complaints.push(format!(
-                        "{key} was gone {} ms before its lease could run out",
+                    violations.push(format!(
+                        "{key} was deleted {} ms before its lease could expire",
                         (*not_before - at) / 1_000_000
                     ));
                 }
                 return false;
             }
             if !reference.state().contains_key(key) {
-                // Its put was never done.
+                // The key's put never took effect.
                 return false;
             }
-            if *since + WINDOWS <= window {
+            if *since + OVERDUE_WINDOWS <= window {
                 overdue.push(key.clone());
             }
             true
         });
-        complaints
+        violations
     }
 }
 
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_of_what_was_never_there_is_found() {
+    fn a_read_that_contradicts_its_revision_is_a_violation() {
         let mut reference = Reference::default();
         let first = put("k/1", "1", 2, None);
         reference.add(2, std::slice::from_ref(&first));
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_ran_out_early_or_never_is_found() {
+    fn a_lease_that_expires_early_or_never_is_detected() {
         let mut reference = Reference::default();
         let first = put("ttl/1", "1", 2, None);
         reference.add(2, std::slice::from_ref(&first));
@@ -124,17 +125,17 @@ mod tests {
             key: "ttl/1".to_owned(),
             not_before,
         };
-        for (not_before, complaints) in [(5, 0), (50, 1)] {
+        for (not_before, violations) in [(5, 0), (50, 1)] {
             let mut leases = Leases::default();
-            leases.told(&delete(&first, 3), 10);
-            let found = leases.judge(0, vec![lease(not_before)], &reference);
-            assert_eq!(found.len(), complaints, "{found:?}");
+            leases.observe(&delete(&first, 3), 10);
+            let found = leases.check(0, vec![lease(not_before)], &reference);
+            assert_eq!(found.len(), violations, "{found:?}");
         }
         let mut leases = Leases::default();
-        assert!(leases.judge(0, vec![lease(5)], &reference).is_empty());
-        assert!(leases.judge(5, Vec::new(), &reference).is_empty());
+        assert!(leases.check(0, vec![lease(5)], &reference).is_empty());
+        assert!(leases.check(5, Vec::new(), &reference).is_empty());
         assert!(leases.overdue.is_empty());
-        assert!(leases.judge(6, Vec::new(), &reference).is_empty());
+        assert!(leases.check(6, Vec::new(), &reference).is_empty());
         assert_eq!(leases.overdue, ["ttl/1"]);
     }
 }

@@ -1,35 +1,35 @@
-//! What a run came to, in words and as the table of docs/failure-modes.md.
+//! Summarizes a nemesis run, as one line and as a section of docs/failure-modes.md.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use super::faults::Fault;
 use super::record::Kind;
+use crate::markdown;
 
-const HEADING: &str = "## The nemesis\n";
-
-/// Counted over all windows.
+/// Totals over all windows.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub program: String,
+    pub members: usize,
     pub seed: u64,
     pub time: Duration,
     pub windows: u64,
     pub faults: BTreeMap<Fault, u64>,
-    /// By kind, known outcomes and unknown ones.
+    /// For each kind of request, how many had a known and an unknown outcome.
     pub requests: BTreeMap<Kind, (u64, u64)>,
     pub linearizable: u64,
-    pub judged_steps: u64,
+    pub checked_steps: u64,
     pub sessions: u64,
     pub events: u64,
     pub hashes: u64,
     pub leases: u64,
     pub revisions: i64,
-    /// Between two answered writes, over all windows.
+    /// The longest time between two acknowledged writes within a window.
     pub longest_gap: Duration,
 }
 
@@ -37,15 +37,15 @@ impl Summary {
     pub fn requests(&self) -> u64 {
         self.requests
             .values()
-            .map(|(known, lost)| known + lost)
+            .map(|(known, unknown)| known + unknown)
             .sum()
     }
 
-    pub fn lost(&self) -> u64 {
-        self.requests.values().map(|(_, lost)| lost).sum()
+    pub fn unknown(&self) -> u64 {
+        self.requests.values().map(|(_, unknown)| unknown).sum()
     }
 
-    /// In one line.
+    /// Renders the summary as one line.
     pub fn line(&self) -> String {
         let faults: Vec<String> = self
             .faults
@@ -53,15 +53,16 @@ impl Summary {
             .map(|(fault, count)| format!("{} {count}", fault.name()))
             .collect();
         format!(
-            "{}: seed {}, {} s, {} histories linearizable of {}, {} requests ({} of unknown outcome), {} watches, {} events, {} hashes equal, \
-             {} leases ran out, {} revisions, longest gap in writes {:.1} s; {}",
+            "{}: seed {}, {} s, {} histories linearizable of {}, {} requests ({} of unknown \
+             outcome), {} watches, {} events, {} hashes equal, {} leases expired, {} revisions, \
+             longest gap in writes {:.1} s; {}",
             self.program,
             self.seed,
             self.time.as_secs(),
             self.linearizable,
             self.windows,
             self.requests(),
-            self.lost(),
+            self.unknown(),
             self.sessions,
             self.events,
             self.hashes,
@@ -73,25 +74,25 @@ impl Summary {
     }
 
     fn section(&self) -> String {
-        let mut text = String::from(HEADING);
-        let _ = writeln!(
-            text,
-            "\nWritten by `make nemesis MINUTES=...`: three members, clients and watchers on all of them, one fault after the other.\n\n\
-             | what | of the last long run |\n|---|---|\n\
-             | time, seed | {} minutes, {} |\n\
+        let mut text = format!(
+            "`make nemesis MINUTES=N` writes this section. It injects one fault at a time into {} \
+             members, with\nclients and watchers on all of them.\n\n\
+             | measure | result |\n|---|---|\n\
+             | duration, seed | {} minutes, {} |\n\
              | requests | {}, of which {} of unknown outcome |\n\
-             | histories judged by porcupine | {}, all linearizable, none unknown ({} steps) |\n\
-             | watches held against the one history | {} ({} events) |\n\
-             | equal HashKV of all members | {} times |\n\
-             | leases left to run out | {}, none early |\n\
+             | histories checked by porcupine | {}, all linearizable ({} steps) |\n\
+             | watches checked against the history | {} ({} events) |\n\
+             | equal HashKV on all members | {} times |\n\
+             | expired leases | {}, none early |\n\
              | revisions | {} |\n\
-             | longest time without an answered write, faults on all members included | {:.1} s |\n",
+             | longest gap between acknowledged writes, under any fault | {:.1} s |\n\n",
+            self.members,
             self.time.as_secs() / 60,
             self.seed,
             self.requests(),
-            self.lost(),
+            self.unknown(),
             self.linearizable,
-            self.judged_steps,
+            self.checked_steps,
             self.sessions,
             self.events,
             self.hashes,
@@ -106,38 +107,10 @@ impl Summary {
         text
     }
 
-    /// Puts the section into a document in place of the one before.
+    /// Replaces the section "The nemesis" of a Markdown page.
     pub fn write(&self, path: &Path) -> Result<()> {
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        let text = replaced(&text, &self.section());
-        std::fs::write(path, text).with_context(|| path.display().to_string())
-    }
-}
-
-fn replaced(text: &str, section: &str) -> String {
-    let Some((before, rest)) = text.split_once(HEADING) else {
-        return format!("{}\n\n{section}", text.trim_end());
-    };
-    match rest.split_once("\n## ") {
-        Some((_, after)) => format!("{before}{section}\n## {after}"),
-        None => format!("{before}{section}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_section_takes_the_place_of_the_one_before() {
-        let section = format!("{HEADING}\nnew\n");
-        let first = replaced("# A\n\ntext\n", &section);
-        assert_eq!(first, "# A\n\ntext\n\n## The nemesis\n\nnew\n");
-        assert_eq!(replaced(&first, &section), first);
-        let between = "# A\n\n## The nemesis\n\nold\n\n## B\n";
-        assert_eq!(
-            replaced(between, &section),
-            "# A\n\n## The nemesis\n\nnew\n\n## B\n"
-        );
+        markdown::update(path, |page| {
+            markdown::with_section(page, "The nemesis", &self.section())
+        })
     }
 }

@@ -1,9 +1,10 @@
-//! Clients: a mixed load on few keys over all members, every request recorded with its times and its answer.
+//! Sends a mixed load on a few keys to all members, and records each request and response.
 //!
-//! Promises: a value is never put twice; a lease belongs to one client, which uses it only after its grant was answered; leases that are
-//! left to run out hold keys of `ttl/` only. A request that was not answered, or with an error that does not say what happened, is of unknown
-//! outcome; a read then is left out.
-//! Not here: watchers (`watching.rs`), what is done to the members meanwhile (`faults.rs`).
+//! Promises: no value is put twice. A lease belongs to one client, which uses it only after the
+//! grant is acknowledged. Expiring leases hold only keys under `ttl/`. A request that times out or
+//! gets an ambiguous error has an unknown outcome; if it is a read, it is not recorded.
+//!
+//! Not here: watchers (`watching.rs`) and faults (`faults.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -26,36 +27,36 @@ const CLIENTS: usize = 9;
 const KEYS: u32 = 10;
 pub const PREFIX: &str = "k/";
 pub const PREFIX_END: &str = "k0";
-/// What keys begin with whose leases are left to run out; the model knows it too.
-pub const EXPIRING: &str = "ttl/";
-/// A request has failed by then.
-const DEADLINE: Duration = Duration::from_millis(2_500);
+/// The prefix of keys whose leases are left to expire. `e2e/go/linearize` has the same prefix.
+pub const EXPIRING_PREFIX: &str = "ttl/";
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 const PAUSE_MS: std::ops::Range<u64> = 10..60;
-/// Between requests of one that was not answered.
-const FAILED_PAUSE_MS: std::ops::Range<u64> = 50..150;
-/// Never runs out in a run.
+/// The backoff after a failed request.
+const BACKOFF_MS: std::ops::Range<u64> = 50..150;
+/// Long enough never to expire during a run.
 const LONG_TTL_SECS: i64 = 36_000;
 const SHORT_TTL_SECS: i64 = 3;
-const KEEPALIVE_EVERY: Duration = Duration::from_millis(400);
-/// Requests to another member than its own, after its own did not answer.
-const AWAY: u32 = 8;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
+/// After a failure, a client sends this many requests to a random member before returning to its
+/// own.
+const FAILOVER_REQUESTS: u32 = 8;
 
-/// A lease that is left to run out, as its owner knows it.
+/// A lease that is left to expire.
 #[derive(Clone, Debug)]
 pub struct Expiring {
     pub key: String,
-    /// It cannot run out before this.
+    /// The earliest time at which the lease may expire.
     pub not_before: i64,
 }
 
-/// What all clients of a window share.
+/// The state that all clients of a window share.
 #[derive(Debug)]
 pub struct Shared {
     pub clock: Clock,
     pub stop: AtomicBool,
-    /// The highest revision anybody was told.
+    /// The highest revision in any response.
     pub head: AtomicI64,
-    /// Makes values and leases unlike all others of the run.
+    /// The counter that makes values and lease ids unique within the run.
     pub next: Arc<AtomicU64>,
     ops: Mutex<Vec<Op>>,
     expiring: Mutex<Vec<Expiring>>,
@@ -92,12 +93,12 @@ impl Shared {
         if op.known {
             self.head.fetch_max(op.revision, Ordering::AcqRel);
         }
-        if op.known || op.may_write_unseen() {
+        if op.known || op.is_unknown_write() {
             lock(&self.ops).push(op);
         }
     }
 
-    /// Everything recorded so far.
+    /// Takes the requests and leases recorded so far.
     pub fn take(&self) -> (Vec<Op>, Vec<Expiring>) {
         (
             std::mem::take(&mut *lock(&self.ops)),
@@ -111,7 +112,7 @@ impl Shared {
     }
 }
 
-/// Lets all clients run until `stop` is set; returns when the last has ended.
+/// Runs all clients until `stop` is set and they have finished.
 pub async fn run(shared: &Arc<Shared>, members: &[Client], seed: u64) {
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..CLIENTS {
@@ -121,21 +122,21 @@ pub async fn run(shared: &Arc<Shared>, members: &[Client], seed: u64) {
             number,
             random: StdRng::seed_from_u64(seed ^ (number as u64 + 1)),
             lease: None,
-            away: 0,
+            failover_left: 0,
             at: number % members.len(),
             seen: BTreeMap::new(),
         };
         tasks.spawn(worker.run());
     }
     for number in 0..2 {
-        let keeper = Keeper {
+        let holder = LeaseHolder {
             shared: Arc::clone(shared),
             members: members.to_vec(),
             number: CLIENTS + number,
             random: StdRng::seed_from_u64(seed ^ (0x1ea5e + number as u64)),
-            keeps: number == 0,
+            renews: number == 0,
         };
-        tasks.spawn(keeper.run());
+        tasks.spawn(holder.run());
     }
     while tasks.join_next().await.is_some() {}
 }
@@ -147,24 +148,25 @@ struct Worker {
     number: usize,
     random: StdRng,
     lease: Option<i64>,
-    /// Requests still to be sent to `at`, which is not its own member.
-    away: u32,
+    /// Requests left before the client returns to its own member.
+    failover_left: u32,
+    /// The member that the client currently uses.
     at: usize,
-    /// When keys were last changed, as far as it knows: most comparisons hold.
+    /// The last known mod revision of each key, so that compares can succeed.
     seen: BTreeMap<String, i64>,
 }
 
 impl Worker {
     async fn run(mut self) {
         while !self.shared.stopped() {
-            let answered = self.once().await;
-            let pause = if answered { PAUSE_MS } else { FAILED_PAUSE_MS };
+            let answered = self.request_once().await;
+            let pause = if answered { PAUSE_MS } else { BACKOFF_MS };
             if !answered {
                 self.at = self.random.random_range(0..self.members.len());
-                self.away = AWAY;
-            } else if self.away > 0 {
-                self.away -= 1;
-                if self.away == 0 {
+                self.failover_left = FAILOVER_REQUESTS;
+            } else if self.failover_left > 0 {
+                self.failover_left -= 1;
+                if self.failover_left == 0 {
                     self.at = self.number % self.members.len();
                 }
             }
@@ -227,12 +229,12 @@ impl Worker {
         op
     }
 
-    /// Whether it was answered.
-    async fn once(&mut self) -> bool {
+    /// Sends and records one request. Returns whether its outcome is known.
+    async fn request_once(&mut self) -> bool {
         let mut op = self.next_op();
         let mut client = self.members[self.at].clone();
         op.call = self.shared.clock.now_ns();
-        let answer = tokio::time::timeout(DEADLINE, send(&mut client, &mut op)).await;
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, send(&mut client, &mut op)).await;
         op.back = self.shared.clock.now_ns();
         op.known = matches!(answer, Ok(Ok(())));
         let no_lease = matches!(&answer, Ok(Err(status)) if status.code() == Code::NotFound);
@@ -245,12 +247,12 @@ impl Worker {
             Kind::Revoke => self.lease = None,
             _ => {}
         }
-        let lasting = match op.kind {
+        let wrote_key = match op.kind {
             Kind::Put | Kind::Pair => op.known,
             Kind::Cas => op.known && op.succeeded,
             _ => false,
         };
-        if lasting {
+        if wrote_key {
             self.seen.insert(op.key.clone(), op.revision);
         }
         for kv in &op.kvs {
@@ -384,16 +386,17 @@ fn txn(op: &Op) -> pb::TxnRequest {
     }
 }
 
-/// Holds leases of few seconds, each with a key: kept alive through all members in turn, or not at all.
-struct Keeper {
+/// A client that grants short leases with one key each, and either renews them through random
+/// members or lets them expire.
+struct LeaseHolder {
     shared: Arc<Shared>,
     members: Vec<Client>,
     number: usize,
     random: StdRng,
-    keeps: bool,
+    renews: bool,
 }
 
-impl Keeper {
+impl LeaseHolder {
     async fn run(mut self) {
         while !self.shared.stopped() {
             if let Some(expiring) = self.lease().await {
@@ -418,34 +421,35 @@ impl Keeper {
             ttl: SHORT_TTL_SECS,
             id,
         };
-        let granted = tokio::time::timeout(DEADLINE, client.lease.lease_grant(request)).await;
+        let granted =
+            tokio::time::timeout(REQUEST_TIMEOUT, client.lease.lease_grant(request)).await;
         op.back = self.shared.clock.now_ns();
         op.known = matches!(granted, Ok(Ok(_)));
         let mut not_before = op.call + nanoseconds(ttl(SHORT_TTL_SECS));
         self.shared.record(op);
         let Ok(Ok(_)) = granted else { return None };
 
-        let key = format!("{EXPIRING}{id}");
+        let key = format!("{EXPIRING_PREFIX}{id}");
         let mut op = Op::new(self.number, at, Kind::Put, &key);
         op.value = format!("v{}", self.shared.unique());
         op.lease = id;
         op.call = self.shared.clock.now_ns();
-        let answer = tokio::time::timeout(DEADLINE, send(&mut client, &mut op)).await;
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, send(&mut client, &mut op)).await;
         op.back = self.shared.clock.now_ns();
         op.known = matches!(answer, Ok(Ok(())));
-        // When it ran out before the put came, nothing was put.
-        let ran_out = matches!(&answer, Ok(Err(status)) if status.code() == Code::NotFound);
-        if !ran_out {
+        // If the lease expired before the put arrived, nothing was written.
+        let expired = matches!(&answer, Ok(Err(status)) if status.code() == Code::NotFound);
+        if !expired {
             self.shared.record(op);
         }
-        while self.keeps && !self.shared.stopped() {
-            tokio::time::sleep(KEEPALIVE_EVERY).await;
-            let asked = self.shared.clock.now_ns();
+        while self.renews && !self.shared.stopped() {
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+            let sent_at = self.shared.clock.now_ns();
             let at = self.member();
             let mut client = self.members[at].clone();
-            match tokio::time::timeout(DEADLINE, keep_alive(&mut client, id)).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, keep_alive(&mut client, id)).await {
                 Ok(Ok(0)) => break,
-                Ok(Ok(secs)) => not_before = asked + nanoseconds(ttl(secs)),
+                Ok(Ok(secs)) => not_before = sent_at + nanoseconds(ttl(secs)),
                 _ => {}
             }
         }
@@ -457,7 +461,7 @@ fn ttl(secs: i64) -> Duration {
     Duration::from_secs(secs.unsigned_abs())
 }
 
-/// The answered time to live.
+/// Renews a lease once and returns the TTL in the response.
 pub async fn keep_alive(client: &mut Client, id: i64) -> anyhow::Result<i64> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     sender.send(pb::LeaseKeepAliveRequest { id }).await?;

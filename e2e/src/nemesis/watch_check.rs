@@ -1,26 +1,26 @@
-//! The judge of watches, by the guarantees etcd gives and its own robustness tests ask for.
+//! Checks watch streams against etcd's watch guarantees, as etcd's robustness tests name them.
 //!
-//! | guarantee | here |
+//! | guarantee | check |
 //! |---|---|
-//! | ordered, unique | revisions never go back, no event comes twice |
-//! | atomic | the changes of one revision come in one response |
-//! | reliable, resumable | between where it began and the last it was told, nothing is left out |
-//! | bookmarkable | after a progress notice at R nothing at or below R comes, and nothing up to R was left out |
-//! | filtered | only keys of the range, only the types asked for |
-//! | prev_kv | the key as it was before, whenever it was asked for, and never else |
+//! | ordered, unique | revisions never decrease, and no event repeats |
+//! | atomic | the events of one revision arrive in one response |
+//! | reliable, resumable | no event is missing between the start and the last one received |
+//! | bookmarkable | progress at R comes after all events up to R |
+//! | filtered | events have only the requested keys and types |
+//! | prev_kv | the previous value is correct if requested, and absent otherwise |
 //!
-//! Not here: what really happened (`reference.rs`).
+//! Not here: the history that streams are compared with (`reference.rs`).
 
 use super::record::Event;
 use super::reference::{Reference, within};
 
-/// What was asked, and what came, of one watch on one stream.
+/// The request and the responses of one watch on one stream.
 #[derive(Clone, Debug, Default)]
 pub struct Session {
     pub member: usize,
     pub key: String,
     pub end: String,
-    /// 0 is from now on.
+    /// The start revision; 0 means the next one.
     pub start: i64,
     pub no_puts: bool,
     pub no_deletes: bool,
@@ -31,9 +31,9 @@ pub struct Session {
 /// One message of the stream.
 #[derive(Clone, Debug, Default)]
 pub struct Response {
-    /// When it came.
+    /// When the response arrived.
     pub at: i64,
-    /// That of its header.
+    /// The revision in its header.
     pub revision: i64,
     pub created: bool,
     pub canceled: bool,
@@ -42,7 +42,7 @@ pub struct Response {
 }
 
 impl Response {
-    fn told(&self) -> i64 {
+    fn delivered(&self) -> i64 {
         if self.is_progress() {
             return self.revision;
         }
@@ -56,35 +56,35 @@ impl Response {
 }
 
 impl Session {
-    /// Up to here everything was told.
-    pub fn told(&self) -> i64 {
+    /// Returns the revision up to which all events were delivered.
+    pub fn delivered(&self) -> i64 {
         self.responses
             .iter()
-            .map(Response::told)
+            .map(Response::delivered)
             .max()
             .unwrap_or_default()
     }
 
-    /// The same, by the last response alone.
-    pub fn told_by_last(&self) -> i64 {
+    /// Returns the revision that the last response delivered up to.
+    pub fn last_delivered(&self) -> i64 {
         self.responses
             .last()
-            .map(Response::told)
+            .map(Response::delivered)
             .unwrap_or_default()
     }
 
-    /// Where the next one goes on.
+    /// Returns the start revision for resuming this watch.
     pub fn next(&self) -> i64 {
-        let told = self.told();
-        if told == 0 {
+        let delivered = self.delivered();
+        if delivered == 0 {
             self.start
         } else {
-            // A watch of the future may be told progress before it begins.
-            self.start.max(told + 1)
+            // A watch that starts in the future may receive progress before its start.
+            self.start.max(delivered + 1)
         }
     }
 
-    /// Whether the change is one this watch is told.
+    /// Whether the event matches this watch's range and filters.
     fn wants(&self, event: &Event) -> bool {
         within(&event.kv.key, &self.key, &self.end)
             && !(if event.deleted {
@@ -94,10 +94,11 @@ impl Session {
             })
     }
 
-    pub fn judge(&self, reference: &Reference) -> Vec<String> {
-        let mut complaints = Vec::new();
-        let mut said = |text: String| {
-            complaints.push(format!(
+    /// Returns a description of each broken guarantee.
+    pub fn check(&self, reference: &Reference) -> Vec<String> {
+        let mut violations = Vec::new();
+        let mut report = |text: String| {
+            violations.push(format!(
                 "watch of {:?}..{:?} from {} on member {}: {text}",
                 self.key, self.end, self.start, self.member
             ));
@@ -115,7 +116,7 @@ impl Session {
             }
             if response.is_progress() {
                 if response.revision < last {
-                    said(format!(
+                    report(format!(
                         "not bookmarkable: progress {} after events at {last}",
                         response.revision
                     ));
@@ -127,29 +128,29 @@ impl Session {
                 continue;
             };
             if first.kv.modified == last {
-                said(format!("not atomic: revision {last} in two responses"));
+                report(format!("not atomic: revision {last} in two responses"));
             }
             for event in &response.events {
                 let revision = event.kv.modified;
                 if revision < last {
-                    said(format!("not ordered: {revision} after {last}"));
+                    report(format!("not ordered: {revision} after {last}"));
                 }
                 if revision <= bookmark {
-                    said(format!(
+                    report(format!(
                         "not bookmarkable: an event at {revision} after progress {bookmark}"
                     ));
                 }
                 if !self.wants(event) {
-                    said(format!("not filtered: {event:?}"));
+                    report(format!("not filtered: {event:?}"));
                 }
                 if !self.prev_kv && event.prev.is_some() {
-                    said(format!("prev_kv was not asked for: {event:?}"));
+                    report(format!("prev_kv was not requested: {event:?}"));
                 }
                 last = last.max(revision);
                 events.push(event);
             }
             if response.revision < last {
-                said(format!(
+                report(format!(
                     "a header of revision {} with events at {last}",
                     response.revision
                 ));
@@ -157,33 +158,45 @@ impl Session {
         }
         let to = last.max(bookmark);
         if to > reference.head() {
-            said(format!(
-                "told of revision {to}, the head is {}",
+            report(format!(
+                "received revision {to}, the head is {}",
                 reference.head()
             ));
         }
+        if let Some(difference) = self.first_difference(&events, reference, start, to) {
+            report(difference);
+        }
+        violations
+    }
+
+    /// Compares the received events with the reference's from revision `start` through `to`.
+    fn first_difference(
+        &self,
+        events: &[&Event],
+        reference: &Reference,
+        start: i64,
+        to: i64,
+    ) -> Option<String> {
         let mut wanted = reference
             .between((start - 1).max(0), to)
             .flat_map(|(_, events)| events)
             .filter(|event| self.wants(event));
-        for event in events {
+        for &event in events {
             let Some(expected) = wanted.next() else {
-                said(format!("not unique, or invented: {event:?}"));
-                break;
+                return Some(format!("not unique, or invented: {event:?}"));
             };
-            let as_asked = Event {
+            let as_requested = Event {
                 prev: expected.prev.clone().filter(|_| self.prev_kv),
                 ..expected.clone()
             };
-            if *event != as_asked {
-                said(format!("not reliable: {event:?} instead of {as_asked:?}"));
-                return complaints;
+            if *event != as_requested {
+                return Some(format!(
+                    "not reliable: {event:?} instead of {as_requested:?}"
+                ));
             }
         }
-        if let Some(missing) = wanted.next() {
-            said(format!("not reliable: up to {to} without {missing:?}"));
-        }
-        complaints
+        let missing = wanted.next()?;
+        Some(format!("not reliable: up to {to} without {missing:?}"))
     }
 }
 
@@ -204,7 +217,7 @@ mod tests {
         reference.add(3, &events[1..3]);
         reference.add(4, &events[3..4]);
         reference.add(5, &events[4..]);
-        assert!(reference.complaints.is_empty());
+        assert!(reference.violations.is_empty());
         (reference, events)
     }
 
@@ -235,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_that_was_told_everything_is_no_complaint() {
+    fn a_correct_watch_has_no_violations() {
         let (reference, e) = reference();
         let whole = session(vec![
             response(&e[..1]),
@@ -243,23 +256,23 @@ mod tests {
             progress(3),
             response(&e[3..]),
         ]);
-        assert_eq!(whole.judge(&reference), Vec::<String>::new());
-        assert_eq!(whole.told(), 5);
-        // The stream ended early: what it was told is right.
+        assert_eq!(whole.check(&reference), Vec::<String>::new());
+        assert_eq!(whole.delivered(), 5);
+        // A stream that ends early is correct as far as it goes.
         let early = session(vec![response(&e[..3])]);
-        assert_eq!(early.judge(&reference), Vec::<String>::new());
+        assert_eq!(early.check(&reference), Vec::<String>::new());
         let later = Session {
             start: 4,
             ..session(vec![response(&e[3..])])
         };
-        assert_eq!(later.judge(&reference), Vec::<String>::new());
+        assert_eq!(later.check(&reference), Vec::<String>::new());
         let puts = Session {
             no_deletes: true,
             key: "b".to_owned(),
             end: "d".to_owned(),
             ..session(vec![response(&e[1..3]), progress(5)])
         };
-        assert_eq!(puts.judge(&reference), Vec::<String>::new());
+        assert_eq!(puts.check(&reference), Vec::<String>::new());
     }
 
     #[test]
@@ -283,16 +296,16 @@ mod tests {
             ),
         ];
         for (kind, responses) in cases {
-            let complaints = session(responses).judge(&reference);
+            let violations = session(responses).check(&reference);
             assert!(
-                complaints.iter().any(|complaint| complaint.contains(kind)),
-                "{kind}: {complaints:?}"
+                violations.iter().any(|violation| violation.contains(kind)),
+                "{kind}: {violations:?}"
             );
         }
         let filtered = Session {
             no_puts: true,
             ..session(vec![response(&e)])
         };
-        assert!(filtered.judge(&reference)[0].contains("not filtered"));
+        assert!(filtered.check(&reference)[0].contains("not filtered"));
     }
 }

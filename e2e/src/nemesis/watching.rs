@@ -1,7 +1,10 @@
-//! Watchers beside the load: one of everything on each member, told from the window's beginning to its end whatever happens, and others of
-//! random ranges, filters and beginnings that come and go.
+//! Runs the watchers of a window and records their responses.
 //!
-//! Each stream is a [`Session`] of its own; the next one goes on where it ended. Not here: the judge (`watch_check.rs`).
+//! Each member has one watcher of the whole keyspace, which resumes after every failure. Further
+//! short-lived watchers use random ranges, filters and start revisions. Each stream is recorded as
+//! a [`Session`].
+//!
+//! Not here: checking the sessions (`watch_check.rs`).
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,36 +24,36 @@ use super::watch_check::{Response, Session};
 use crate::store_server::Client;
 
 const RANDOM_WATCHERS: usize = 4;
-const RETRY: Duration = Duration::from_millis(100);
-const REQUEST_PROGRESS_EVERY: Duration = Duration::from_millis(300);
-/// Of a request that makes a stream.
-const OPEN_DEADLINE: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
+/// The time limit for opening a stream.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The watchers of a window.
 #[derive(Debug)]
-pub struct Watching {
+pub struct Watchers {
     shared: Arc<Shared>,
-    /// What each member's watcher of everything was told last.
-    told: Vec<Arc<Mutex<i64>>>,
+    /// For each member, the revision that its whole-keyspace watcher has reached.
+    delivered: Vec<Arc<Mutex<i64>>>,
     ended: Arc<Mutex<Vec<(bool, Session)>>>,
     stop: tokio::sync::watch::Sender<bool>,
     tasks: tokio::task::JoinSet<()>,
 }
 
-impl Watching {
+impl Watchers {
     /// `after` is the revision before the window.
     pub fn start(shared: &Arc<Shared>, members: &[Client], after: i64, seed: u64) -> Self {
         let (stop, _) = tokio::sync::watch::channel(false);
         let mut watching = Self {
             shared: Arc::clone(shared),
-            told: Vec::new(),
+            delivered: Vec::new(),
             ended: Arc::default(),
             stop,
             tasks: tokio::task::JoinSet::new(),
         };
         for (member, client) in members.iter().enumerate() {
-            let told = Arc::new(Mutex::new(after));
-            watching.told.push(Arc::clone(&told));
+            let delivered = Arc::new(Mutex::new(after));
+            watching.delivered.push(Arc::clone(&delivered));
             let session = Session {
                 member,
                 key: "\0".to_owned(),
@@ -63,7 +66,7 @@ impl Watching {
             let client = client.clone();
             watching
                 .tasks
-                .spawn(async move { stream.everything(client, session, &told).await });
+                .spawn(async move { stream.whole_keyspace(client, session, &delivered).await });
         }
         for number in 0..RANDOM_WATCHERS {
             let stream = watching.stream();
@@ -71,7 +74,7 @@ impl Watching {
             let random = StdRng::seed_from_u64(seed ^ (0x3a7c4 + number as u64));
             watching
                 .tasks
-                .spawn(async move { stream.come_and_go(members, random).await });
+                .spawn(async move { stream.short_lived(members, random).await });
         }
         watching
     }
@@ -84,15 +87,15 @@ impl Watching {
         }
     }
 
-    /// What the watcher that lags most was told last.
-    pub fn told(&self) -> Vec<i64> {
-        self.told
+    /// Returns the revision that each member's whole-keyspace watcher has reached.
+    pub fn delivered(&self) -> Vec<i64> {
+        self.delivered
             .iter()
-            .map(|told| *told.lock().unwrap_or_else(PoisonError::into_inner))
+            .map(|delivered| *delivered.lock().unwrap_or_else(PoisonError::into_inner))
             .collect()
     }
 
-    /// Ends all of them. Those of everything are marked.
+    /// Stops all watchers and returns their sessions, with `true` for those of the whole keyspace.
     pub async fn end(mut self) -> Vec<(bool, Session)> {
         self.stop.send_replace(true);
         while self.tasks.join_next().await.is_some() {}
@@ -111,19 +114,24 @@ impl Stream {
         *self.stop.borrow()
     }
 
-    fn keep(&self, everything: bool, session: Session) {
+    fn keep(&self, whole_keyspace: bool, session: Session) {
         if !session.responses.is_empty() {
             let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
-            ended.push((everything, session));
+            ended.push((whole_keyspace, session));
         }
     }
 
-    async fn everything(mut self, client: Client, mut session: Session, told: &Mutex<i64>) {
+    async fn whole_keyspace(
+        mut self,
+        client: Client,
+        mut session: Session,
+        delivered: &Mutex<i64>,
+    ) {
         while !self.stopped() {
             let ended = self
                 .watch(&client, &mut session, None, &mut |revision| {
-                    let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-                    *told = revision.max(*told);
+                    let mut delivered = delivered.lock().unwrap_or_else(PoisonError::into_inner);
+                    *delivered = revision.max(*delivered);
                 })
                 .await;
             let mut start = session.next();
@@ -137,17 +145,17 @@ impl Stream {
             };
             self.keep(true, std::mem::replace(&mut session, next));
             if !self.stopped() {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
-    async fn come_and_go(mut self, members: Vec<Client>, mut random: StdRng) {
+    async fn short_lived(mut self, members: Vec<Client>, mut random: StdRng) {
         while !self.stopped() {
             let mut session = self.random(members.len(), &mut random);
             let life = Duration::from_millis(random.random_range(300..3_000));
             let member = session.member;
-            // A second stream goes on where the first ended, perhaps on another member.
+            // The second stream resumes the first on the next member.
             for _ in 0..2 {
                 let client = &members[session.member];
                 let _ = self
@@ -164,7 +172,7 @@ impl Stream {
                     return;
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -195,13 +203,14 @@ impl Stream {
         }
     }
 
-    /// One stream, until it breaks, its life is over or all end. A revision that is compacted is returned.
+    /// Records one stream until it fails, `life` has passed or the window ends. Returns the compact
+    /// revision if a compaction canceled the watch.
     async fn watch(
         &mut self,
         client: &Client,
         session: &mut Session,
         life: Option<Duration>,
-        told: &mut (dyn FnMut(i64) + Send),
+        delivered: &mut (dyn FnMut(i64) + Send),
     ) -> Result<Option<i64>> {
         let mut filters = Vec::new();
         if session.no_puts {
@@ -228,12 +237,15 @@ impl Stream {
             .await?;
         let mut watch = client.watch.clone();
         let mut stop = self.stop.clone();
+        let opening = watch.watch(ReceiverStream::new(receiver));
         let opened = tokio::select! {
-            opened = tokio::time::timeout(OPEN_DEADLINE, watch.watch(ReceiverStream::new(receiver))) => opened,
+            opened = tokio::time::timeout(OPEN_TIMEOUT, opening) => opened,
             _ = stop.wait_for(|&stop| stop) => return Ok(None),
         };
-        let mut stream = opened.context("the stream is not opened")??.into_inner();
-        let mut ask = tokio::time::interval(REQUEST_PROGRESS_EVERY);
+        let mut stream = opened
+            .context("opening the watch stream timed out")??
+            .into_inner();
+        let mut progress_timer = tokio::time::interval(PROGRESS_INTERVAL);
         let end = async {
             match life {
                 Some(life) => tokio::time::sleep(life).await,
@@ -244,8 +256,8 @@ impl Stream {
         loop {
             let response = tokio::select! {
                 response = stream.message() => response?.context("the stream ended")?,
-                _ = ask.tick() => {
-                    // It is of no matter whether it can be asked just now.
+                _ = progress_timer.tick() => {
+                    // A full queue already holds a progress request.
                     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                     let _ = sender.try_send(request(progress));
                     continue;
@@ -264,7 +276,7 @@ impl Stream {
                 compact_revision: compacted,
                 events: events?,
             });
-            told(session.told_by_last());
+            delivered(session.last_delivered());
             if canceled {
                 return Ok((compacted > 0).then_some(compacted));
             }

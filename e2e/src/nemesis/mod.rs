@@ -1,0 +1,27 @@
+//! Injects faults into a cluster under load, one at a time, and checks all that its clients saw.
+//!
+//! A run is a series of windows, each with one fault:
+//!
+//! ```text
+//! start load -> inject -> undo -> members healthy -> stop load -> watchers caught up -> check
+//! checks: linearizability (porcupine), watches, serializable reads, leases, equal HashKV
+//! ```
+//!
+//! Promises: a printed seed determines the faults and their targets. A check that fails or is
+//! inconclusive fails the run, which then keeps the history, the members' logs and porcupine's
+//! visualization. The members run the server under test or real etcd.
+//!
+//! Not here: the members (`members.rs`), their network (`lab.rs`), their disks (`lossy.rs`).
+
+pub mod faults;
+pub mod linearize;
+pub mod record;
+pub mod reference;
+pub mod run;
+pub mod stale;
+pub mod summary;
+pub mod traffic;
+pub mod watch_check;
+pub mod watching;
+
+pub use run::{Args, run};
