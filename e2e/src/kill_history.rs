@@ -1,11 +1,14 @@
-//! Writes while a store is killed, or its power cut: clients that record what was acknowledged, and the judge of what the store holds
-//! afterwards.
+//! Records writes up to a crash, and checks the recovered store's history against them.
 //!
-//! Every write carries a value of its own, and no key is deleted twice, so that each event of the store's history names the one attempt
-//! it came from. A put writes one key, a transaction several keys with the same value, and one that moves a key deletes another.
-//! Promises of the judge: an acknowledged write is in the history at the revision that its answer named; a transaction is there with all of
-//! its keys in one revision, or not at all; nothing is there twice, nothing that nobody wrote, no revision is missing.
-//! Not here: what else goes on meanwhile (`storm.rs`).
+//! Every write has a unique value and no key is deleted twice, so each event identifies the attempt
+//! that caused it. A put writes one key, a transaction writes one value to several keys, and a move
+//! puts one key and deletes another.
+//!
+//! Promises: the check fails unless every acknowledged write is at the revision of its response,
+//! every transaction is complete within one revision or absent, no write appears twice or without
+//! an attempt, and no revision is missing.
+//!
+//! Not here: concurrent maintenance and the crashes (`storm.rs`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,60 +28,60 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::store_server::Client;
 
-const HISTORY_DEADLINE: Duration = Duration::from_mins(1);
-/// A request to a killed server must not hold the round up.
-const WRITE_DEADLINE: Duration = Duration::from_secs(10);
-/// Keys of one client, over which its puts go round.
+const HISTORY_TIMEOUT: Duration = Duration::from_mins(1);
+/// Keeps a request to a killed server from blocking the round.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each client's puts cycle through this many keys.
 const KEYS: u64 = 8;
-/// Of a large value: many sectors, more than one page of an engine.
+/// Large values span many sectors and several pages of an engine.
 const LARGE_BYTES_MAX: usize = 24_000;
 
-/// What a client does.
+/// The kind of writes that a client sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
-    /// Small values, over and over the same keys.
+pub enum Workload {
+    /// Small values, written to the same few keys.
     Puts,
     LargePuts,
     /// Three keys at a time.
     Txns,
-    /// A key of its own each time, deleted by the next request.
+    /// Puts a new key and deletes it with the next request.
     Deletes,
-    /// A key of its own each time, deleted in the transaction that puts the next one.
+    /// Puts a new key and deletes the previous one in the same transaction.
     Moves,
 }
 
 /// One write that was sent.
 #[derive(Clone, Debug)]
 pub struct Attempt {
-    /// What is put; the name of a deletion otherwise, as [`Change::value`] has it.
+    /// The value to put or, for a plain deletion, its marker as in [`Change::value`].
     pub value: String,
     /// Sorted.
     pub puts: Vec<String>,
     pub deletes: Vec<String>,
-    /// The revision of its answer; none when there was no answer.
+    /// The revision in the response, or `None` if the request failed.
     pub acknowledged: Option<i64>,
 }
 
-/// One key's change, as a watch tells it.
+/// A watch event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub revision: i64,
     pub key: String,
-    /// Of a deletion, its name: the key behind a minus sign, which no value begins with.
+    /// For a deletion, a marker: `-` and the key. No real value starts with `-`.
     pub value: String,
 }
 
-fn name_of_deletion(key: &str) -> String {
+fn deletion_marker(key: &str) -> String {
     format!("-{key}")
 }
 
-/// What one client does until the server is gone or `stop` is set. `lane` tells the keys of clients that write at the same time apart, `name`
-/// the values of all clients there ever were.
+/// Writes until a request fails or `stop` is set. `lane` separates the keys of concurrent clients.
+/// `name` makes the values unique, so it must never be reused on a store.
 pub async fn write(
     client: Client,
     lane: &str,
     name: &str,
-    work: Work,
+    work: Workload,
     stop: &AtomicBool,
 ) -> Vec<Attempt> {
     let mut kv = client.kv;
@@ -88,7 +91,7 @@ pub async fn write(
             break;
         }
         let mut attempt = next_attempt((lane, name), work, number, attempts.last());
-        let answer = tokio::time::timeout(WRITE_DEADLINE, async {
+        let answer = tokio::time::timeout(WRITE_TIMEOUT, async {
             if let ([], [key]) = (&attempt.puts[..], &attempt.deletes[..]) {
                 let request = DeleteRangeRequest {
                     key: key.clone().into(),
@@ -118,7 +121,7 @@ pub async fn write(
 
 fn next_attempt(
     (lane, name): (&str, &str),
-    work: Work,
+    work: Workload,
     number: u64,
     last: Option<&Attempt>,
 ) -> Attempt {
@@ -126,23 +129,23 @@ fn next_attempt(
     let mut deletes = Vec::new();
     let own = |number: u64| format!("own/{name}/{number}");
     let puts = match work {
-        Work::Puts => vec![format!("put/{lane}/{}", number % KEYS)],
-        Work::LargePuts => {
+        Workload::Puts => vec![format!("put/{lane}/{}", number % KEYS)],
+        Workload::LargePuts => {
             let bytes = rand::rng().random_range(0..LARGE_BYTES_MAX);
             value.extend(std::iter::repeat_n('.', bytes));
             vec![format!("put/{lane}/{}", number % KEYS)]
         }
-        Work::Txns => ["x", "y", "z"]
+        Workload::Txns => ["x", "y", "z"]
             .iter()
             .map(|part| format!("txn/{lane}/{part}"))
             .collect(),
-        Work::Deletes if number % 2 == 1 => {
+        Workload::Deletes if number % 2 == 1 => {
             deletes.extend(last.into_iter().flat_map(|last| last.puts.clone()));
-            value = name_of_deletion(&own(number - 1));
+            value = deletion_marker(&own(number - 1));
             Vec::new()
         }
-        Work::Deletes => vec![own(number)],
-        Work::Moves => {
+        Workload::Deletes => vec![own(number)],
+        Workload::Moves => {
             deletes.extend(last.into_iter().flat_map(|last| last.puts.clone()));
             vec![own(number)]
         }
@@ -176,7 +179,7 @@ fn txn(attempt: &Attempt) -> TxnRequest {
         )),
     });
     TxnRequest {
-        // Holds always: versions are never negative.
+        // Always true: versions are never negative.
         compare: vec![Compare {
             result: compare::CompareResult::Greater.into(),
             target: compare::CompareTarget::Version.into(),
@@ -189,11 +192,11 @@ fn txn(attempt: &Attempt) -> TxnRequest {
     }
 }
 
-/// All changes after `from`, up to the present head, which is returned too.
+/// Returns all changes after revision `from`, and the current revision.
 pub async fn history(client: &Client, from: i64) -> Result<(Vec<Change>, i64)> {
-    tokio::time::timeout(HISTORY_DEADLINE, read_history(client, from))
+    tokio::time::timeout(HISTORY_TIMEOUT, read_history(client, from))
         .await
-        .context("the history did not end")?
+        .context("reading the history timed out")?
 }
 
 async fn read_history(client: &Client, from: i64) -> Result<(Vec<Change>, i64)> {
@@ -208,7 +211,7 @@ async fn read_history(client: &Client, from: i64) -> Result<(Vec<Change>, i64)> 
         .await?
         .into_inner()
         .header
-        .context("an answer has a header")?
+        .context("no response header")?
         .revision;
     let mut changes = Vec::new();
     if head <= from {
@@ -242,12 +245,12 @@ async fn read_history(client: &Client, from: i64) -> Result<(Vec<Change>, i64)> 
         }
         for event in response.events {
             let deleted = event.r#type == EventType::Delete as i32;
-            let kv = event.kv.context("an event has a key")?;
+            let kv = event.kv.context("the event has no key-value")?;
             let key = String::from_utf8(kv.key.to_vec())?;
             changes.push(Change {
                 revision: kv.mod_revision,
                 value: if deleted {
-                    name_of_deletion(&key)
+                    deletion_marker(&key)
                 } else {
                     String::from_utf8(kv.value.to_vec())?
                 },
@@ -258,9 +261,10 @@ async fn read_history(client: &Client, from: i64) -> Result<(Vec<Change>, i64)> 
     Ok((changes, head))
 }
 
-/// Holds the changes after `from` against all attempts made since. Returns every complaint, the worst kinds first.
-pub fn judge(attempts: &[Attempt], changes: &[Change], from: i64) -> Vec<String> {
-    let mut complaints = Vec::new();
+/// Checks the changes after revision `from` against the attempts since then. Returns all
+/// violations, lost writes first.
+pub fn check_history(attempts: &[Attempt], changes: &[Change], from: i64) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut revisions: BTreeMap<i64, Vec<&Change>> = BTreeMap::new();
     for change in changes {
         revisions.entry(change.revision).or_default().push(change);
@@ -270,7 +274,7 @@ pub fn judge(attempts: &[Attempt], changes: &[Change], from: i64) -> Vec<String>
     for attempt in attempts {
         by_value.insert(attempt.value.clone(), attempt);
         for key in &attempt.deletes {
-            by_value.insert(name_of_deletion(key), attempt);
+            by_value.insert(deletion_marker(key), attempt);
         }
     }
 
@@ -280,13 +284,13 @@ pub fn judge(attempts: &[Attempt], changes: &[Change], from: i64) -> Vec<String>
         };
         let own = |change: &&Change| {
             change.value == attempt.value
-                || (attempt.deletes.iter()).any(|key| change.value == name_of_deletion(key))
+                || (attempt.deletes.iter()).any(|key| change.value == deletion_marker(key))
         };
-        let there = revisions
+        let present = revisions
             .get(&revision)
             .is_some_and(|changes| changes.iter().any(own));
-        if !there {
-            complaints.push(format!(
+        if !present {
+            violations.push(format!(
                 "lost: {} was acknowledged at revision {revision}",
                 attempt.value
             ));
@@ -295,7 +299,7 @@ pub fn judge(attempts: &[Attempt], changes: &[Change], from: i64) -> Vec<String>
     let mut next = from + 1;
     for (&revision, changes) in &revisions {
         if revision != next {
-            complaints.push(format!(
+            violations.push(format!(
                 "missing: revisions from {next} to {}",
                 revision - 1
             ));
@@ -303,38 +307,34 @@ pub fn judge(attempts: &[Attempt], changes: &[Change], from: i64) -> Vec<String>
         next = revision + 1;
         let value = changes[0].value.as_str();
         let Some(attempt) = by_value.get(value) else {
-            complaints.push(format!(
-                "invented: revision {revision} holds {value}, which nobody wrote"
+            violations.push(format!(
+                "invented: revision {revision} holds {value}, which no client wrote"
             ));
             continue;
         };
-        let mut there: Vec<(&str, &str)> = changes
+        let mut actual: Vec<(&str, &str)> = changes
             .iter()
             .map(|change| (change.key.as_str(), change.value.as_str()))
             .collect();
-        there.sort_unstable();
-        let deletions: Vec<String> = attempt
-            .deletes
-            .iter()
-            .map(|k| name_of_deletion(k))
-            .collect();
+        actual.sort_unstable();
+        let deletions: Vec<String> = attempt.deletes.iter().map(|k| deletion_marker(k)).collect();
         let mut expected: Vec<(&str, &str)> = (attempt.puts.iter())
             .map(|key| (key.as_str(), attempt.value.as_str()))
             .chain((attempt.deletes.iter().zip(&deletions)).map(|(k, v)| (k.as_str(), v.as_str())))
             .collect();
         expected.sort_unstable();
-        if there != expected {
-            complaints.push(format!(
+        if actual != expected {
+            violations.push(format!(
                 "torn: revision {revision} of {value} holds {changes:?}"
             ));
         }
         if let Some(before) = found.insert(attempt.value.as_str(), revision) {
-            complaints.push(format!(
+            violations.push(format!(
                 "twice: {value} is at revision {before} and at {revision}"
             ));
         }
     }
-    complaints
+    violations
 }
 
 #[cfg(test)]
@@ -361,7 +361,7 @@ mod tests {
 
     fn removal(key: &str, acknowledged: Option<i64>) -> Attempt {
         Attempt {
-            value: name_of_deletion(key),
+            value: deletion_marker(key),
             puts: Vec::new(),
             deletes: vec![key.to_owned()],
             acknowledged,
@@ -384,7 +384,7 @@ mod tests {
         }
     }
 
-    fn sound() -> (Vec<Attempt>, Vec<Change>) {
+    fn valid() -> (Vec<Attempt>, Vec<Change>) {
         let attempts = vec![
             put("a", Some(2)),
             txn("b", Some(3)),
@@ -395,74 +395,74 @@ mod tests {
             change(2, "k/a", "a"),
             change(3, "t/x", "b"),
             change(3, "t/y", "b"),
-            // Written, though its answer was lost with the server.
+            // Written, although the crash lost its response.
             change(4, "k/c", "c"),
         ];
         (attempts, changes)
     }
 
-    fn only(complaints: &[String], kind: &str) {
-        assert_eq!(complaints.len(), 1, "{complaints:?}");
-        assert!(complaints[0].starts_with(kind), "{complaints:?}");
+    fn assert_only(violations: &[String], kind: &str) {
+        assert_eq!(violations.len(), 1, "{violations:?}");
+        assert!(violations[0].starts_with(kind), "{violations:?}");
     }
 
     #[test]
-    fn a_sound_history_is_no_complaint() {
-        let (attempts, changes) = sound();
-        assert_eq!(judge(&attempts, &changes, 1), Vec::<String>::new());
+    fn a_valid_history_has_no_violations() {
+        let (attempts, changes) = valid();
+        assert_eq!(check_history(&attempts, &changes, 1), Vec::<String>::new());
     }
 
     #[test]
     fn an_acknowledged_write_that_is_gone_is_found() {
-        let (mut attempts, changes) = sound();
+        let (mut attempts, changes) = valid();
         attempts[3].acknowledged = Some(5);
-        only(&judge(&attempts, &changes, 1), "lost");
+        assert_only(&check_history(&attempts, &changes, 1), "lost");
     }
 
     #[test]
     fn a_write_that_moved_to_another_revision_is_found() {
-        let (mut attempts, changes) = sound();
+        let (mut attempts, changes) = valid();
         attempts[0].acknowledged = Some(4);
-        only(&judge(&attempts, &changes, 1), "lost");
+        assert_only(&check_history(&attempts, &changes, 1), "lost");
     }
 
     #[test]
     fn a_torn_transaction_is_found() {
-        let (attempts, mut changes) = sound();
+        let (attempts, mut changes) = valid();
         changes.remove(2);
-        only(&judge(&attempts, &changes, 1), "torn");
+        assert_only(&check_history(&attempts, &changes, 1), "torn");
     }
 
     #[test]
     fn two_writes_in_one_revision_are_found() {
-        let (attempts, mut changes) = sound();
+        let (attempts, mut changes) = valid();
         changes.push(change(4, "k/d", "d"));
-        only(&judge(&attempts, &changes, 1), "torn");
+        assert_only(&check_history(&attempts, &changes, 1), "torn");
     }
 
     #[test]
     fn a_write_applied_twice_is_found() {
-        let (attempts, mut changes) = sound();
+        let (attempts, mut changes) = valid();
         changes.push(change(5, "k/c", "c"));
-        only(&judge(&attempts, &changes, 1), "twice");
+        assert_only(&check_history(&attempts, &changes, 1), "twice");
     }
 
     #[test]
-    fn a_write_that_nobody_made_is_found() {
-        let (attempts, mut changes) = sound();
+    fn a_write_without_an_attempt_is_found() {
+        let (attempts, mut changes) = valid();
         changes.push(change(5, "k/e", "e"));
-        only(&judge(&attempts, &changes, 1), "invented");
+        assert_only(&check_history(&attempts, &changes, 1), "invented");
     }
 
     #[test]
     fn a_hole_in_the_revisions_is_found() {
-        let (attempts, mut changes) = sound();
+        let (attempts, mut changes) = valid();
         changes[3].revision = 6;
-        only(&judge(&attempts, &changes, 1), "missing");
+        assert_only(&check_history(&attempts, &changes, 1), "missing");
     }
 
     fn with_deletions() -> (Vec<Attempt>, Vec<Change>) {
-        let (mut attempts, mut changes) = sound();
+        let (mut attempts, mut changes) = valid();
         attempts.extend([removal("k/a", Some(5)), moved("e", "k/c", Some(6))]);
         changes.extend([
             change(5, "k/a", "-k/a"),
@@ -475,19 +475,19 @@ mod tests {
     #[test]
     fn deletions_are_part_of_the_history() {
         let (attempts, mut changes) = with_deletions();
-        assert_eq!(judge(&attempts, &changes, 1), Vec::<String>::new());
+        assert_eq!(check_history(&attempts, &changes, 1), Vec::<String>::new());
         let moved = changes.pop();
-        only(&judge(&attempts, &changes, 1), "torn");
+        assert_only(&check_history(&attempts, &changes, 1), "torn");
         changes.extend(moved);
         changes.remove(4);
-        let complaints = judge(&attempts, &changes, 1);
-        assert!(complaints[0].starts_with("lost"), "{complaints:?}");
+        let violations = check_history(&attempts, &changes, 1);
+        assert!(violations[0].starts_with("lost"), "{violations:?}");
     }
 
     #[test]
-    fn a_deletion_that_nobody_asked_for_is_found() {
+    fn a_deletion_without_an_attempt_is_found() {
         let (attempts, mut changes) = with_deletions();
         changes.push(change(7, "t/x", "-t/x"));
-        only(&judge(&attempts, &changes, 1), "invented");
+        assert_only(&check_history(&attempts, &changes, 1), "invented");
     }
 }

@@ -1,21 +1,21 @@
-//! The judge of case P08: a client that does not read in time is told every event in order, or that a compaction took them away.
+//! Checks case P08: a slow watcher receives every event in order, or is canceled as compacted.
 //!
-//! Each revision is one event of what is watched, beginning with the second.
+//! The check assumes that each revision from 2 on is exactly one watched event.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::WatchResponse;
 
-/// What so many watchers, with ids from 0, have been told.
+/// The progress of several watchers, whose ids count from 0.
 #[derive(Debug)]
 pub struct SlowReader {
     head: i64,
-    /// The last revision told to each of those that wait for more.
+    /// The last revision that each unfinished watcher received.
     seen: BTreeMap<i64, i64>,
-    /// Told of the compaction.
+    /// Watchers that were canceled as compacted.
     pub canceled: usize,
-    /// Told everything.
+    /// Watchers that received all events.
     pub whole: usize,
     pub events: usize,
 }
@@ -31,22 +31,28 @@ impl SlowReader {
         }
     }
 
-    /// Nobody waits for more.
+    /// Whether every watcher has finished or was canceled.
     pub fn is_done(&self) -> bool {
         self.seen.is_empty()
     }
 
-    pub fn told(&mut self, told: WatchResponse) -> Result<()> {
-        let id = told.watch_id;
-        let last = self.seen.get_mut(&id).context("a watcher of ours")?;
-        if told.canceled {
-            ensure!(told.compact_revision > *last, "{told:?} after {last}");
+    pub fn observe(&mut self, response: WatchResponse) -> Result<()> {
+        let id = response.watch_id;
+        let last = self
+            .seen
+            .get_mut(&id)
+            .context("unknown or finished watch id")?;
+        if response.canceled {
+            ensure!(
+                response.compact_revision > *last,
+                "{response:?} after {last}"
+            );
             self.canceled += 1;
             self.seen.remove(&id);
             return Ok(());
         }
-        for event in told.events {
-            let revision = event.kv.context("an event has a record")?.mod_revision;
+        for event in response.events {
+            let revision = event.kv.context("the event has no key-value")?.mod_revision;
             ensure!(revision == *last + 1, "{revision} after {last}: a gap");
             *last = revision;
             self.events += 1;
@@ -80,21 +86,21 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_found_and_a_compaction_must_be_of_what_is_missing() {
+    fn a_gap_or_a_needless_cancellation_is_an_error() {
         let compacted = |revision| WatchResponse {
             canceled: true,
             compact_revision: revision,
             ..WatchResponse::default()
         };
-        let mut judge = SlowReader::new(1, 5);
-        judge.told(events(&[2, 3])).unwrap();
-        assert!(judge.told(events(&[5])).is_err());
-        assert!(judge.told(compacted(3)).is_err());
-        judge.told(events(&[4, 5])).unwrap();
-        assert!(judge.is_done());
-        assert_eq!((judge.whole, judge.canceled, judge.events), (1, 0, 4));
-        let mut judge = SlowReader::new(1, 5);
-        judge.told(compacted(3)).unwrap();
-        assert!(judge.is_done());
+        let mut reader = SlowReader::new(1, 5);
+        reader.observe(events(&[2, 3])).unwrap();
+        assert!(reader.observe(events(&[5])).is_err());
+        assert!(reader.observe(compacted(3)).is_err());
+        reader.observe(events(&[4, 5])).unwrap();
+        assert!(reader.is_done());
+        assert_eq!((reader.whole, reader.canceled, reader.events), (1, 0, 4));
+        let mut reader = SlowReader::new(1, 5);
+        reader.observe(compacted(3)).unwrap();
+        assert!(reader.is_done());
     }
 }

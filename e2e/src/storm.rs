@@ -1,10 +1,15 @@
-//! A mixed load on a store that is about to be killed: puts, transactions, deletions, and beside them compactions, defragmentations and
-//! snapshots; and what must be true of the store when it is back.
+//! Crashes a server under mixed load, round after round, and checks it after each restart.
 //!
-//! Promises: everything sent is in the attempts; the history since `checked` is never compacted, so that [`Witness::check`] can read it.
-//! Not here: the judge of a history (`kill_history.rs`), how the store is stopped.
+//! The load (a [`Storm`]) is puts, transactions and deletions, with concurrent compactions,
+//! defragmentations and snapshots.
+//!
+//! Promises: every write sent is recorded as an attempt. The history since `checked` is never
+//! compacted, so that [`Witness::check`] can read it.
+//!
+//! Not here: the writers and the check of a history (`kill_history.rs`).
 
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,26 +23,83 @@ use rand::Rng as _;
 use sha2::Digest as _;
 use tokio::task::JoinHandle;
 
-use crate::kill_history::{Attempt, Change, Work, history, judge, write};
+use crate::kill_history::{Attempt, Change, Workload, check_history, history, write};
+use crate::lossy::Lossy;
 use crate::store_server::{Client, StoreServer};
 
-const CLIENTS: [Work; 9] = [
-    Work::Puts,
-    Work::Puts,
-    Work::Puts,
-    Work::LargePuts,
-    Work::Txns,
-    Work::Txns,
-    Work::Deletes,
-    Work::Moves,
-    Work::Moves,
+const CLIENTS: [Workload; 9] = [
+    Workload::Puts,
+    Workload::Puts,
+    Workload::Puts,
+    Workload::LargePuts,
+    Workload::Txns,
+    Workload::Txns,
+    Workload::Deletes,
+    Workload::Moves,
+    Workload::Moves,
 ];
-/// Requests of one kind of maintenance begin no closer together.
+/// The pause between maintenance requests of one kind.
 const MAINTENANCE_PAUSE_MS: std::ops::Range<u64> = 5..80;
-/// None of them may hold a round up when the server is gone.
-const MAINTENANCE_DEADLINE: Duration = Duration::from_mins(1);
+/// A maintenance request that takes longer counts as hung.
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How much of each came to its end.
+/// Kills a running server under load at least `rounds` times, then stops it cleanly, and checks it
+/// after every restart. With `disk`, each kill is a power cut. Returns a summary.
+///
+/// A loaded machine writes less per round, so rounds are added until more than `writes_min` writes
+/// are acknowledged.
+pub async fn crash_rounds(
+    server: &mut StoreServer,
+    disk: Option<&Lossy>,
+    rounds: usize,
+    writes_min: usize,
+) -> Result<String> {
+    let mut witness = Witness::default();
+    let counts = Arc::new(Counts::default());
+    let mut number = 0;
+    while number < rounds || witness.acknowledged <= writes_min {
+        let acknowledged = witness.acknowledged;
+        ensure!(
+            number < rounds * 10,
+            "only {acknowledged} writes were acknowledged in {number} rounds"
+        );
+        number += 1;
+        let seed = rand::random();
+        let round = async {
+            let storm = Storm::start(server, &format!("r{number}"), witness.checked, &counts)?;
+            storm.run().await;
+            if let Some(disk) = disk {
+                disk.ask("off")?;
+            }
+            server.kill()?;
+            let attempts = storm.end().await?;
+            if let Some(disk) = disk {
+                disk.cut(seed)?;
+            }
+            server.restart().await?;
+            witness.check(&server.client()?, &attempts).await
+        };
+        round.await.with_context(|| match disk {
+            Some(_) => format!("round {number}, seed {seed}"),
+            None => format!("round {number}"),
+        })?;
+    }
+    let status = server.stop().await?;
+    // Like etcd, the server re-raises the signal after it has shut down.
+    let by_sigterm = status.signal() == Some(rustix::process::Signal::TERM.as_raw());
+    ensure!(
+        status.success() || by_sigterm,
+        "SIGTERM ended the server with {status}"
+    );
+    server.restart().await?;
+    witness
+        .check(&server.client()?, &[])
+        .await
+        .context("after a clean stop")?;
+    Ok(format!("{number} crashes, {}", witness.summary(&counts)))
+}
+
+/// Counts the maintenance requests that succeeded.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub compactions: AtomicU64,
@@ -45,16 +107,16 @@ pub struct Counts {
     pub snapshots: AtomicU64,
 }
 
-/// The load while it runs.
+/// A running mixed load.
 #[derive(Debug)]
 pub struct Storm {
     stop: Arc<AtomicBool>,
     writers: Vec<JoinHandle<Vec<Attempt>>>,
-    others: Vec<JoinHandle<Result<()>>>,
+    maintainers: Vec<JoinHandle<Result<()>>>,
 }
 
 impl Storm {
-    /// `name` is unlike that of any other storm on this store.
+    /// Starts the clients. `name` must be unique among the storms on this store.
     pub fn start(
         server: &StoreServer,
         name: &str,
@@ -71,36 +133,36 @@ impl Storm {
                 write(client, &lane, &name, work, &stop).await
             }));
         }
-        let mut others = Vec::new();
+        let mut maintainers = Vec::new();
         for kind in [Kind::Compact { checked }, Kind::Defragment, Kind::Snapshot] {
             let (client, stop) = (server.client()?, Arc::clone(&stop));
             let counts = Arc::clone(counts);
-            others.push(tokio::spawn(async move {
+            maintainers.push(tokio::spawn(async move {
                 maintain(client, kind, &counts, &stop).await
             }));
         }
         Ok(Self {
             stop,
             writers,
-            others,
+            maintainers,
         })
     }
 
-    /// Lets it run for a moment nobody chose.
-    pub async fn rage(&self) {
+    /// Lets the load run for a short random time.
+    pub async fn run(&self) {
         let pause = rand::rng().random_range(20..400);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 
-    /// After the server is gone.
+    /// Stops the clients and returns their attempts. Call it after the server is killed.
     pub async fn end(self) -> Result<Vec<Attempt>> {
         self.stop.store(true, Ordering::Release);
         let mut attempts = Vec::new();
         for writer in self.writers {
             attempts.extend(writer.await?);
         }
-        for other in self.others {
-            other.await??;
+        for maintainer in self.maintainers {
+            maintainer.await??;
         }
         Ok(attempts)
     }
@@ -113,14 +175,15 @@ enum Kind {
     Snapshot,
 }
 
-/// Does it again and again. An error only for an answer that is wrong; none at all is what a dying server gives.
+/// Repeats one kind of maintenance. Failed requests are expected around a crash, so only a wrong
+/// response or a hang is an error.
 async fn maintain(client: Client, kind: Kind, counts: &Counts, stop: &AtomicBool) -> Result<()> {
     let mut client = client;
     while !stop.load(Ordering::Acquire) {
         let pause = rand::rng().random_range(MAINTENANCE_PAUSE_MS);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        let once = once(&mut client, kind);
-        let done = tokio::time::timeout(MAINTENANCE_DEADLINE, once)
+        let maintain_once = maintain_once(&mut client, kind);
+        let done = tokio::time::timeout(MAINTENANCE_TIMEOUT, maintain_once)
             .await
             .with_context(|| format!("{kind:?} hangs"))??;
         let counter = match kind {
@@ -133,8 +196,8 @@ async fn maintain(client: Client, kind: Kind, counts: &Counts, stop: &AtomicBool
     Ok(())
 }
 
-/// Whether it was done.
-async fn once(client: &mut Client, kind: Kind) -> Result<bool> {
+/// Sends one maintenance request and returns whether it succeeded.
+async fn maintain_once(client: &mut Client, kind: Kind) -> Result<bool> {
     Ok(match kind {
         Kind::Compact { checked } => {
             let (revision, physical) = {
@@ -155,7 +218,7 @@ async fn once(client: &mut Client, kind: Kind) -> Result<bool> {
     })
 }
 
-/// One that came to its end must have the hash it says.
+/// Downloads a snapshot and, if that completes, verifies its SHA-256.
 async fn snapshot(client: &mut Client) -> Result<bool> {
     let Ok(answer) = client.maintenance.snapshot(SnapshotRequest {}).await else {
         return Ok(false);
@@ -171,13 +234,17 @@ async fn snapshot(client: &mut Client) -> Result<bool> {
     }
     let (database, hash) = file
         .split_last_chunk::<32>()
-        .context("a snapshot has a hash")?;
-    let sound = sha2::Sha256::digest(database)[..] == hash[..];
-    ensure!(sound, "a snapshot of {} bytes has another hash", file.len());
+        .context("the snapshot is shorter than its hash")?;
+    let intact = sha2::Sha256::digest(database)[..] == hash[..];
+    ensure!(
+        intact,
+        "a snapshot of {} bytes has a wrong hash",
+        file.len()
+    );
     Ok(true)
 }
 
-/// What is known of a store, round after round.
+/// Tracks the expected state of a store across crashes.
 #[derive(Debug)]
 pub struct Witness {
     /// Everything up to this revision was checked.
@@ -212,10 +279,11 @@ impl Default for Witness {
 }
 
 impl Witness {
-    /// What all rounds came to, with what `counts` saw beside the writes.
-    pub fn told(&self, counts: &Counts) -> String {
+    /// Summarizes all rounds.
+    fn summary(&self, counts: &Counts) -> String {
         format!(
-            "{} writes sent, {} acknowledged, {} revisions, {} compactions, {} defragmentations, {} snapshots, {} hashes compared",
+            "{} writes sent, {} acknowledged, {} revisions, {} compactions, {} defragmentations, \
+             {} snapshots, {} hashes compared",
             self.sent,
             self.acknowledged,
             self.checked,
@@ -226,26 +294,26 @@ impl Witness {
         )
     }
 
-    /// Holds what the store says now against what it said before and what was sent since.
+    /// Checks the store against its state at the previous check and the attempts since then.
     pub async fn check(&mut self, client: &Client, attempts: &[Attempt]) -> Result<()> {
-        self.same_hash(client).await?;
+        self.check_hash(client).await?;
         let (changes, head) = history(client, self.checked).await?;
-        let complaints = judge(attempts, &changes, self.checked);
-        ensure!(complaints.is_empty(), "{complaints:#?}");
+        let violations = check_history(attempts, &changes, self.checked);
+        ensure!(violations.is_empty(), "{violations:#?}");
         self.sent += attempts.len();
         self.acknowledged += attempts
             .iter()
             .filter(|attempt| attempt.acknowledged.is_some())
             .count();
-        self.take(changes);
+        self.apply(changes);
         self.checked = head;
-        self.same_state(client).await?;
+        self.check_state(client).await?;
         self.hash = Some(hash(client, head).await?);
         Ok(())
     }
 
-    /// History is as it was, unless a compaction took part of it.
-    async fn same_hash(&mut self, client: &Client) -> Result<()> {
+    /// Checks that the previous HashKV is unchanged, unless the compact revision has moved.
+    async fn check_hash(&mut self, client: &Client) -> Result<()> {
         let Some(before) = self.hash else {
             return Ok(());
         };
@@ -257,7 +325,7 @@ impl Witness {
         Ok(())
     }
 
-    fn take(&mut self, changes: Vec<Change>) {
+    fn apply(&mut self, changes: Vec<Change>) {
         for change in changes {
             if change.value.starts_with('-') {
                 self.state.remove(&change.key);
@@ -268,7 +336,7 @@ impl Witness {
         }
     }
 
-    async fn same_state(&self, client: &Client) -> Result<()> {
+    async fn check_state(&self, client: &Client) -> Result<()> {
         let everything = RangeRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),
@@ -282,15 +350,15 @@ impl Witness {
             found.insert(key, (value, kv.mod_revision));
         }
         for key in self.state.keys().chain(found.keys()) {
-            let (ours, theirs) = (self.state.get(key), found.get(key));
-            if ours != theirs {
-                let short = |there: Option<&(String, i64)>| {
-                    there.map(|(value, revision)| {
+            let (expected, actual) = (self.state.get(key), found.get(key));
+            if expected != actual {
+                let short = |entry: Option<&(String, i64)>| {
+                    entry.map(|(value, revision)| {
                         (value.chars().take(40).collect::<String>(), *revision)
                     })
                 };
-                let (ours, theirs) = (short(ours), short(theirs));
-                bail!("{key} must be {ours:?} and is {theirs:?}");
+                let (expected, actual) = (short(expected), short(actual));
+                bail!("{key}: expected {expected:?}, got {actual:?}");
             }
         }
         Ok(())

@@ -1,7 +1,9 @@
-//! Public bug reports that need a server stopped in its tracks, a client that does not read, or many bytes; and what the flags of the
-//! log and the table of flags say, beside etcd's.
+//! Reproduces public bug reports that need a paused server, a stalled client or much data.
 //!
-//! The other reports are in `server/tests/wire`; docs/cases.md lists them all.
+//! It also checks the flags for log retention, and compares `--help` with etcd's. The other reports
+//! are in `cases_cluster.rs` and `server/tests/wire`.
+
+mod puts;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,51 +19,20 @@ use ballast_e2e::slow_reader::SlowReader;
 use ballast_e2e::store_server::{Client, Program, StoreServer};
 use ballast_e2e::up::say;
 use ballast_e2e::wait;
-use bytes::Bytes;
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
+use puts::{put, put_many};
 use rand::Rng as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::{Code, Streaming};
 
-fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..pb::PutRequest::default()
-    }
-}
-
 fn signal(server: &StoreServer, signal: Signal) -> Result<()> {
     let pid = i32::try_from(server.pid()?)?;
-    let pid = Pid::from_raw(pid).context("a process id is not zero")?;
+    let pid = Pid::from_raw(pid).context("invalid process id")?;
     Ok(kill_process(pid, signal)?)
 }
 
-/// Puts `count` keys, many at a time; `request` makes each.
-async fn put_many(
-    client: &Client,
-    count: usize,
-    request: impl Fn(usize) -> pb::PutRequest + Copy + Send + 'static,
-) -> Result<()> {
-    const WRITERS: usize = 64;
-    let mut writers = Vec::new();
-    for writer in 0..WRITERS {
-        let mut kv = client.kv.clone();
-        writers.push(tokio::spawn(async move {
-            for n in (writer..count).step_by(WRITERS) {
-                kv.put(request(n)).await?;
-            }
-            anyhow::Ok(())
-        }));
-    }
-    for writer in writers {
-        writer.await??;
-    }
-    Ok(())
-}
-
-/// 50,000 keys in transactions of 100.
+/// Writes 50,000 keys in transactions of 100.
 async fn fill(client: &Client) -> Result<()> {
     let mut writers = Vec::new();
     for writer in 0..10 {
@@ -90,7 +61,22 @@ async fn fill(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// etcd-io/etcd#14110: reads given up in the middle ended the process.
+/// Stops and continues a process at short random intervals until `over` is set.
+async fn pause_repeatedly(pid: Pid, done: Arc<AtomicBool>) -> Result<()> {
+    while !done.load(Ordering::Acquire) {
+        let (running, stopped) = {
+            let mut random = rand::rng();
+            (random.random_range(5..60), random.random_range(1..20))
+        };
+        tokio::time::sleep(Duration::from_millis(running)).await;
+        kill_process(pid, Signal::STOP)?;
+        tokio::time::sleep(Duration::from_millis(stopped)).await;
+        kill_process(pid, Signal::CONT)?;
+    }
+    Ok(())
+}
+
+/// etcd-io/etcd#14110: reads that were canceled midway crashed the process.
 async fn cancelled_reads() -> Result<()> {
     const READS: usize = 500;
     let mut server = StoreServer::start(&Program::under_test()?, &[]).await?;
@@ -105,24 +91,9 @@ async fn cancelled_reads() -> Result<()> {
         })),
     };
     let mut codes: BTreeMap<String, usize> = BTreeMap::new();
-    let pid = Pid::from_raw(i32::try_from(server.pid()?)?).context("a process id is not zero")?;
-    let over = Arc::new(AtomicBool::new(false));
-    let pausing = tokio::spawn({
-        let over = Arc::clone(&over);
-        async move {
-            while !over.load(Ordering::Acquire) {
-                let (running, stopped) = {
-                    let mut random = rand::rng();
-                    (random.random_range(5..60), random.random_range(1..20))
-                };
-                tokio::time::sleep(Duration::from_millis(running)).await;
-                kill_process(pid, Signal::STOP)?;
-                tokio::time::sleep(Duration::from_millis(stopped)).await;
-                kill_process(pid, Signal::CONT)?;
-            }
-            anyhow::Ok(())
-        }
-    });
+    let pid = Pid::from_raw(i32::try_from(server.pid()?)?).context("invalid process id")?;
+    let done = Arc::new(AtomicBool::new(false));
+    let pausing = tokio::spawn(pause_repeatedly(pid, Arc::clone(&done)));
     for round in 0..READS / 10 {
         let mut reading = Vec::new();
         for _ in 0..10 {
@@ -149,10 +120,10 @@ async fn cancelled_reads() -> Result<()> {
             *codes.entry(code).or_default() += 1;
         }
     }
-    over.store(true, Ordering::Release);
+    done.store(true, Ordering::Release);
     pausing.await??;
-    ensure!(server.alive()?, "the server ended:\n{}", server.log());
-    let begin = wait::now();
+    ensure!(server.alive()?, "the server exited:\n{}", server.log());
+    let started = wait::now();
     let counted = client
         .kv
         .clone()
@@ -165,8 +136,8 @@ async fn cancelled_reads() -> Result<()> {
         .await?
         .into_inner();
     ensure!(counted.count == 50_000, "{}", counted.count);
-    // What was given up is not worked off first.
-    let waited = begin.elapsed();
+    // The next read must not queue behind the canceled ones.
+    let waited = started.elapsed();
     ensure!(
         waited < Duration::from_secs(5),
         "the next read took {waited:?}"
@@ -176,24 +147,27 @@ async fn cancelled_reads() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p06_reads_given_up_end_nothing_but_themselves() {
+async fn p06_canceled_reads_neither_crash_nor_delay_the_server() {
     if let Err(error) = cancelled_reads().await {
         panic!("{error:#}");
     }
 }
 
-/// A stream of watchers, and what is told on it.
-struct Watching {
+/// An open watch stream.
+struct WatchStream {
     requests: tokio::sync::mpsc::UnboundedSender<pb::WatchRequest>,
-    told: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
+impl WatchStream {
     async fn open(client: &Client) -> Result<Self> {
         let (requests, sent) = tokio::sync::mpsc::unbounded_channel();
         let sent = tokio_stream::wrappers::UnboundedReceiverStream::new(sent);
-        let told = client.watch.clone().watch(sent).await?.into_inner();
-        Ok(Self { requests, told })
+        let responses = client.watch.clone().watch(sent).await?.into_inner();
+        Ok(Self {
+            requests,
+            responses,
+        })
     }
 
     fn create(&self, start_revision: i64) -> Result<()> {
@@ -209,8 +183,10 @@ impl Watching {
     }
 
     async fn next(&mut self) -> Result<pb::WatchResponse> {
-        let next = tokio::time::timeout(Duration::from_secs(30), self.told.message());
-        next.await.context("nothing was told")??.context("it ended")
+        let next = tokio::time::timeout(Duration::from_secs(30), self.responses.message());
+        next.await
+            .context("no watch response in time")??
+            .context("the stream ended")
     }
 }
 
@@ -219,37 +195,38 @@ fn resident_mib(server: &StoreServer) -> Result<u64> {
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
     let kib: u64 = line
         .and_then(|line| line.split_whitespace().nth(1))
-        .context("a process has a size")?
+        .context("no VmRSS in the process status")?
         .parse()?;
     Ok(kib / 1024)
 }
 
-/// etcd-io/etcd#17529: watchers of a client that did not read jumped over events.
+/// etcd-io/etcd#17529: the watchers of a client that stopped reading skipped events.
 async fn slow_reader() -> Result<()> {
     const WATCHERS: usize = 200;
     const REVISIONS: usize = 8_000;
     const VALUE_BYTES: usize = 4096;
-    /// The caches, what waits for the disk, and one stream's bound; a copy of the events a watcher would be 12 GiB.
+    /// Room for the caches, pending writes and one stream's buffer. A copy of the events for each
+    /// watcher would take 12 GiB.
     const GROWTH_MIB_MAX: u64 = 320;
     let flags = ["--value-cache-bytes=67108864"];
     let mut server = StoreServer::start(&Program::under_test()?, &flags).await?;
     let client = server.client()?;
-    let mut slow = Watching::open(&server.client()?).await?;
+    let mut slow = WatchStream::open(&server.client()?).await?;
     for _ in 0..WATCHERS {
         slow.create(0)?;
     }
     for _ in 0..WATCHERS {
         ensure!(slow.next().await?.created);
     }
-    // Somebody who does read is not held up.
-    let mut quick = Watching::open(&server.client()?).await?;
+    // A client that keeps reading must not be delayed.
+    let mut quick = WatchStream::open(&server.client()?).await?;
     quick.create(0)?;
     ensure!(quick.next().await?.created);
     let reading = tokio::spawn(async move {
         let mut seen = 1;
         while seen < 1 + REVISIONS as i64 {
             for event in quick.next().await?.events {
-                let revision = event.kv.context("an event has a record")?.mod_revision;
+                let revision = event.kv.context("the event has no key-value")?.mod_revision;
                 ensure!(revision == seen + 1, "{revision} after {seen}");
                 seen = revision;
             }
@@ -257,12 +234,12 @@ async fn slow_reader() -> Result<()> {
         anyhow::Ok(())
     });
     let before = resident_mib(&server)?;
-    let begin = wait::now();
-    put_many(&client, REVISIONS, |n| {
+    let started = wait::now();
+    put_many(std::slice::from_ref(&client), REVISIONS, |n| {
         put(format!("s/{:02}", n % 50), vec![b'x'; VALUE_BYTES])
     })
     .await?;
-    let wrote = begin.elapsed();
+    let wrote = started.elapsed();
     reading.await??;
     let grown = resident_mib(&server)?.saturating_sub(before);
     ensure!(grown <= GROWTH_MIB_MAX, "the server grew by {grown} MiB");
@@ -274,35 +251,36 @@ async fn slow_reader() -> Result<()> {
     };
     client.kv.clone().compact(compaction).await?;
 
-    let mut judge = SlowReader::new(WATCHERS, head);
-    while !judge.is_done() {
-        judge.told(slow.next().await?)?;
+    let mut reader = SlowReader::new(WATCHERS, head);
+    while !reader.is_done() {
+        reader.observe(slow.next().await?)?;
     }
-    let (canceled, events) = (judge.canceled, judge.events);
+    let (canceled, events) = (reader.canceled, reader.events);
     ensure!(canceled > 0, "the client was too quick for this test");
-    // Whoever was told begins again where there is history.
+    // A canceled watcher can resume at the compact revision.
     slow.create(compacted)?;
     let mut last = compacted - 1;
     while last < head {
         for event in slow.next().await?.events {
-            last = event.kv.context("an event has a record")?.mod_revision;
+            last = event.kv.context("the event has no key-value")?.mod_revision;
         }
     }
     say(&format!(
-        "p08: {REVISIONS} puts in {wrote:?}, grown by {grown} MiB; {canceled} of {WATCHERS} told of the compaction, after {events} events"
+        "p08: {REVISIONS} puts in {wrote:?}, grown by {grown} MiB; \
+         {canceled} of {WATCHERS} watchers canceled, after {events} events"
     ));
     ensure!(server.alive()?);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p08_a_slow_reader_is_never_skipped_and_holds_up_nobody() {
+async fn p08_a_slow_reader_misses_no_event_and_delays_no_other_client() {
     if let Err(error) = slow_reader().await {
         panic!("{error:#}");
     }
 }
 
-/// What a client of a lease saw: the answers to its keepalives in order, and whether its key is there at the end.
+/// The TTLs in keepalive responses before and after the pause, and the final state of the store.
 #[derive(Debug)]
 struct LeaseSeen {
     before: Vec<i64>,
@@ -311,23 +289,26 @@ struct LeaseSeen {
     revision: i64,
 }
 
-/// Keeps a lease of six seconds alive each second while the server stands still for `pause`.
-async fn paused(program: Program, pause: Duration) -> Result<LeaseSeen> {
-    const TTL: i64 = 6;
+/// Renews a lease every second while the server is stopped for `pause`.
+async fn paused(program: Program, ttl: i64, pause: Duration) -> Result<LeaseSeen> {
     let server = StoreServer::start(&program, &[]).await?;
     let mut client = server.client()?;
-    let grant = pb::LeaseGrantRequest { ttl: TTL, id: 15 };
+    let grant = pb::LeaseGrantRequest { ttl, id: 15 };
     client.lease.lease_grant(grant).await?;
     let leased = pb::PutRequest {
         lease: 15,
         ..put("st/1", "v")
     };
     client.kv.put(leased).await?;
-    let beats = futures::stream::unfold((), |()| async {
+    let keepalives = futures::stream::unfold((), |()| async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         Some((pb::LeaseKeepAliveRequest { id: 15 }, ()))
     });
-    let mut answers = client.lease.lease_keep_alive(beats).await?.into_inner();
+    let mut answers = client
+        .lease
+        .lease_keep_alive(keepalives)
+        .await?
+        .into_inner();
     let mut seen = LeaseSeen {
         before: Vec::new(),
         after: Vec::new(),
@@ -336,17 +317,17 @@ async fn paused(program: Program, pause: Duration) -> Result<LeaseSeen> {
     };
     for _ in 0..2 {
         seen.before
-            .push(answers.message().await?.context("an answer")?.ttl);
+            .push(answers.message().await?.context("no response")?.ttl);
     }
     signal(&server, Signal::STOP)?;
     tokio::time::sleep(pause).await;
     signal(&server, Signal::CONT)?;
-    // All that was sent meanwhile, and two more.
+    // Read the responses to all keepalives sent during the pause, and two more.
     let awaited = 2 + pause.as_secs();
     for _ in 0..awaited {
         let answer = tokio::time::timeout(Duration::from_secs(20), answers.message()).await;
         let answer = answer.context("no answer to a keepalive")??;
-        seen.after.push(answer.context("an answer")?.ttl);
+        seen.after.push(answer.context("no response")?.ttl);
     }
     let read = pb::RangeRequest {
         key: "st/1".into(),
@@ -354,30 +335,34 @@ async fn paused(program: Program, pause: Duration) -> Result<LeaseSeen> {
     };
     let answer = client.kv.range(read).await?.into_inner();
     seen.key = answer.count == 1;
-    seen.revision = answer.header.context("a header")?.revision;
+    seen.revision = answer.header.context("no header")?.revision;
     Ok(seen)
 }
 
-/// etcd-io/etcd#15247, what of it one member can show: a leader that stood still neither acknowledges a lease that ran out meanwhile
-/// nor takes the key of one that did not. With one member nobody else could have kept the lease, and its client was not answered
-/// for longer than it lives: it is gone, as on etcd.
+/// The single-member half of etcd-io/etcd#15247. After a pause, the leader neither renews a lease
+/// that expired meanwhile nor deletes the key of one that did not. No other member could have
+/// renewed the lease, so a pause longer than its TTL expires it, as on etcd.
 async fn paused_leader() -> Result<()> {
-    let start = |program: Result<Program>, secs| -> Result<_> {
+    let start = |program: Result<Program>, ttl, secs| -> Result<_> {
         let program = program?;
-        Ok(tokio::spawn(paused(program, Duration::from_secs(secs))))
+        Ok(tokio::spawn(paused(
+            program,
+            ttl,
+            Duration::from_secs(secs),
+        )))
     };
-    let short = start(Program::under_test(), 3)?;
-    let long = start(Program::under_test(), 10)?;
-    let etcds = start(Program::etcd(), 10)?;
-    let (short, long, etcds) = (short.await??, long.await??, etcds.await??);
+    let short = start(Program::under_test(), 20, 3)?;
+    let long = start(Program::under_test(), 6, 10)?;
+    let on_etcd = start(Program::etcd(), 6, 10)?;
+    let (short, long, on_etcd) = (short.await??, long.await??, on_etcd.await??);
     say(&format!(
-        "p15: {short:?}\np15: {long:?}\np15, etcd: {etcds:?}"
+        "p15: {short:?}\np15: {long:?}\np15, etcd: {on_etcd:?}"
     ));
     ensure!(
-        short.key && short.revision == 2 && short.after.iter().all(|ttl| *ttl == 6),
+        short.key && short.revision == 2 && short.after.iter().all(|ttl| *ttl == 20),
         "a pause shorter than the lease: {short:?}"
     );
-    for seen in [&long, &etcds] {
+    for seen in [&long, &on_etcd] {
         ensure!(
             !seen.key && seen.revision == 3 && seen.after.iter().all(|ttl| *ttl == 0),
             "a pause longer than the lease: {seen:?}"
@@ -387,7 +372,7 @@ async fn paused_leader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p15_a_leader_that_stood_still_acknowledges_no_lease_that_ran_out() {
+async fn p15_a_paused_leader_renews_no_expired_lease() {
     if let Err(error) = paused_leader().await {
         panic!("{error:#}");
     }
@@ -410,8 +395,8 @@ fn segments(server: &StoreServer) -> Result<Vec<(PathBuf, u64)>> {
     Ok(found)
 }
 
-/// `--max-wals`, `--snapshot-count`, `--snapshot-catchup-entries`.
-async fn log_life() -> Result<()> {
+/// Checks `--max-wals`, `--snapshot-count` and `--snapshot-catchup-entries`.
+async fn log_retention() -> Result<()> {
     const SEGMENT_BYTES: u64 = 64 << 20;
     const LARGE: i64 = 135;
     const SMALL: i64 = 60;
@@ -431,7 +416,7 @@ async fn log_life() -> Result<()> {
     let mut held = StoreServer::start(&program, &lagging).await?;
     for server in [&kept, &purged, &held] {
         let mut kv = server.client()?.kv;
-        // Two segments and a little, and then what it takes to let go of them.
+        // Fill a little more than two segments, then add enough entries to allow their purge.
         for n in 0..LARGE {
             kv.put(put(format!("w/{}", n % 5), vec![b'x'; 1_048_576]))
                 .await?;
@@ -450,16 +435,10 @@ async fn log_life() -> Result<()> {
     let count = |server: &StoreServer| anyhow::Ok(segments(server)?.len());
     ensure!(count(&kept)? == 3, "{:?}", segments(&kept)?);
     ensure!(count(&held)? == 3, "{:?}", segments(&held)?);
-    // The purge follows the writes a little later.
-    let begin = wait::now();
-    while count(&purged)? > 1 {
-        ensure!(
-            begin.elapsed() < Duration::from_secs(20),
-            "{:?}",
-            segments(&purged)?
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::wait_for_blocking("the log is purged", Duration::from_mins(1), || {
+        ensure!(count(&purged)? <= 1, "{:?}", segments(&purged)?);
+        Ok(Some(()))
+    })?;
     for server in [&mut kept, &mut purged, &mut held] {
         server.kill()?;
         server.restart().await?;
@@ -470,24 +449,24 @@ async fn log_life() -> Result<()> {
         };
         let answer = server.client()?.kv.range(read).await?.into_inner();
         ensure!(
-            answer.count == 5 && answer.header.context("a header")?.revision == 1 + LARGE + SMALL
+            answer.count == 5 && answer.header.context("no header")?.revision == 1 + LARGE + SMALL
         );
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_keeps_as_much_as_the_flags_say() {
-    if let Err(error) = log_life().await {
+async fn log_retention_follows_the_flags() {
+    if let Err(error) = log_retention().await {
         panic!("{error:#}");
     }
 }
 
 /// Flags and their defaults as `--help` shows them.
-fn told_flags(program: &Program) -> Result<BTreeMap<String, String>> {
+fn help_flags(program: &Program) -> Result<BTreeMap<String, String>> {
     let output = Command::new(&program.path).arg("--help").output()?;
     let text = String::from_utf8(output.stdout)?;
-    let mut told = BTreeMap::new();
+    let mut flags = BTreeMap::new();
     for line in text.lines() {
         let Some((name, rest)) = line
             .trim_start()
@@ -500,22 +479,22 @@ fn told_flags(program: &Program) -> Result<BTreeMap<String, String>> {
             .trim()
             .strip_prefix('\'')
             .and_then(|rest| rest.split_once('\''));
-        told.insert(
+        flags.insert(
             name.to_owned(),
             default
                 .map_or(rest.trim(), |(default, _)| default)
                 .to_owned(),
         );
     }
-    Ok(told)
+    Ok(flags)
 }
 
-/// Every flag that etcd tells of is here with its default.
+/// Checks that every flag in etcd's `--help` exists, with the same default.
 fn compare_flags() -> Result<()> {
-    /// Told, but no flags any more.
-    const NONE: [&str; 2] = ["discovery", "discovery-proxy"];
-    /// Said in other words.
-    const OTHER_WORDS: [&str; 6] = [
+    /// etcd's help lists these, but they are not flags.
+    const NOT_FLAGS: [&str; 2] = ["discovery", "discovery-proxy"];
+    /// The two help texts describe these defaults differently.
+    const REWORDED: [&str; 6] = [
         "data-dir",
         "max-concurrent-streams",
         "backend-batch-interval",
@@ -523,30 +502,34 @@ fn compare_flags() -> Result<()> {
         "watch-progress-notify-interval",
         "v2-deprecation",
     ];
-    let (etcds, ours) = (
-        told_flags(&Program::etcd()?)?,
-        told_flags(&Program::under_test()?)?,
+    let (on_etcd, ours) = (
+        help_flags(&Program::etcd()?)?,
+        help_flags(&Program::under_test()?)?,
     );
     let mut differences = Vec::new();
-    for (name, default) in &etcds {
-        if NONE.contains(&name.as_str()) {
+    for (name, default) in &on_etcd {
+        if NOT_FLAGS.contains(&name.as_str()) {
             continue;
         }
         match ours.get(name) {
             None => differences.push(format!("--{name} is not known")),
-            // Some are told without a default.
+            // etcd lists some flags without a default.
             Some(own) if own == default || default.is_empty() => {}
-            Some(_) if OTHER_WORDS.contains(&name.as_str()) => {}
+            Some(_) if REWORDED.contains(&name.as_str()) => {}
             Some(own) => differences.push(format!("--{name} is {own:?} and not {default:?}")),
         }
     }
-    ensure!(etcds.len() > 100, "etcd told {} flags only", etcds.len());
+    ensure!(
+        on_etcd.len() > 100,
+        "etcd's help lists only {} flags",
+        on_etcd.len()
+    );
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     Ok(())
 }
 
 #[test]
-fn the_table_of_flags_is_etcds() {
+fn every_etcd_flag_exists_with_the_same_default() {
     if let Err(error) = compare_flags() {
         panic!("{error:#}");
     }

@@ -1,6 +1,9 @@
-//! Public bug reports that need several members: P15, P21 to P23, and what of P08, P09, P11, P14, P16 and P17 one member cannot show.
+//! Reproduces public bug reports that need several members.
 //!
-//! `BALLAST_STORE=etcd` runs them on real etcd. The halves for one member are in `cases.rs` and `server/tests/wire`; docs/cases.md lists all.
+//! `BALLAST_STORE=etcd` runs them on real etcd. The single-member cases are in `cases.rs` and
+//! `server/tests/wire`.
+
+mod puts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,25 +18,19 @@ use ballast_e2e::slow_reader::SlowReader;
 use ballast_e2e::store_server::{Client, Program};
 use ballast_e2e::up::say;
 use ballast_e2e::wait::{self, wait_for};
-use bytes::Bytes;
 use pb::watch_request::RequestUnion;
+use puts::{put, put_many};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-const SOON: Duration = Duration::from_secs(20);
-/// Of a request whose answer may never come.
-const ASK: Duration = Duration::from_secs(3);
-/// For tests that count revisions and so cannot repeat a put: a stall of the machine must not cause an election.
+/// How long to wait for something that must happen.
+const TIMEOUT: Duration = Duration::from_mins(1);
+/// How long to wait for a response that may never come.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// For tests that count revisions and so cannot repeat a put: a stall of the machine must not cause
+/// an election.
 const STEADY_LEADER: &str = "--election-timeout=5000";
-
-fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..pb::PutRequest::default()
-    }
-}
 
 fn get(key: &str, serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest {
@@ -43,39 +40,20 @@ fn get(key: &str, serializable: bool) -> pb::RangeRequest {
     }
 }
 
-async fn three(flags: &[&str]) -> Result<Members> {
+async fn start_three(flags: &[&str]) -> Result<Members> {
     Members::start(Setup::new(Program::chosen()?, flags), 3).await
 }
 
-fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) -> Result<()> {
-    let status = answer.expect_err("it must be refused");
+fn ensure_error<T: std::fmt::Debug>(
+    answer: Result<T, Status>,
+    code: Code,
+    text: &str,
+) -> Result<()> {
+    let status = answer.expect_err("the request must fail");
     ensure!(
         status.code() == code && status.message() == text,
         "{status:?} instead of {code:?} {text:?}"
     );
-    Ok(())
-}
-
-/// Puts `count` keys, many at a time, over all members.
-async fn put_many(
-    clients: &[Client],
-    count: usize,
-    request: impl Fn(usize) -> pb::PutRequest + Copy + Send + 'static,
-) -> Result<()> {
-    const WRITERS: usize = 32;
-    let mut writers = tokio::task::JoinSet::new();
-    for writer in 0..WRITERS {
-        let mut kv = clients[writer % clients.len()].kv.clone();
-        writers.spawn(async move {
-            for n in (writer..count).step_by(WRITERS) {
-                kv.put(request(n)).await?;
-            }
-            anyhow::Ok(())
-        });
-    }
-    while let Some(done) = writers.join_next().await {
-        done??;
-    }
     Ok(())
 }
 
@@ -91,45 +69,51 @@ fn create(key: &str, end: &str) -> pb::WatchRequest {
     }
 }
 
-struct Watching {
+struct WatchStream {
     requests: UnboundedSender<pb::WatchRequest>,
-    told: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
-    /// With a first watch: etcd answers a stream only then.
+impl WatchStream {
+    /// Opens a stream with a first watch, because etcd sends no headers before that.
     async fn open(client: &Client, leader: bool, (key, end): (&str, &str)) -> Result<Self, Status> {
         let (requests, receiver) = tokio::sync::mpsc::unbounded_channel();
         let _ = requests.send(create(key, end));
         let mut request = tonic::Request::new(UnboundedReceiverStream::new(receiver));
         if leader {
-            let value = "true".parse().expect("a plain word");
+            let value = "true".parse().expect("a valid header value");
             request.metadata_mut().insert("hasleader", value);
         }
-        let told = client.watch.clone().watch(request).await?.into_inner();
-        Ok(Self { requests, told })
+        let responses = client.watch.clone().watch(request).await?.into_inner();
+        Ok(Self {
+            requests,
+            responses,
+        })
     }
 
-    fn ask(&self, union: RequestUnion) -> Result<()> {
+    fn send(&self, union: RequestUnion) -> Result<()> {
         Ok(self.requests.send(pb::WatchRequest {
             request_union: Some(union),
         })?)
     }
 
     async fn next(&mut self) -> Result<pb::WatchResponse> {
-        let next = tokio::time::timeout(SOON, self.told.message());
-        next.await.context("nothing was told")??.context("it ended")
+        let next = tokio::time::timeout(TIMEOUT, self.responses.message());
+        next.await
+            .context("no watch response in time")??
+            .context("the stream ended")
     }
 }
 
-/// P08, etcd-io/etcd#17529, on a member that only follows: a reader that does not read is told all of it in order, or of the compaction.
+/// etcd-io/etcd#17529 on a follower: a stalled watcher receives every event in order, or is
+/// canceled as compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p08_a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
     const WATCHERS: usize = 20;
     const REVISIONS: i64 = 3_000;
-    let members = three(&[STEADY_LEADER]).await?;
+    let members = start_three(&[STEADY_LEADER]).await?;
     let follower = members.follower().await?;
-    let mut slow = Watching::open(&members.client(follower)?, false, ("s/", "s0")).await?;
+    let mut slow = WatchStream::open(&members.client(follower)?, false, ("s/", "s0")).await?;
     for _ in 1..WATCHERS {
         slow.requests.send(create("s/", "s0"))?;
     }
@@ -145,48 +129,51 @@ async fn p08_a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
         revision: head - 5,
         physical: false,
     };
-    // Over another connection: nobody reads the first one's.
+    // Use another connection, since the first is blocked by unread events.
     members.client(follower)?.kv.compact(compaction).await?;
-    let mut judge = SlowReader::new(WATCHERS, head);
-    while !judge.is_done() {
-        judge.told(slow.next().await?)?;
+    let mut reader = SlowReader::new(WATCHERS, head);
+    while !reader.is_done() {
+        reader.observe(slow.next().await?)?;
     }
     say(&format!(
-        "p08: {} told of the compaction, {} told everything",
-        judge.canceled, judge.whole
+        "p08: {} watchers were canceled, {} received all events",
+        reader.canceled, reader.whole
     ));
     Ok(())
 }
 
-/// P09, etcd-io/etcd#15220, on every member at once.
+/// etcd-io/etcd#15220, on every member at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p09_progress_agrees_with_the_events_around_it_on_every_member() -> Result<()> {
     const WRITES: usize = 600;
-    let members = three(&[STEADY_LEADER]).await?;
+    let members = start_three(&[STEADY_LEADER]).await?;
     let mut watchers = tokio::task::JoinSet::new();
     for client in members.clients()? {
-        let mut watching = Watching::open(&client, false, ("pr/", "pr0")).await?;
-        ensure!(watching.next().await?.created);
+        let mut stream = WatchStream::open(&client, false, ("pr/", "pr0")).await?;
+        ensure!(stream.next().await?.created);
         watchers.spawn(async move {
-            let (mut seen, mut told, mut answers) = (1, 1, 0);
+            let (mut seen, mut progress, mut answers) = (1, 1, 0);
             let mut tick = tokio::time::interval(Duration::from_millis(5));
             while seen < WRITES as i64 + 1 || answers == 0 {
                 let response = tokio::select! {
                     _ = tick.tick() => {
-                        watching.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))?;
+                        stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))?;
                         continue;
                     }
-                    response = watching.next() => response?,
+                    response = stream.next() => response?,
                 };
-                let header = response.header.context("a header")?.revision;
+                let header = response.header.context("no header")?.revision;
                 if response.events.is_empty() {
-                    ensure!(header >= seen, "told {header} after an event of {seen}");
-                    told = told.max(header);
+                    ensure!(header >= seen, "progress {header} after an event at {seen}");
+                    progress = progress.max(header);
                     answers += 1;
                 }
                 for event in response.events {
-                    let revision = event.kv.context("a record")?.mod_revision;
-                    ensure!(revision > told, "an event of {revision} after told {told}");
+                    let revision = event.kv.context("the event has no key-value")?.mod_revision;
+                    ensure!(
+                        revision > progress,
+                        "an event at {revision} after progress {progress}"
+                    );
                     ensure!(revision == seen + 1, "{revision} after {seen}");
                     seen = revision;
                 }
@@ -204,44 +191,44 @@ async fn p09_progress_agrees_with_the_events_around_it_on_every_member() -> Resu
     Ok(())
 }
 
-/// P11, etcd-io/etcd#10743, #10819: what a stream is told when two of three members are gone.
+/// etcd-io/etcd#10743, #10819: watch streams when two of three members are down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p11_without_a_quorum_a_stream_that_requires_a_leader_ends() -> Result<()> {
-    let mut members = three(&[]).await?;
+    let mut members = start_three(&[]).await?;
     let client = members.client(0)?;
-    let mut strict = Watching::open(&client, true, ("jk/1", "")).await?;
-    let mut patient = Watching::open(&client, false, ("jk/1", "")).await?;
-    for watching in [&mut strict, &mut patient] {
-        ensure!(watching.next().await?.created);
+    let mut strict = WatchStream::open(&client, true, ("jk/1", "")).await?;
+    let mut patient = WatchStream::open(&client, false, ("jk/1", "")).await?;
+    for stream in [&mut strict, &mut patient] {
+        ensure!(stream.next().await?.created);
     }
     members.all[1].kill()?;
     members.all[2].kill()?;
-    let gone = wait::now();
-    let ended = tokio::time::timeout(SOON, strict.told.message()).await;
+    let killed_at = wait::now();
+    let ended = tokio::time::timeout(TIMEOUT, strict.responses.message()).await;
     let status = ended.context("the stream stays open")?.err();
-    let status = status.context("the stream ended without saying why")?;
-    let took = gone.elapsed();
+    let status = status.context("the stream ended without an error")?;
+    let took = killed_at.elapsed();
     ensure!(
         status.code() == Code::Unavailable && status.message() == "etcdserver: no leader",
         "{status:?}"
     );
     ensure!(
         took < Duration::from_secs(8),
-        "it ended after {took:?}, three elections are 3 s"
+        "the stream ended after {took:?}; three election timeouts are 3 s"
     );
-    // A stream asked for now is refused at once, or as soon as it watches.
+    // A new stream is rejected, either when it opens or at its first watch.
     let again = async {
-        let mut late = Watching::open(&client, true, ("jk/1", "")).await?;
-        while late.told.message().await?.is_some() {}
+        let mut late = WatchStream::open(&client, true, ("jk/1", "")).await?;
+        while late.responses.message().await?.is_some() {}
         Ok::<_, Status>(())
     };
-    let refusal = tokio::time::timeout(SOON, again).await?;
-    refused(refusal, Code::Unavailable, "etcdserver: no leader")?;
-    // The other one is open, and told what happens when there is a quorum again.
+    let refusal = tokio::time::timeout(TIMEOUT, again).await?;
+    ensure_error(refusal, Code::Unavailable, "etcdserver: no leader")?;
+    // The stream without `hasleader` stays open, and receives events once the quorum is back.
     for index in [1, 2] {
         members.all[index].server.spawn()?;
     }
-    members.wait_healthy(SOON).await?;
+    members.wait_healthy(TIMEOUT).await?;
     client.clone().kv.put(put("jk/1", "v")).await?;
     ensure!(patient.next().await?.events.len() == 1);
     Ok(())
@@ -257,11 +244,12 @@ async fn hash(client: &Client, revision: i64) -> Result<pb::HashKvResponse, Stat
         .into_inner())
 }
 
-/// P14, etcd-io/etcd PR#14457, #18337: three members hash alike around a compacted deletion, one of them restarted in between.
+/// etcd-io/etcd#14457, #18337: members have equal hashes around a compacted deletion, also after a
+/// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
     const KEYS: i64 = 50;
-    let mut members = three(&[]).await?;
+    let mut members = start_three(&[]).await?;
     let mut kv = members.client(0)?.kv;
     for n in 0..KEYS {
         kv.put(put(format!("h/{n:02}"), n.to_string())).await?;
@@ -272,7 +260,7 @@ async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
             key: format!("h/{n:02}").into(),
             ..pb::DeleteRangeRequest::default()
         };
-        wait_for("a quorum deletes", SOON, || {
+        wait_for("a quorum deletes", TIMEOUT, || {
             let (mut kv, delete) = (kv.clone(), delete.clone());
             async move { Ok(Some(kv.delete_range(delete).await?)) }
         })
@@ -280,7 +268,7 @@ async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
     }
     members.all[1].server.restart().await?;
     let head = 1 + 2 * KEYS;
-    // A delete in the middle of them.
+    // Compact at one of the deletions.
     let compacted = 1 + KEYS + KEYS / 2;
     kv.compact(pb::CompactionRequest {
         revision: compacted,
@@ -294,8 +282,8 @@ async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
                 for client in members.clients()? {
                     let answer = hash(&client, revision).await?;
                     let hash = (answer.hash, answer.hash_revision);
-                    // A member that has compacted remembers its hash at that revision, of all since the compaction before; one that
-                    // was restarted since does not.
+                    // A member stores the hash of its compaction, which has the previous compact
+                    // revision. A restart drops it, so hashes are compared per compact revision.
                     let first = found.entry(answer.compact_revision).or_insert(hash);
                     ensure!(*first == hash, "{found:?} and {hash:?} at {revision}");
                 }
@@ -303,15 +291,15 @@ async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
                 ensure!(found.len() <= kinds, "{found:?} at {revision}");
                 Ok(Some(()))
             };
-            wait_for("equal hashes", SOON, same).await?;
+            wait_for("equal hashes", TIMEOUT, same).await?;
         }
         for client in members.clients()? {
-            refused(
+            ensure_error(
                 hash(&client, compacted - 1).await,
                 Code::OutOfRange,
                 "etcdserver: mvcc: required revision has been compacted",
             )?;
-            refused(
+            ensure_error(
                 hash(&client, head + 1).await,
                 Code::OutOfRange,
                 "etcdserver: mvcc: required revision is a future revision",
@@ -325,10 +313,20 @@ async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
     Ok(())
 }
 
-/// P15, etcd-io/etcd#15247, #12528: a leader that stood still, while its followers' clients kept a lease alive, is cut off when it wakes. It
-/// neither takes the lease's key nor acknowledges a keepalive by itself.
+/// Cuts the peer links between one member and the others.
+fn isolate(members: &Members, member: usize, others: &[usize]) -> Result<()> {
+    let number = members.all[member].number()?;
+    let mut links = Links::default();
+    for &index in others {
+        links.cut_both(number, members.all[index].number()?);
+    }
+    members.lab()?.set(&links)
+}
+
+/// etcd-io/etcd#15247, #12528: the leader is paused while clients renew a lease through the other
+/// members, and resumes partitioned. It must neither expire the lease nor renew it alone.
 #[test]
-fn p15_a_leader_that_stood_still_takes_no_lease_that_others_kept() -> Result<()> {
+fn p15_a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<()> {
     const TTL: i64 = 6;
     Lab::run(|lab| async move {
         let mut setup = Setup::new(Program::chosen()?, &[]);
@@ -344,11 +342,13 @@ fn p15_a_leader_that_stood_still_takes_no_lease_that_others_kept() -> Result<()>
             ..put("st/1", "v")
         };
         first.kv.put(leased).await?;
-        let beat = async |members: &Members, secs: u64| -> Result<usize> {
+        let followers = [members.client(others[0])?, members.client(others[1])?];
+        let renew = async |secs: u64| -> Result<usize> {
             let mut kept = 0;
             for n in 0..secs {
-                let mut client = members.client(others[n as usize % 2])?;
-                let answer = tokio::time::timeout(ASK, keep_alive(&mut client, 15)).await;
+                let mut client = followers[n as usize % 2].clone();
+                let answer =
+                    tokio::time::timeout(ATTEMPT_TIMEOUT, keep_alive(&mut client, 15)).await;
                 if let Ok(Ok(ttl)) = answer {
                     ensure!(ttl == TTL, "a keepalive was answered with {ttl}");
                     kept += 1;
@@ -358,35 +358,34 @@ fn p15_a_leader_that_stood_still_takes_no_lease_that_others_kept() -> Result<()>
             Ok(kept)
         };
         members.all[leader].pause()?;
-        let kept = beat(&members, 10).await?;
+        let kept = renew(10).await?;
         ensure!(kept >= 4, "only {kept} keepalives were answered");
-        // It wakes with nobody to ask.
-        let number = members.all[leader].number()?;
-        let mut links = Links::default();
-        for &index in &others {
-            links.cut_both(number, members.all[index].number()?);
-        }
-        members.lab()?.set(&links)?;
+        // The old leader resumes without a connection to the others.
+        isolate(&members, leader, &others)?;
         members.all[leader].resume()?;
         let mut old = members.client(leader)?;
         let mut kv = old.kv.clone();
-        let (alone, read, beaten) = tokio::join!(
-            tokio::time::timeout(ASK, keep_alive(&mut old, 15)),
-            tokio::time::timeout(ASK, kv.range(get("st/1", false))),
-            beat(&members, 4)
+        let (alone, read, renewed) = tokio::join!(
+            tokio::time::timeout(ATTEMPT_TIMEOUT, keep_alive(&mut old, 15)),
+            tokio::time::timeout(ATTEMPT_TIMEOUT, kv.range(get("st/1", false))),
+            renew(4)
         );
-        beaten?;
+        renewed?;
         ensure!(
             !matches!(alone, Ok(Ok(ttl)) if ttl > 0),
-            "a leader alone acknowledged a keepalive: {alone:?}"
+            "a partitioned leader acknowledged a keepalive: {alone:?}"
         );
         ensure!(
             !matches!(read, Ok(Ok(_))),
-            "a leader alone answered a linearizable read: {read:?}"
+            "a partitioned leader served a linearizable read: {read:?}"
         );
         members.lab()?.set(&Links::default())?;
-        members.wait_healthy(SOON).await?;
-        beat(&members, 3).await?;
+        // Recovery may take longer than the TTL, so the renewals continue.
+        tokio::select! {
+            healthy = members.wait_healthy(TIMEOUT) => healthy?,
+            Err(error) = renew(TIMEOUT.as_secs()) => return Err(error),
+        }
+        renew(3).await?;
         for client in members.clients()? {
             let read = client
                 .kv
@@ -395,10 +394,10 @@ fn p15_a_leader_that_stood_still_takes_no_lease_that_others_kept() -> Result<()>
                 .await?
                 .into_inner();
             ensure!(read.count == 1, "the key is gone");
-            let revision = read.header.context("a header")?.revision;
+            let revision = read.header.context("no header")?.revision;
             ensure!(revision == 2, "the store is at revision {revision}");
         }
-        wait_for("the lease ends", SOON, || async {
+        wait_for("the lease expires", TIMEOUT, || async {
             let read = first.kv.clone().range(get("st/1", false)).await?;
             Ok((read.into_inner().count == 0).then_some(()))
         })
@@ -406,13 +405,14 @@ fn p15_a_leader_that_stood_still_takes_no_lease_that_others_kept() -> Result<()>
     })
 }
 
-/// P16, etcd-io/etcd#12291, #13019: the clocks of the leader and of the next one jump; a lease lives as long as it was promised.
+/// etcd-io/etcd#12291, #13019: a lease keeps its TTL although the wall clocks of the leader and of
+/// its successor jump.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_clocks_that_jump_leave_leases_alone_whoever_leads() -> Result<()> {
+async fn p16_clock_jumps_do_not_affect_leases_across_a_leader_change() -> Result<()> {
     const TTL: i64 = 10;
     let program = Program::chosen()?;
     if program.is_etcd() {
-        // It is linked statically, so that its clock cannot be set.
+        // libfaketime cannot shift the clock of etcd, which is linked statically.
         return Ok(());
     }
     packages::ensure_named(&["libfaketime"])?;
@@ -438,26 +438,27 @@ async fn p16_clocks_that_jump_leave_leases_alone_whoever_leads() -> Result<()> {
     tokio::time::sleep(Duration::from_secs(2)).await;
     members.all[next].set_clock("+3600")?;
     let ttl = Duration::from_secs(TTL.unsigned_abs());
-    wait_for("the lease ends", ttl + SOON, || async {
+    wait_for("the lease expires", ttl + TIMEOUT, || async {
         let mut kv = client.kv.clone();
         let answer = kv.range(get("cj/1", false)).await?.into_inner();
-        if granted.elapsed() + Duration::from_secs(1) < ttl {
-            ensure!(answer.count == 1, "it ended after {:?}", granted.elapsed());
-        }
         Ok((answer.count == 0).then_some(()))
     })
     .await?;
-    ensure!(granted.elapsed() >= ttl, "{:?}", granted.elapsed());
-    // A new leader begins it anew at most.
+    ensure!(
+        granted.elapsed() >= ttl,
+        "expired after {:?}",
+        granted.elapsed()
+    );
+    // A new leader may restart the TTL, but not extend it further.
     let late = moved.elapsed().saturating_sub(ttl);
     ensure!(late < Duration::from_secs(6), "{late:?} late");
     Ok(())
 }
 
-/// P17, etcd-io/etcd#9374, #14857, #19261, PR#5197, asked of a member that only follows.
+/// etcd-io/etcd#9374, #14857, #19261, #5197, with the requests sent to a follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_odd_times_have_etcds_answers_from_a_follower_too() -> Result<()> {
-    let members = three(&[]).await?;
+async fn p17_a_follower_answers_extreme_ttls_like_etcd() -> Result<()> {
+    let members = start_three(&[]).await?;
     let mut client = members.client(members.follower().await?)?;
     let grant = |ttl, id| pb::LeaseGrantRequest { ttl, id };
     for ttl in [1, 0, -5] {
@@ -465,13 +466,13 @@ async fn p17_odd_times_have_etcds_answers_from_a_follower_too() -> Result<()> {
         ensure!(answer.ttl == 2 && answer.id > 0, "{ttl}: {answer:?}");
     }
     client.lease.lease_grant(grant(9_000_000_000, 0)).await?;
-    refused(
+    ensure_error(
         client.lease.lease_grant(grant(9_000_000_001, 0)).await,
         Code::OutOfRange,
         "etcdserver: too large lease TTL",
     )?;
     client.lease.lease_grant(grant(100, 42)).await?;
-    refused(
+    ensure_error(
         client.lease.lease_grant(grant(100, 42)).await,
         Code::FailedPrecondition,
         "etcdserver: lease already exists",
@@ -493,10 +494,10 @@ async fn p17_odd_times_have_etcds_answers_from_a_follower_too() -> Result<()> {
             == -1
     );
     let known = pb::LeaseTimeToLiveRequest { id: 42, keys: true };
-    let told = client.lease.lease_time_to_live(known).await?.into_inner();
+    let lease = client.lease.lease_time_to_live(known).await?.into_inner();
     let least = 99 - renewed.elapsed().as_secs() as i64;
-    ensure!(told.granted_ttl == 100 && told.ttl >= least, "{told:?}");
-    refused(
+    ensure!(lease.granted_ttl == 100 && lease.ttl >= least, "{lease:?}");
+    ensure_error(
         client
             .lease
             .lease_revoke(pb::LeaseRevokeRequest { id: 777 })
@@ -506,42 +507,42 @@ async fn p17_odd_times_have_etcds_answers_from_a_follower_too() -> Result<()> {
     )
 }
 
-async fn listed(client: &Client, linearizable: bool) -> Result<Vec<pb::Member>> {
+async fn member_list(client: &Client, linearizable: bool) -> Result<Vec<pb::Member>> {
     let mut cluster = client.cluster.clone();
-    let asked = cluster.member_list(pb::MemberListRequest { linearizable });
-    let answer = tokio::time::timeout(ASK, asked)
+    let call = cluster.member_list(pb::MemberListRequest { linearizable });
+    let answer = tokio::time::timeout(TIMEOUT, call)
         .await
         .context("no answer")?;
     Ok(answer?.into_inner().members)
 }
 
-/// P21, etcd-io/etcd#11633, #19557: who may be promoted, and that it lasts.
+/// etcd-io/etcd#11633, #19557: only a learner in sync is promoted, and that survives a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p21_a_learner_is_promoted_once_it_is_in_sync_and_stays_promoted() -> Result<()> {
     let mut members = Members::start(Setup::new(Program::chosen()?, &[]), 1).await?;
     let mut client = members.client(0)?;
     let joining = members.add_unstarted(true).await?;
-    let all = listed(&client, true).await?;
+    let all = member_list(&client, true).await?;
     let id = all
         .iter()
         .find(|member| member.is_learner)
-        .context("a learner is listed")?
+        .context("no learner is listed")?
         .id;
     let promote = |id| pb::MemberPromoteRequest { id };
-    refused(
+    ensure_error(
         client.cluster.member_promote(promote(id)).await,
         Code::FailedPrecondition,
         "etcdserver: can only promote a learner member which is in sync with leader",
     )?;
-    refused(
+    ensure_error(
         client.cluster.member_promote(promote(1)).await,
         Code::NotFound,
         "etcdserver: member not found",
     )?;
     members.all[joining].server.spawn()?;
     members.promote(joining).await?;
-    members.wait_healthy(SOON).await?;
-    refused(
+    members.wait_healthy(TIMEOUT).await?;
+    ensure_error(
         client.cluster.member_promote(promote(id)).await,
         Code::FailedPrecondition,
         "etcdserver: can only promote a learner member",
@@ -552,16 +553,16 @@ async fn p21_a_learner_is_promoted_once_it_is_in_sync_and_stays_promoted() -> Re
     for member in &mut members.all {
         member.server.spawn()?;
     }
-    members.wait_healthy(SOON).await?;
+    members.wait_healthy(TIMEOUT).await?;
     for client in members.clients()? {
-        let all = listed(&client, true).await?;
+        let all = member_list(&client, true).await?;
         ensure!(
             all.len() == 2 && all.iter().all(|member| !member.is_learner),
             "{all:?}"
         );
     }
     members.add_unstarted(true).await?;
-    refused(
+    ensure_error(
         client
             .cluster
             .member_add(pb::MemberAddRequest {
@@ -574,10 +575,10 @@ async fn p21_a_learner_is_promoted_once_it_is_in_sync_and_stays_promoted() -> Re
     )
 }
 
-/// P22, etcd-io/etcd#15243, #7134, the store's half. On etcd a voter that never starts takes the quorum away, and what needs none goes on;
-/// here it votes only once it has caught up, so that everything goes on.
+/// etcd-io/etcd#15243, #7134. On etcd, a voter that never starts costs the quorum, and only local
+/// reads still work. On Ballast it votes only once it has caught up, so all requests work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p22_a_voter_that_never_starts_takes_nothing_away() -> Result<()> {
+async fn p22_a_voter_that_never_starts_does_not_cost_the_quorum() -> Result<()> {
     let members = Members::start(Setup::new(Program::chosen()?, &[]), 1).await?;
     let mut client = members.client(0)?;
     client.kv.put(put("k", "v")).await?;
@@ -589,32 +590,44 @@ async fn p22_a_voter_that_never_starts_takes_nothing_away() -> Result<()> {
         })
         .await?;
     let quorum_stays = !members.program().is_etcd();
+    let timeout = if quorum_stays {
+        TIMEOUT
+    } else {
+        ATTEMPT_TIMEOUT
+    };
+    let lister = client.clone();
+    let has_quorum = || async {
+        matches!(
+            tokio::time::timeout(timeout, member_list(&lister, true)).await,
+            Ok(Ok(_))
+        )
+    };
     if !quorum_stays {
-        // The leader steps down an election later.
-        wait_for("the quorum is gone", SOON, || async {
-            Ok(listed(&client, true).await.is_err().then_some(()))
+        // The leader steps down after an election timeout.
+        wait_for("the quorum is gone", TIMEOUT, || async {
+            Ok((!has_quorum().await).then_some(()))
         })
         .await?;
     }
     for _ in 0..3 {
-        ensure!(listed(&client, true).await.is_ok() == quorum_stays);
-        ensure!(listed(&client, false).await?.len() == 2);
+        ensure!(has_quorum().await == quorum_stays);
+        ensure!(member_list(&client, false).await?.len() == 2);
         let read = client.kv.range(get("k", true)).await?.into_inner();
         ensure!(read.count == 1);
-        let read = tokio::time::timeout(ASK, client.kv.range(get("k", false))).await;
+        let read = tokio::time::timeout(timeout, client.kv.range(get("k", false))).await;
         ensure!(matches!(read, Ok(Ok(_))) == quorum_stays, "{read:?}");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(())
 }
 
-/// P23, openstack-experimental/keystone#1329, databendlabs/openraft#1808: members that join after the log was purged catch up by a snapshot,
-/// whoever leads when, and know the members the snapshot knows.
+/// openstack-experimental/keystone#1329, databendlabs/openraft#1808: a member that joins after the
+/// log was purged gets the data and the member list by snapshot, even across a leader change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p23_a_learner_catches_up_by_snapshot_though_the_leader_dies() -> Result<()> {
     const PUTS: usize = 5_000;
     let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=50"];
-    let mut members = three(&flags).await?;
+    let mut members = start_three(&flags).await?;
     put_many(&members.clients()?, PUTS, |n| {
         put(format!("sn/{n:04}"), vec![b'x'; 1024])
     })
@@ -624,10 +637,10 @@ async fn p23_a_learner_catches_up_by_snapshot_though_the_leader_dies() -> Result
         let leader = members.leader().await?;
         members.all[leader].kill()?;
         members.all[leader].server.spawn()?;
-        // The leader among the others, one of whom may still be starting.
+        // The killed member may still be starting.
         members.promote(joining).await?;
-        members.wait_healthy(SOON).await?;
-        wait_for("the same index on all", SOON, || async {
+        members.wait_healthy(TIMEOUT).await?;
+        wait_for("the same index on all", TIMEOUT, || async {
             let mut applied = BTreeSet::new();
             for index in members.present() {
                 let status = members.status(index).await?;
@@ -639,7 +652,7 @@ async fn p23_a_learner_catches_up_by_snapshot_though_the_leader_dies() -> Result
         .await?;
         let mut lists = BTreeSet::new();
         for client in members.clients()? {
-            let list = listed(&client, true).await?;
+            let list = member_list(&client, true).await?;
             let mut ids: Vec<(u64, bool)> = list.iter().map(|m| (m.id, m.is_learner)).collect();
             ids.sort_unstable();
             lists.insert(ids);

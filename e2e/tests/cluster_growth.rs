@@ -1,5 +1,7 @@
-//! 1 -> 3 -> 5 -> 3 members through learners, under 500 writes a second: at most one gap in the writes per step, each short, and no watch
-//! misses an event or is told one twice.
+//! Grows a cluster from 1 to 5 members and shrinks it to 3, under 500 writes a second.
+//!
+//! Each step may cause at most one short gap in the writes. No watcher may miss an event or receive
+//! one twice.
 //!
 //! `BALLAST_STORE=etcd` runs it on real etcd.
 
@@ -18,22 +20,24 @@ use pb::watch_request::RequestUnion;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
-const PERIOD: Duration = Duration::from_millis(2);
-const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
+const PUT_INTERVAL: Duration = Duration::from_millis(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A pause of this length between acknowledged writes counts as a gap.
 const GAP: Duration = Duration::from_millis(500);
 const GAP_MAX: Duration = Duration::from_millis(2_500);
-const TOLD_DEADLINE: Duration = Duration::from_secs(30);
-/// Under way at once; more would mean that the members do not keep up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// More in-flight puts than this mean that the members do not keep up.
 const IN_FLIGHT_MAX: usize = 4_000;
 
-/// An open loop of puts, each tried until it is answered.
+/// An open loop of puts, each retried until it is acknowledged.
 #[derive(Debug)]
 struct Writes {
     clients: Mutex<Vec<Client>>,
     stop: AtomicBool,
     sent: AtomicU64,
-    /// When each was answered, and by value its revision.
-    answered: Mutex<Vec<Instant>>,
+    /// When each put was acknowledged.
+    acknowledged: Mutex<Vec<Instant>>,
+    /// The revision of each acknowledged value.
     revisions: Mutex<BTreeMap<String, i64>>,
 }
 
@@ -47,13 +51,13 @@ impl Writes {
             clients: Mutex::default(),
             stop: AtomicBool::new(false),
             sent: AtomicU64::new(0),
-            answered: Mutex::default(),
+            acknowledged: Mutex::default(),
             revisions: Mutex::default(),
         }
     }
 
     async fn run(self: Arc<Self>) -> Result<()> {
-        let mut tick = tokio::time::interval(PERIOD);
+        let mut tick = tokio::time::interval(PUT_INTERVAL);
         let mut puts = JoinSet::new();
         while !self.stop.load(Ordering::Acquire) {
             tick.tick().await;
@@ -70,7 +74,7 @@ impl Writes {
         Ok(())
     }
 
-    /// Every attempt has a value of its own, so that one that was done though nobody was told is no double.
+    /// Each attempt has a unique value, so that a failed attempt that took effect is no duplicate.
     async fn put(self: Arc<Self>, number: u64) {
         for attempt in 0.. {
             let value = format!("{number}-{attempt}");
@@ -84,22 +88,22 @@ impl Writes {
                 ..pb::PutRequest::default()
             };
             let mut kv = client.kv;
-            let answer = tokio::time::timeout(ATTEMPT_DEADLINE, kv.put(request)).await;
+            let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, kv.put(request)).await;
             if let Ok(Ok(answer)) = answer {
                 let header = answer.into_inner().header;
                 let revision = header.map_or(0, |header| header.revision);
                 lock(&self.revisions).insert(value, revision);
-                lock(&self.answered).push(wait::now());
+                lock(&self.acknowledged).push(wait::now());
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Times between answers that were longer than is a gap, since then.
+    /// Returns the gaps between acknowledged writes since the given time.
     fn gaps(&self, since: Instant) -> Vec<Duration> {
         let now = wait::now();
-        let mut times: Vec<Instant> = lock(&self.answered).clone();
+        let mut times: Vec<Instant> = lock(&self.acknowledged).clone();
         times.retain(|&time| time >= since);
         times.push(since);
         times.push(now);
@@ -112,15 +116,18 @@ impl Writes {
     }
 }
 
-/// What a member's watcher of everything was told: value by revision.
-type Told = Arc<Mutex<BTreeMap<i64, String>>>;
+/// The values that one member's watcher received, by revision.
+type Received = Arc<Mutex<BTreeMap<i64, String>>>;
 
-/// From revision 1 on, over and over when the stream breaks.
-async fn watch(client: Client, told: Told, stop: Arc<AtomicBool>) -> Result<()> {
+/// Watches from revision 1, and resumes whenever the stream fails.
+async fn watch(client: Client, received: Received, stop: Arc<AtomicBool>) -> Result<()> {
     while !stop.load(Ordering::Acquire) {
-        let start = lock(&told).keys().next_back().map_or(1, |last| last + 1);
-        match stream(&client, &told, &stop, start).await {
-            Err(error) if error.is::<Wrong>() => return Err(error),
+        let start = lock(&received)
+            .keys()
+            .next_back()
+            .map_or(1, |last| last + 1);
+        match stream(&client, &received, &stop, start).await {
+            Err(error) if error.is::<Violation>() => return Err(error),
             _ => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
@@ -128,17 +135,17 @@ async fn watch(client: Client, told: Told, stop: Arc<AtomicBool>) -> Result<()> 
 }
 
 #[derive(Debug)]
-struct Wrong(String);
+struct Violation(String);
 
-impl std::fmt::Display for Wrong {
+impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Wrong {}
+impl std::error::Error for Violation {}
 
-async fn stream(client: &Client, told: &Told, stop: &AtomicBool, start: i64) -> Result<()> {
+async fn stream(client: &Client, received: &Received, stop: &AtomicBool, start: i64) -> Result<()> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let create = pb::WatchCreateRequest {
         key: "g/".into(),
@@ -158,45 +165,45 @@ async fn stream(client: &Client, told: &Told, stop: &AtomicBool, start: i64) -> 
         let Ok(response) = next.await else { continue };
         let response = response?.context("the stream ended")?;
         for event in response.events {
-            let kv = event.kv.context("a record")?;
+            let kv = event.kv.context("the event has no key-value")?;
             let value = String::from_utf8(kv.value.to_vec())?;
-            let mut told = lock(told);
-            let last = told.keys().next_back().copied();
+            let mut received = lock(received);
+            let last = received.keys().next_back().copied();
             if last.is_some_and(|last| kv.mod_revision != last + 1) || kv.mod_revision < start {
-                bail!(Wrong(format!("{} after {last:?}", kv.mod_revision)));
+                bail!(Violation(format!("{} after {last:?}", kv.mod_revision)));
             }
-            told.insert(kv.mod_revision, value);
+            received.insert(kv.mod_revision, value);
         }
         if response.canceled {
-            bail!(Wrong(format!("canceled: {}", response.cancel_reason)));
+            bail!(Violation(format!("canceled: {}", response.cancel_reason)));
         }
     }
     Ok(())
 }
 
-struct Growing {
+struct Scenario {
     members: Members,
     writes: Arc<Writes>,
     watchers: JoinSet<Result<()>>,
-    told: BTreeMap<usize, Told>,
-    /// A removed member's watcher ends.
+    received: BTreeMap<usize, Received>,
+    /// Stops each member's watcher, when the member is removed or the test ends.
     stops: BTreeMap<usize, Arc<AtomicBool>>,
 }
 
-impl Growing {
+impl Scenario {
     fn watch(&mut self, index: usize) -> Result<()> {
-        let (told, stop) = (Told::default(), Arc::new(AtomicBool::new(false)));
-        self.told.insert(index, Arc::clone(&told));
+        let (received, stop) = (Received::default(), Arc::new(AtomicBool::new(false)));
+        self.received.insert(index, Arc::clone(&received));
         self.stops.insert(index, Arc::clone(&stop));
         let client = self.members.client(index)?;
-        self.watchers.spawn(watch(client, told, stop));
+        self.watchers.spawn(watch(client, received, stop));
         Ok(())
     }
 
     async fn grow(&mut self) -> Result<()> {
         let index = self.members.add(true).await?;
         self.members.promote(index).await?;
-        self.members.wait_healthy(TOLD_DEADLINE).await?;
+        self.members.wait_healthy(CATCH_UP_TIMEOUT).await?;
         self.watch(index)?;
         lock(&self.writes.clients).push(self.members.client(index)?);
         Ok(())
@@ -213,15 +220,15 @@ impl Growing {
             .collect();
         *lock(&self.writes.clients) = clients?;
         self.members.remove(index, id).await?;
-        self.members.wait_healthy(TOLD_DEADLINE).await
+        self.members.wait_healthy(CATCH_UP_TIMEOUT).await
     }
 
-    fn step(&self, what: &str, since: Instant) -> Result<()> {
+    fn check_gaps(&self, what: &str, since: Instant) -> Result<()> {
         let gaps = self.writes.gaps(since);
         say(&format!(
             "{what}: {:.1} s, {} writes so far, gaps {gaps:?}",
             since.elapsed().as_secs_f64(),
-            lock(&self.writes.answered).len()
+            lock(&self.writes.acknowledged).len()
         ));
         ensure!(gaps.len() <= 1, "{what}: gaps {gaps:?}");
         ensure!(
@@ -231,21 +238,22 @@ impl Growing {
         Ok(())
     }
 
-    /// Every member's watcher was told the same, all of it, and every answered write at its revision.
-    async fn judge(&mut self) -> Result<()> {
+    /// Checks that all watchers received the same complete history, with every acknowledged write
+    /// at its revision.
+    async fn check_watchers(&mut self) -> Result<()> {
         let mut kv = self.members.client(0)?.kv;
         let probe = pb::RangeRequest {
             key: "health".into(),
             ..pb::RangeRequest::default()
         };
         let head = kv.range(probe).await?.into_inner();
-        let head = head.header.context("a header")?.revision;
+        let head = head.header.context("no header")?.revision;
         for index in self.members.present() {
-            let told = &self.told[&index];
-            let what = format!("member {index} tells everything up to {head}");
-            wait_for(&what, TOLD_DEADLINE, || async {
-                let last = lock(told).keys().next_back().copied();
-                ensure!(last >= Some(head), "told {last:?}");
+            let received = &self.received[&index];
+            let what = format!("the watcher of member {index} reaches revision {head}");
+            wait_for(&what, CATCH_UP_TIMEOUT, || async {
+                let last = lock(received).keys().next_back().copied();
+                ensure!(last >= Some(head), "the watcher is at {last:?}");
                 Ok(Some(()))
             })
             .await?;
@@ -256,20 +264,24 @@ impl Growing {
         while let Some(ended) = self.watchers.join_next().await {
             ended??;
         }
-        let whole = lock(&self.told[&0]).clone();
-        ensure!(whole.len() as i64 == head - 1, "{} events", whole.len());
+        let reference = lock(&self.received[&0]).clone();
+        ensure!(
+            reference.len() as i64 == head - 1,
+            "{} events",
+            reference.len()
+        );
         for (value, revision) in lock(&self.writes.revisions).iter() {
             ensure!(
-                whole.get(revision) == Some(value),
-                "{value} was answered with {revision}, there is {:?}",
-                whole.get(revision)
+                reference.get(revision) == Some(value),
+                "{value} was acknowledged at revision {revision}, which holds {:?}",
+                reference.get(revision)
             );
         }
-        for (index, told) in &self.told {
-            for (revision, value) in lock(told).iter() {
+        for (index, received) in &self.received {
+            for (revision, value) in lock(received).iter() {
                 ensure!(
-                    whole.get(revision) == Some(value),
-                    "member {index} tells {value} at {revision}"
+                    reference.get(revision) == Some(value),
+                    "member {index} alone has {value} at revision {revision}"
                 );
             }
         }
@@ -279,45 +291,49 @@ impl Growing {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_come_and_go_under_500_writes_a_second() -> Result<()> {
-    // Those who join get a snapshot first.
+    // A short log, so that new members need a snapshot.
     let flags = ["--snapshot-count=1000", "--snapshot-catchup-entries=500"];
     let members = Members::start(Setup::new(Program::chosen()?, &flags), 1).await?;
     let writes = Arc::new(Writes::new());
     lock(&writes.clients).push(members.client(0)?);
-    let mut growing = Growing {
+    let mut scenario = Scenario {
         members,
         writes: Arc::clone(&writes),
         watchers: JoinSet::new(),
-        told: BTreeMap::new(),
+        received: BTreeMap::new(),
         stops: BTreeMap::new(),
     };
-    growing.watch(0)?;
+    scenario.watch(0)?;
     let load = tokio::spawn(Arc::clone(&writes).run());
     tokio::time::sleep(Duration::from_secs(1)).await;
     for target in [2, 3, 4, 5] {
         let since = wait::now();
-        growing.grow().await?;
-        growing.step(&format!("to {target} members"), since)?;
+        scenario.grow().await?;
+        scenario.check_gaps(&format!("to {target} members"), since)?;
     }
-    // The leader first, then another.
+    // Remove the leader first, then another member.
     let since = wait::now();
-    let mut leader = growing.members.leader().await?;
+    let mut leader = scenario.members.leader().await?;
     if leader == 0 {
-        // Whose watcher is to see it all.
-        growing.members.move_leader(4).await?;
+        // Member 0 must stay: its watcher is the reference.
+        scenario.members.move_leader(4).await?;
         leader = 4;
     }
-    growing.shrink(leader).await?;
-    growing.step("to 4 members, without the leader", since)?;
+    scenario.shrink(leader).await?;
+    scenario.check_gaps("to 4 members, without the leader", since)?;
     let since = wait::now();
-    let other = (1..5).find(|&index| index != leader).context("another")?;
-    growing.shrink(other).await?;
-    growing.step("to 3 members", since)?;
+    let other = (1..5)
+        .find(|&index| index != leader)
+        .context("no other member")?;
+    scenario.shrink(other).await?;
+    scenario.check_gaps("to 3 members", since)?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     writes.stop.store(true, Ordering::Release);
     load.await??;
-    growing.judge().await?;
-    let writes = lock(&writes.answered).len();
-    say(&format!("{writes} writes, every watch was told each once"));
+    scenario.check_watchers().await?;
+    let writes = lock(&writes.acknowledged).len();
+    say(&format!(
+        "{writes} writes, each delivered once to every watcher"
+    ));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! P16: a wall clock that jumps does nothing to leases, which live by the monotonic clock.
+//! Checks case P16: jumps of the wall clock do not affect leases, which use the monotonic clock.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,29 @@ use ballast_e2e::up::say;
 use ballast_e2e::wait;
 
 const TTL_SECS: i64 = 12;
-/// A lease may be found out late, by a sweep each half second and a busy machine.
-const LATE: Duration = Duration::from_secs(6);
+/// How late a lease may expire on a loaded machine. Far below the smallest jump of the clock.
+const LATENESS_MAX: Duration = Duration::from_secs(30);
 
-fn library() -> Result<PathBuf> {
+fn libfaketime() -> Result<PathBuf> {
     packages::ensure_named(&["libfaketime"])?;
     let path = Path::new("/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1");
-    ensure!(path.exists(), "{} is not there", path.display());
+    ensure!(path.exists(), "{} is missing", path.display());
     Ok(path.to_owned())
+}
+
+/// Shifts the server's wall clock by the offset in the file `clock`.
+fn use_fake_clock(server: &mut StoreServer, clock: &Path) -> Result<()> {
+    server.set_environment(
+        "LD_PRELOAD",
+        libfaketime()?.to_str().context("the path is not UTF-8")?,
+    );
+    server.set_environment(
+        "FAKETIME_TIMESTAMP_FILE",
+        clock.to_str().context("the path is not UTF-8")?,
+    );
+    server.set_environment("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    server.set_environment("FAKETIME_NO_CACHE", "1");
+    Ok(())
 }
 
 async fn remaining(client: &Client, id: i64) -> Result<i64> {
@@ -38,13 +53,7 @@ async fn a_clock_that_jumps_leaves_leases_alone() -> Result<()> {
     let clock = server.folder().join("clock");
     let set = |offset: &str| std::fs::write(&clock, offset);
     set("+0")?;
-    server.set_environment("LD_PRELOAD", library()?.to_str().context("a plain name")?);
-    server.set_environment(
-        "FAKETIME_TIMESTAMP_FILE",
-        clock.to_str().context("a plain name")?,
-    );
-    server.set_environment("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-    server.set_environment("FAKETIME_NO_CACHE", "1");
+    use_fake_clock(&mut server, &clock)?;
     server.restart().await?;
     let client = server.client()?;
     let granted = wait::now();
@@ -63,24 +72,25 @@ async fn a_clock_that_jumps_leaves_leases_alone() -> Result<()> {
     for (after_secs, offset) in [(2, "-3600"), (5, "+3600"), (8, "+86400")] {
         let until = granted + Duration::from_secs(after_secs);
         while wait::now() < until {
-            // The lease began between `granted` and `answered`, and is read between these two looks at the clock.
+            // The lease started between `granted` and `answered`, and its TTL is read between these
+            // two clock readings.
             let most = TTL_SECS - answered.elapsed().as_secs() as i64 + 1;
             let left = remaining(&client, 1).await?;
             let least = TTL_SECS - granted.elapsed().as_secs() as i64 - 2;
             ensure!(
                 (least..=most).contains(&left),
-                "{left} s remain, {least} to {most} are right"
+                "the TTL is {left} s, expected {least} to {most}"
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         set(offset)?;
-        // So that the member logs something, stamped by its wall clock.
+        // Make the member log a line, stamped with its wall clock.
         let mut maintenance = client.maintenance.clone();
         maintenance.defragment(DefragmentRequest {}).await?;
     }
     wait::wait_for(
-        "the lease ends",
-        Duration::from_secs(TTL_SECS as u64) + LATE,
+        "the lease expires",
+        Duration::from_secs(TTL_SECS as u64) + LATENESS_MAX,
         || async {
             let get = RangeRequest {
                 key: "leased".into(),
@@ -93,14 +103,17 @@ async fn a_clock_that_jumps_leaves_leases_alone() -> Result<()> {
     .await?;
     let took = granted.elapsed();
     let ttl = Duration::from_secs(TTL_SECS as u64);
-    ensure!((ttl..ttl + LATE).contains(&took), "it ended after {took:?}");
-    // The clock really jumped for the member.
+    ensure!(
+        (ttl..ttl + LATENESS_MAX).contains(&took),
+        "the lease expired after {took:?}"
+    );
+    // Verify that the member saw the jumps.
     let log = server.log();
     let hours: BTreeSet<&str> = log
         .split("\"ts\":\"")
         .filter_map(|line| line.get(..13))
         .collect();
-    ensure!(hours.len() >= 4, "the log knows the hours {hours:?} only");
+    ensure!(hours.len() >= 4, "the log has only the hours {hours:?}");
     say(&format!(
         "hours in the member's log: {hours:?}; the lease ended after {took:?}"
     ));

@@ -1,5 +1,6 @@
-//! kill -9 under a mixed load while one storage engine is converted into the other, there and back: nothing acknowledged is lost, and what
-//! is live afterwards is the one engine or the other.
+//! Kills a member under load while it converts its database from one engine to the other.
+//!
+//! No acknowledged write may be lost, and the member must restart on one of the two engines.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,10 +15,10 @@ use ballast_e2e::suites::rounds;
 use ballast_e2e::up::say;
 use ballast_e2e::wait;
 
-/// Enough that a conversion takes longer than some rounds.
+/// Enough data for a conversion to outlast some rounds.
 const FILL_KEYS: usize = 400;
 const FILL_BYTES: usize = 60_000;
-const CONVERT_DEADLINE: Duration = Duration::from_mins(1);
+const CONVERT_TIMEOUT: Duration = Duration::from_mins(1);
 
 async fn fill(server: &StoreServer) -> Result<Vec<Attempt>> {
     let mut kv = server.client()?.kv;
@@ -52,9 +53,9 @@ fn engine(server: &StoreServer) -> Result<String> {
     Ok(engine.to_owned())
 }
 
-/// In every third round the kill waits until the conversion is done, so that there is one the other way to cut short.
-async fn converted_to(server: &StoreServer, wanted: &str) -> Result<()> {
-    wait::wait_for("the conversion", CONVERT_DEADLINE, || async {
+/// Waits for the conversion. Every third round does, so that both directions get interrupted.
+async fn wait_converted(server: &StoreServer, wanted: &str) -> Result<()> {
+    wait::wait_for("the conversion", CONVERT_TIMEOUT, || async {
         Ok((engine(server)? == wanted).then_some(()))
     })
     .await
@@ -67,14 +68,14 @@ async fn conversions(program: &Program, rounds: usize) -> Result<()> {
     let filled = fill(&server).await?;
     witness.check(&server.client()?, &filled).await?;
     let counts = Arc::new(Counts::default());
-    let (mut converted, mut cut) = (0, 0);
+    let (mut converted, mut interrupted) = (0, 0);
     for number in 0..rounds {
         let round = async {
             let storm = Storm::start(&server, &format!("r{number}"), witness.checked, &counts)?;
             if number % 3 == 2 {
-                converted_to(&server, wanted).await?;
+                wait_converted(&server, wanted).await?;
             } else {
-                storm.rage().await;
+                storm.run().await;
             }
             server.kill()?;
             let attempts = storm.end().await?;
@@ -82,7 +83,7 @@ async fn conversions(program: &Program, rounds: usize) -> Result<()> {
                 converted += 1;
                 wanted = if wanted == "redb" { "sled" } else { "redb" };
             } else {
-                cut += 1;
+                interrupted += 1;
             }
             server.set_flags(&[&format!("--storage-engine={wanted}")]);
             server.restart().await?;
@@ -90,10 +91,13 @@ async fn conversions(program: &Program, rounds: usize) -> Result<()> {
         };
         round.await.with_context(|| format!("round {number}"))?;
     }
-    ensure!(converted > 1 && cut > 0, "{converted} converted, {cut} cut");
+    ensure!(
+        converted > 1 && interrupted > 0,
+        "{converted} conversions completed, {interrupted} were interrupted"
+    );
     say(&format!(
-        "{rounds} kills: {converted} times the engine was as wanted, {cut} conversions were cut short; {} writes acknowledged, \
-         {} defragmentations, {} hashes compared",
+        "{rounds} kills: {converted} after and {interrupted} during a conversion; \
+         {} writes acknowledged, {} defragmentations, {} hashes compared",
         witness.acknowledged,
         counts.defragmentations.load(Ordering::Relaxed),
         witness.hashes,

@@ -1,7 +1,7 @@
-//! A disk that fails: syncs that fail or are slow, no space left, bits that flip.
+//! Runs a member on a disk whose syncs fail or are slow, or which is full.
 //!
-//! Right is: nothing acknowledged is lost; what cannot be written or read stops the member, which says what and where; a full disk is an answer
-//! as long as it can be one (case P25).
+//! No acknowledged write may be lost. An I/O error must stop the member, with the operation and the
+//! file in its log. A full disk must be an error response for as long as possible (case P25).
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -21,10 +21,10 @@ use tonic::Code;
 const REDB: &str = "--storage-engine=redb";
 const SLED: &str = "--storage-engine=sled";
 
-const END_DEADLINE: Duration = Duration::from_secs(30);
-const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A member on a disk of which more is known than the member can see.
+/// Starts a member on a disk whose faults the test controls.
 async fn start(flags: &[&str]) -> Result<(Lossy, StoreServer)> {
     let disk = Lossy::start(Names::Journal)?;
     let mut server = StoreServer::prepare(&Program::under_test()?, flags)?;
@@ -40,7 +40,7 @@ async fn put(client: &Client, key: &str, value: &[u8]) -> Result<(), tonic::Stat
         ..PutRequest::default()
     };
     let mut kv = client.kv.clone();
-    match tokio::time::timeout(REQUEST_DEADLINE, kv.put(request)).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, kv.put(request)).await {
         Ok(answer) => answer.map(drop),
         Err(_) => Err(tonic::Status::deadline_exceeded("no answer")),
     }
@@ -55,19 +55,19 @@ async fn get(client: &Client, key: &str) -> Result<Option<Vec<u8>>> {
     Ok(answer.kvs.first().map(|kv| kv.value.to_vec()))
 }
 
-/// The member ends by itself, not well, and a line of its log holds all of these.
-fn ends_saying(server: &mut StoreServer, words: &[&str]) -> Result<()> {
-    let status = wait::wait_for_blocking("the member ends", END_DEADLINE, || server.ended())?;
-    ensure!(!status.success(), "it ended with {status}");
-    said(server, words)
+/// Waits for the member to exit with a failure, and for one log line to contain all `words`.
+fn ensure_exits_with(server: &mut StoreServer, words: &[&str]) -> Result<()> {
+    let status = wait::wait_for_blocking("the member exits", TIMEOUT, || server.ended())?;
+    ensure!(!status.success(), "the member exited with {status}");
+    ensure_logged(server, words)
 }
 
-fn said(server: &StoreServer, words: &[&str]) -> Result<()> {
+fn ensure_logged(server: &StoreServer, words: &[&str]) -> Result<()> {
     let log = server.log();
-    let told = log
+    let found = log
         .lines()
         .any(|line| words.iter().all(|word| line.contains(word)));
-    ensure!(told, "no line of the log has {words:?}:\n{log}");
+    ensure!(found, "no line of the log has {words:?}:\n{log}");
     Ok(())
 }
 
@@ -86,21 +86,22 @@ async fn check(client: &Client, acknowledged: &[(String, Vec<u8>)]) -> Result<()
     Ok(())
 }
 
-/// What happens to the disk after the member has stopped.
+/// The event that follows the member's exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Then {
+enum Afterwards {
     PowerCut,
-    /// It is started again and works for a while. What the kernel had taken for written is in its cache still, and the member reads it.
+    /// The member first restarts and serves for a while. It then reads data from the page cache
+    /// that never reached the disk.
     RestartAndPowerCut,
 }
 
-/// `times`: how many syncs fail. After one that failed, a kernel lets all later ones succeed without writing what it had to.
+/// Fails `times` syncs of `file`. As on Linux, later syncs succeed without writing the lost data.
 async fn a_sync_fails(
     engine: &str,
     file: &str,
     times: u64,
     words: &[&str],
-    then: Then,
+    then: Afterwards,
 ) -> Result<()> {
     let (disk, mut server) = start(&[engine]).await?;
     let client = server.client()?;
@@ -111,15 +112,15 @@ async fn a_sync_fails(
             break;
         }
         acknowledged.push((key, value));
-        ensure!(number < 5_000, "it goes on and on");
+        ensure!(number < 5_000, "the member still accepts writes");
         if number == 20 {
             disk.ask(&format!("fail-sync {file} {times}"))?;
         }
     }
-    ends_saying(&mut server, words)?;
+    ensure_exits_with(&mut server, words)?;
     ensure!(disk.stats()?.failed_syncs >= 1, "no sync failed");
     disk.ask("fail-sync none 0")?;
-    if then == Then::RestartAndPowerCut {
+    if then == Afterwards::RestartAndPowerCut {
         server.restart().await?;
         let client = server.client()?;
         check(&client, &acknowledged).await?;
@@ -137,7 +138,7 @@ async fn a_sync_fails(
     server.restart().await?;
     check(&server.client()?, &acknowledged).await?;
     say(&format!(
-        "{engine}, syncs of {file} failing ({times} times), {then:?}: stopped, {} acknowledged writes all there",
+        "{engine}, {times} failed syncs of {file}, {then:?}: stopped, kept all {} writes",
         acknowledged.len()
     ));
     Ok(())
@@ -148,36 +149,37 @@ async fn a_sync_that_fails_stops_the_member_and_nothing_acknowledged_is_lost() -
     let wal: &[&str] = &["sync", ".wal", "Input/output error"];
     let redb: &[&str] = &["commit", ".redb", "Input/output error"];
     for (times, then) in [
-        (1, Then::PowerCut),
-        (u64::MAX, Then::PowerCut),
-        (1, Then::RestartAndPowerCut),
+        (1, Afterwards::PowerCut),
+        (u64::MAX, Afterwards::PowerCut),
+        (1, Afterwards::RestartAndPowerCut),
     ] {
         a_sync_fails(REDB, ".wal", times, wal, then).await?;
         a_sync_fails(REDB, ".redb", times, redb, then).await?;
-        // Its file is called so.
+        // sled names its file `db`.
         a_sync_fails(SLED, "db", times, &["flush", ".sled"], then).await?;
     }
     Ok(())
 }
 
-/// An engine writes as it opens. What it could not sync then is read from the cache at the next start, and built on.
+/// An engine writes while it opens. If that sync fails, the next start finds the data in the page
+/// cache and must not assume that it is durable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sync_that_fails_at_the_start_is_made_up_for_at_the_next() -> Result<()> {
-    // The log is purged, so that it cannot make up for the database.
-    let few = [
+async fn a_failed_sync_during_startup_loses_no_write() -> Result<()> {
+    // Purge the log, so that its replay cannot hide a loss in the database.
+    let short_log = [
         "--snapshot-count=50",
         "--snapshot-catchup-entries=5",
         "--max-wals=1",
     ];
     for (engine, file) in [(REDB, ".redb"), (SLED, "db")] {
-        let (disk, mut server) = start(&[&few[..], &[engine]].concat()).await?;
+        let (disk, mut server) = start(&[&short_log[..], &[engine]].concat()).await?;
         let mut acknowledged = Acknowledged::new();
         for (round, puts) in [30, 200].into_iter().enumerate() {
             if round > 0 {
                 server.kill()?;
                 disk.ask(&format!("fail-sync {file} 1"))?;
                 server.spawn()?;
-                ends_saying(&mut server, &["Input/output error"])?;
+                ensure_exits_with(&mut server, &["Input/output error"])?;
                 disk.ask("fail-sync none 0")?;
                 server.restart().await?;
             }
@@ -208,7 +210,7 @@ async fn metrics(server: &StoreServer) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_sync_is_waited_for() -> Result<()> {
+async fn a_put_waits_for_a_slow_sync() -> Result<()> {
     const SLOW: Duration = Duration::from_millis(300);
     let (disk, mut server) = start(&[]).await?;
     let client = server.client()?;
@@ -219,16 +221,16 @@ async fn a_slow_sync_is_waited_for() -> Result<()> {
             .lines()
             .find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_sum "));
         anyhow::Ok(
-            line.context("a histogram of the log's syncs")?
+            line.context("the WAL fsync histogram is missing")?
                 .parse::<f64>()?,
         )
     };
     let before = sum().await?;
     disk.ask(&format!("slow-sync {}", SLOW.as_millis()))?;
     for number in 0..5 {
-        let begun = wait::now();
+        let started = wait::now();
         put(&client, &format!("k{number}"), b"v").await?;
-        ensure!(begun.elapsed() >= SLOW, "answered before the sync");
+        ensure!(started.elapsed() >= SLOW, "answered before the sync");
     }
     let waited = sum().await? - before;
     ensure!(waited >= 1.5, "the histogram grew by {waited} s only");
@@ -243,7 +245,7 @@ async fn a_slow_sync_is_waited_for() -> Result<()> {
 
 const VALUE_BYTES: usize = 128 << 10;
 
-/// Random, so that it fills the disk of a database that compresses. The kernel is faster at this than a debug build.
+/// Returns a value that does not compress. The kernel generates it faster than a debug build.
 fn large_value() -> Result<Vec<u8>> {
     let mut value = vec![0; VALUE_BYTES];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut value)?;
@@ -267,9 +269,9 @@ async fn fill(
     Ok(None)
 }
 
-/// After a refusal: whether the member reads on. It has ended otherwise, and not well.
-async fn goes_on(server: &mut StoreServer, client: &Client) -> Result<bool> {
-    wait::wait_for("it reads on or ends", END_DEADLINE, || {
+/// Returns true if the member still serves reads, and false if it has exited.
+async fn still_serves(server: &mut StoreServer, client: &Client) -> Result<bool> {
+    wait::wait_for("the member serves a read or exits", TIMEOUT, || {
         let ended = server.ended();
         async move {
             if ended?.is_some() {
@@ -282,7 +284,7 @@ async fn goes_on(server: &mut StoreServer, client: &Client) -> Result<bool> {
     .await
 }
 
-/// The log's next segment finds no space, the engine still does: writes are refused until there is space, and nothing else happens.
+/// There is space for the engine but not for the log's next segment, so the member keeps running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_without_space_for_the_log_refuses_writes_until_there_is_some() -> Result<()> {
     /// Less than a segment of the log, more than the engine takes at a time.
@@ -297,7 +299,10 @@ async fn a_disk_without_space_for_the_log_refuses_writes_until_there_is_some() -
         if let Some(refusal) = refusal {
             break refusal;
         }
-        ensure!(acknowledged.len() < 5_000, "it goes on and on");
+        ensure!(
+            acknowledged.len() < 5_000,
+            "the member still accepts writes"
+        );
     };
     ensure!(
         (refusal.code(), refusal.message())
@@ -307,10 +312,13 @@ async fn a_disk_without_space_for_the_log_refuses_writes_until_there_is_some() -
             ),
         "{refusal}"
     );
-    ensure!(goes_on(&mut server, &client).await?, "it stopped");
+    ensure!(
+        still_serves(&mut server, &client).await?,
+        "the member exited"
+    );
     check(&client, &acknowledged).await?;
     disk.ask("full max")?;
-    wait::wait_for("writes pass again", END_DEADLINE, || async {
+    wait::wait_for("writes succeed again", TIMEOUT, || async {
         Ok(put(&client, "again", b"1").await.ok())
     })
     .await?;
@@ -320,15 +328,15 @@ async fn a_disk_without_space_for_the_log_refuses_writes_until_there_is_some() -
     check(&server.client()?, &acknowledged).await
 }
 
-/// Another member's snapshot takes no space that log and database need: it is refused, and comes when there is enough.
+/// A member refuses a snapshot that would take the space its log and database need.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()> {
     const STORED_BYTES: usize = 160 << 20;
-    /// A segment of the log, and less than the snapshot.
+    /// Room for one log segment, but not for the snapshot as well.
     const DISK_BYTES: u64 = 200 << 20;
     const LEFT_BYTES: u64 = 24 << 20;
-    /// Both sides of a snapshot give way when the cores are taken.
-    const TRANSFER_DEADLINE: Duration = Duration::from_mins(2);
+    /// Sender and receiver throttle a snapshot on a loaded machine.
+    const TRANSFER_TIMEOUT: Duration = Duration::from_mins(2);
     let flags = [
         "--snapshot-count=100",
         "--snapshot-catchup-entries=10",
@@ -346,31 +354,30 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
     let server = &mut members.all[learner].server;
     server.set_data_dir(disk.path().join("data"));
     server.spawn()?;
-    let mut used_most = 0;
-    wait::wait_for_blocking("the snapshot is refused", TRANSFER_DEADLINE, || {
-        used_most = used_most.max(disk.stats()?.used_bytes);
-        let told = members.all[0].server.log();
-        Ok(told.contains("bytes are free on its disk").then_some(()))
+    let mut used_max = 0;
+    wait::wait_for_blocking("the snapshot is refused", TRANSFER_TIMEOUT, || {
+        used_max = used_max.max(disk.stats()?.used_bytes);
+        let log = members.all[0].server.log();
+        Ok(log.contains("bytes are free on its disk").then_some(()))
     })?;
     ensure!(
-        used_most <= DISK_BYTES - LEFT_BYTES,
-        "it took {used_most} of {DISK_BYTES} bytes"
+        used_max <= DISK_BYTES - LEFT_BYTES,
+        "the learner used {used_max} of {DISK_BYTES} bytes"
     );
-    ensure!(members.all[learner].server.alive()?, "it ended");
+    ensure!(members.all[learner].server.alive()?, "the learner exited");
     disk.ask("full max")?;
     members.promote(learner).await?;
     let same = get(&members.client(learner)?, "k7").await?;
     ensure!(same.is_some_and(|value| value.len() == VALUE_BYTES));
-    // Before the disk goes away under it.
+    // Kill the learner before its disk is unmounted.
     members.all[learner].kill()
 }
 
 /// P25: etcd-io/etcd#18810, cberner/redb#620, spacejam/sled#1533.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_or_stops_and_everything_is_there_when_it_has_space_again() -> Result<()>
-{
+async fn a_full_disk_loses_no_acknowledged_write() -> Result<()> {
     a_full_disk(REDB).await?;
-    // sled writes each record several times over: only where there is time.
+    // sled writes each record several times, which is too slow for the short run.
     if rounds(0, 1) == 1 {
         a_full_disk(SLED).await?;
     }
@@ -401,7 +408,7 @@ async fn a_full_disk(engine: &str) -> Result<()> {
         .await;
     let refusal = defragmentation.expect_err("the disk has no space for it");
     say(&format!("defragmentation at 70 %: {refusal}"));
-    wait::wait_for_blocking("the failed copy is gone", END_DEADLINE, || {
+    wait::wait_for_blocking("the failed copy is gone", TIMEOUT, || {
         Ok((disk.stats()?.used_bytes <= used + (80 << 20)).then_some(()))
     })?;
     put(&client, "after the defragmentation", b"1").await?;
@@ -409,25 +416,26 @@ async fn a_full_disk(engine: &str) -> Result<()> {
 
     let refusal = fill((&disk, &client), u64::MAX, &mut acknowledged)
         .await?
-        .context("the disk is full at last")?;
+        .context("no write was refused")?;
     say(&format!(
         "full after {} writes of {VALUE_BYTES} bytes: {:?}, {}",
         acknowledged.len(),
         refusal.code(),
         refusal.message()
     ));
-    // What the engine cannot write stops it, and until it has stopped it reads; what the log cannot write is refused by a member that goes on.
+    // If the log ran out of space, the member refuses writes and keeps running. If the engine did,
+    // the member exits, and may serve reads until then.
     let is_refused = refusal.code() == Code::ResourceExhausted;
-    if is_refused && goes_on(&mut server, &client).await? {
+    if is_refused && still_serves(&mut server, &client).await? {
         check(&client, &acknowledged[..1]).await?;
         server.stop().await?;
     } else {
-        wait::wait_for("it ends", END_DEADLINE, || {
+        wait::wait_for("the member exits", TIMEOUT, || {
             let ended = server.ended();
             async move { Ok(ended?.map(|_| ())) }
         })
         .await?;
-        said(&server, &["No space left on device"])?;
+        ensure_logged(&server, &["No space left on device"])?;
     }
     disk.ask("full max")?;
     server.restart().await?;

@@ -1,8 +1,7 @@
-//! Bits that turn over on the disk: in the log, in the database, in a snapshot. Whatever is read afterwards is right, or the member stops and
-//! says what is damaged.
+//! Flips single bits in the log, the database and a snapshot: wrong data must never be served.
 //!
-//! A bit that nothing depends on (free space of an engine's file, a part of the log that an older engine needed) may go unnoticed: then
-//! everything is read and held against what is known.
+//! The member must either stop and name the damaged file, or serve exactly the original contents.
+//! The latter happens when the bit is unused, for example in the free space of an engine's file.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,13 +23,13 @@ use rand::Rng as _;
 
 const KEYS: usize = 250;
 const LARGE_BYTES: usize = 30_000;
-const END_DEADLINE: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Everything a client can read.
 #[derive(Clone, Debug, PartialEq)]
 struct Contents {
     now: Vec<KeyValue>,
-    /// At some revisions of the past.
+    /// The keys at each revision in `PAST`.
     before: Vec<Vec<KeyValue>>,
     hash: u32,
     leases: Vec<i64>,
@@ -80,7 +79,8 @@ async fn read(client: &Client) -> Result<Contents> {
     })
 }
 
-/// Keys with history, small and large, deleted ones, leases; part of it compacted.
+/// Writes small and large values, overwrites, deletions and leases, and compacts part of the
+/// history.
 async fn fill(client: &Client) -> Result<()> {
     let mut kv = client.kv.clone();
     for id in 1..=20 {
@@ -119,16 +119,16 @@ async fn fill(client: &Client) -> Result<()> {
 
 fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let output = Command::new(program).args(arguments).output()?;
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "{program} {arguments:?}: {told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "{program} {arguments:?}: {stderr}");
     Ok(())
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary folders have plain names")
+    path.to_str().expect("temporary paths are UTF-8")
 }
 
-/// The files of the database, and the bytes in them that are not zeros.
+/// Returns each database file with the offsets of all bytes in its non-empty sectors.
 fn database_files(data: &Path) -> Result<Vec<(PathBuf, Vec<u64>)>> {
     let mut files = Vec::new();
     let mut folders = vec![data.join("member/db")];
@@ -140,7 +140,7 @@ fn database_files(data: &Path) -> Result<Vec<(PathBuf, Vec<u64>)>> {
                 continue;
             }
             let bytes = std::fs::read(&path)?;
-            // All of a sector that holds something: a bit may turn from zero to one too.
+            // Include the zero bytes of a used sector, since a bit can also flip to one.
             let used = bytes
                 .chunks(512)
                 .enumerate()
@@ -169,28 +169,28 @@ enum Outcome {
     Unnoticed,
 }
 
-/// Starts a member on damaged data and reads everything. An error only for an answer that is wrong, or a member that is silent about why
-/// it stopped.
+/// Starts a member on damaged data and reads everything. Fails if the member serves wrong data, or
+/// stops without naming the damage.
 async fn outcome(
     server: &mut StoreServer,
     expected: &Contents,
     defragment: bool,
 ) -> Result<Outcome> {
-    let said = server.log().len();
-    let named = |server: &StoreServer| {
+    let log_start = server.log().len();
+    let ensure_named = |server: &StoreServer| {
         let log = server.log();
-        let log = &log[said..];
+        let log = &log[log_start..];
         ensure!(
             log.contains("member/db")
                 && ["damaged", "engine", "refusing"]
                     .iter()
                     .any(|word| log.contains(word)),
-            "it does not say what is damaged:\n{log}"
+            "the log does not name the damage:\n{log}"
         );
         Ok(())
     };
     if server.restart().await.is_err() {
-        named(server)?;
+        ensure_named(server)?;
         return Ok(Outcome::Refused);
     }
     let client = server.client()?;
@@ -213,29 +213,35 @@ async fn outcome(
     };
     match everything.await {
         Ok((first, second)) => {
-            ensure!(first == *expected, "what it serves is wrong");
+            ensure!(first == *expected, "the member serves wrong data");
             ensure!(
                 second == *expected,
-                "what it serves after a defragmentation is wrong"
+                "the member serves wrong data after a defragmentation"
             );
             server.kill()?;
             Ok(Outcome::Unnoticed)
         }
         Err(error) => {
-            wait::wait_for_blocking("the member ends", END_DEADLINE, || server.ended())
-                .with_context(|| format!("it goes on after {error:#}"))?;
-            named(server)?;
+            wait::wait_for_blocking("the member exits", EXIT_TIMEOUT, || server.ended())
+                .with_context(|| format!("the member keeps running after {error:#}"))?;
+            ensure_named(server)?;
             Ok(Outcome::StoppedLater)
         }
     }
 }
 
-/// A copy of the data of a server that does not run, to begin each try from.
-fn sound_copy(server: &StoreServer) -> Result<PathBuf> {
-    let sound = server.folder().join("sound");
+/// Copies the data of a stopped server, for `restore`.
+fn intact_copy(server: &StoreServer) -> Result<PathBuf> {
+    let intact = server.folder().join("sound");
     let data = server.data_dir();
-    run("cp", &["-a", "--sparse=always", text(&data), text(&sound)])?;
-    Ok(sound)
+    run("cp", &["-a", "--sparse=always", text(&data), text(&intact)])?;
+    Ok(intact)
+}
+
+fn restore(server: &StoreServer, intact: &Path) -> Result<()> {
+    let data = server.data_dir();
+    std::fs::remove_dir_all(&data)?;
+    run("cp", &["-a", "--sparse=always", text(intact), text(&data)])
 }
 
 async fn database_flips(flags: &[&str], count: usize) -> Result<()> {
@@ -244,19 +250,10 @@ async fn database_flips(flags: &[&str], count: usize) -> Result<()> {
     let expected = read(&server.client()?).await?;
     ensure!(expected.leases.len() == 20 && expected.now.len() > 200);
     server.stop().await?;
-    let sound = sound_copy(&server)?;
+    let intact = intact_copy(&server)?;
     let mut seen = Vec::new();
     for number in 0..count {
-        std::fs::remove_dir_all(server.data_dir())?;
-        run(
-            "cp",
-            &[
-                "-a",
-                "--sparse=always",
-                text(&sound),
-                text(&server.data_dir()),
-            ],
-        )?;
+        restore(&server, &intact)?;
         let (path, offset, bit) = {
             let mut random = rand::rng();
             let files = database_files(&server.data_dir())?;
@@ -268,7 +265,7 @@ async fn database_flips(flags: &[&str], count: usize) -> Result<()> {
                     at -= if here { 0 } else { used.len() };
                     here
                 })
-                .context("one of the files")?;
+                .context("the offset is in no file")?;
             (path.clone(), used[at], random.random_range(0..8))
         };
         flip(&path, offset, bit)?;
@@ -284,7 +281,7 @@ async fn database_flips(flags: &[&str], count: usize) -> Result<()> {
         times(Outcome::StoppedLater),
         times(Outcome::Unnoticed)
     ));
-    // A few may all fall where nothing depends on them.
+    // A small number of flips may all hit unused bits.
     ensure!(
         count < 10 || times(Outcome::Refused) > 0,
         "no flip was noticed"
@@ -295,7 +292,8 @@ async fn database_flips(flags: &[&str], count: usize) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_the_database_is_named_and_never_served() -> Result<()> {
     database_flips(&["--storage-engine=redb"], rounds(10, 400)).await?;
-    // sled takes a damaged record of its log for the torn end of it, and goes back to there; ours goes on from that, as far as it reaches.
+    // sled treats a damaged record as a torn tail and rolls back to it. The member then replays its
+    // own log, if that reaches back far enough.
     let sled = [
         "--storage-engine=sled",
         "--snapshot-count=100",
@@ -305,7 +303,7 @@ async fn a_flipped_bit_in_the_database_is_named_and_never_served() -> Result<()>
     database_flips(&sled, rounds(5, 200)).await
 }
 
-/// The last segment's bytes up to the end of what is written.
+/// Returns the last log segment and the length of its written part.
 fn used_log(data: &Path) -> Result<(PathBuf, usize)> {
     let mut segments = Vec::new();
     for entry in std::fs::read_dir(data.join("member/wal"))? {
@@ -315,12 +313,12 @@ fn used_log(data: &Path) -> Result<(PathBuf, usize)> {
         }
     }
     segments.sort();
-    let path = segments.pop().context("there is a segment")?;
+    let path = segments.pop().context("the log has no segment")?;
     let bytes = std::fs::read(&path)?;
     let used = bytes
         .iter()
         .rposition(|&byte| byte != 0)
-        .context("it is empty")?
+        .context("the segment is empty")?
         + 1;
     Ok((path, used))
 }
@@ -330,21 +328,13 @@ async fn a_flipped_bit_in_the_log_is_named_and_never_served() -> Result<()> {
     let mut server = StoreServer::start(&Program::under_test()?, &[]).await?;
     fill(&server.client()?).await?;
     let expected = read(&server.client()?).await?;
-    // Killed, so that the log counts; what was acknowledged last is behind a mark that says so.
+    // After a kill the restart depends on the log, where a marker covers the last acknowledged
+    // write.
     server.kill()?;
-    let sound = sound_copy(&server)?;
-    let (mut refused, mut cut) = (0, 0);
+    let intact = intact_copy(&server)?;
+    let (mut refused, mut harmless) = (0, 0);
     for _ in 0..rounds(6, 200) {
-        std::fs::remove_dir_all(server.data_dir())?;
-        run(
-            "cp",
-            &[
-                "-a",
-                "--sparse=always",
-                text(&sound),
-                text(&server.data_dir()),
-            ],
-        )?;
+        restore(&server, &intact)?;
         let (path, used) = used_log(&server.data_dir())?;
         let (offset, bit) = {
             let mut random = rand::rng();
@@ -354,29 +344,33 @@ async fn a_flipped_bit_in_the_log_is_named_and_never_served() -> Result<()> {
             )
         };
         flip(&path, offset, bit)?;
-        let told = || format!("bit {bit} of byte {offset} of {used}");
+        let label = || format!("bit {bit} of byte {offset} of {used}");
         let Err(error) = server.restart().await else {
-            let found = read(&server.client()?).await.with_context(told)?;
-            ensure!(found == expected, "{}: what it serves is wrong", told());
+            let found = read(&server.client()?).await.with_context(label)?;
+            ensure!(
+                found == expected,
+                "{}: the member serves wrong data",
+                label()
+            );
             server.kill()?;
-            cut += 1;
+            harmless += 1;
             continue;
         };
         let error = format!("{error:#}");
-        let name = path.file_name().context("a file")?.to_string_lossy();
-        ensure!(error.contains(&*name), "{}: not named: {error}", told());
-        ensure!(!error.contains("panicked at"), "{}: {error}", told());
+        let name = path.file_name().context("no file name")?.to_string_lossy();
+        ensure!(error.contains(&*name), "{}: not named: {error}", label());
+        ensure!(!error.contains("panicked at"), "{}: {error}", label());
         refused += 1;
     }
     say(&format!(
-        "log: {refused} flips refused, {cut} behind what was acknowledged"
+        "log: {refused} flips refused, {harmless} after the last acknowledged write"
     ));
     ensure!(refused > 0, "no flip was noticed");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_in_a_snapshot_is_named_before_anything_is_made_of_it() -> Result<()> {
+async fn a_flipped_bit_in_a_snapshot_fails_the_restore_before_it_writes() -> Result<()> {
     let program = Program::under_test()?;
     let server = StoreServer::start(&program, &[]).await?;
     fill(&server.client()?).await?;
@@ -403,14 +397,14 @@ async fn a_flipped_bit_in_a_snapshot_is_named_before_anything_is_made_of_it() ->
         let output = Command::new(&program.path)
             .args(["snapshot", "restore", text(&file), &data_dir])
             .output()?;
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(
-            output.status.code() == Some(1) && told.contains("expected sha256"),
-            "bit {bit} of byte {offset}: {told}"
+            output.status.code() == Some(1) && stderr.contains("expected sha256"),
+            "bit {bit} of byte {offset}: {stderr}"
         );
         ensure!(
             !data.exists(),
-            "bit {bit} of byte {offset}: it made a directory"
+            "bit {bit} of byte {offset}: the restore created a directory"
         );
     }
     Ok(())

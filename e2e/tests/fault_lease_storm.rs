@@ -1,4 +1,4 @@
-//! Very many leases run out in the same moment: they are revoked at the promised rate, and puts hardly notice.
+//! Lets up to 100,000 leases expire at once: revocation must be rate-limited and not delay puts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,24 +11,25 @@ use ballast_e2e::store_server::{Client, Program, StoreServer};
 use ballast_e2e::up::say;
 use ballast_e2e::wait::{self, wait_for};
 
-/// So many where the server is quick enough; all end in the same second.
+/// The number of leases, if the machine can grant them in time. All expire in the same second.
 const LEASES_MAX: i64 = 100_000;
-/// Fewer would be no storm.
+/// With fewer leases the test would not be meaningful.
 const LEASES_MIN: i64 = 20_000;
-/// Every so many leases own a key, so that revocations write too.
-const KEY_EVERY: i64 = 10;
+/// Every tenth lease has a key, so that revocations also write.
+const LEASES_PER_KEY: i64 = 10;
 const GRANTERS: i64 = 64;
-/// Granting ends here at the latest, and all leases there.
-const GRANTED_AFTER: Duration = Duration::from_secs(60);
-const ENDED_AFTER: Duration = Duration::from_secs(75);
-/// The storm is watched for so long, not to its end.
-const WATCHED: Duration = Duration::from_secs(15);
+/// Granting stops after this time.
+const GRANT_TIME_MAX: Duration = Duration::from_secs(60);
+/// All leases expire this long after granting started.
+const EXPIRY_TIME: Duration = Duration::from_secs(75);
+/// How long the revocations are observed. They continue beyond that.
+const OBSERVATION_TIME: Duration = Duration::from_secs(15);
 const REVOKES_PER_SECOND_MAX: f64 = 1_000.0;
-const PUT_EVERY: Duration = Duration::from_millis(4);
+const PUT_INTERVAL: Duration = Duration::from_millis(4);
 
-/// Says how many.
+/// Grants the leases and returns their number.
 async fn grant_all(server: &StoreServer) -> Result<i64> {
-    let begun = wait::now();
+    let started = wait::now();
     let mut granters = Vec::new();
     for granter in 0..GRANTERS {
         let Client {
@@ -37,13 +38,13 @@ async fn grant_all(server: &StoreServer) -> Result<i64> {
         granters.push(tokio::spawn(async move {
             let mut granted = 0;
             for id in (1..=LEASES_MAX).filter(|id| id % GRANTERS == granter) {
-                if begun.elapsed() > GRANTED_AFTER {
+                if started.elapsed() > GRANT_TIME_MAX {
                     break;
                 }
-                let ttl = ENDED_AFTER.saturating_sub(begun.elapsed()).as_secs() as i64;
+                let ttl = EXPIRY_TIME.saturating_sub(started.elapsed()).as_secs() as i64;
                 lease.lease_grant(LeaseGrantRequest { ttl, id }).await?;
                 granted += 1;
-                if id % KEY_EVERY == 0 {
+                if id % LEASES_PER_KEY == 0 {
                     let request = PutRequest {
                         key: format!("leased/{id:08}").into(),
                         lease: id,
@@ -79,7 +80,7 @@ fn puts() -> Plan {
             keys: 1_000,
             value: vec![b'v'; 256].into(),
         },
-        period: PUT_EVERY,
+        period: PUT_INTERVAL,
     }
 }
 
@@ -95,7 +96,7 @@ async fn measure(clients: &[Client], until: impl Future<Output = Result<()>>) ->
     measured
 }
 
-fn tell(what: &str, measured: &Measured) {
+fn print_latencies(what: &str, measured: &Measured) {
     say(&format!(
         "{what}: {} puts, p50 {:?}, p99 {:?}, slowest {:?}",
         measured.count(),
@@ -109,51 +110,60 @@ async fn storm(program: &Program) -> Result<()> {
     let server = StoreServer::start(program, &[]).await?;
     let client = server.client()?;
     let clients = [server.client()?, server.client()?];
-    let begun = wait::now();
+    let started = wait::now();
     let leases = grant_all(&server).await.context("grant all leases")?;
-    say(&format!("{leases} leases granted in {:?}", begun.elapsed()));
-    ensure!(leases >= LEASES_MIN, "too few for a storm");
+    say(&format!(
+        "{leases} leases granted in {:?}",
+        started.elapsed()
+    ));
+    ensure!(
+        leases >= LEASES_MIN,
+        "only {leases} leases were granted in time"
+    );
     let quiet = measure(&clients, async {
         tokio::time::sleep(Duration::from_secs(5)).await;
         Ok(())
     })
     .await?;
-    tell("quiet", &quiet);
+    print_latencies("quiet", &quiet);
     ensure!(lease_count(&client).await? == leases, "a lease ended early");
 
-    wait_for("the first lease ends", Duration::from_secs(100), || async {
-        Ok((lease_count(&client).await? < leases).then_some(()))
-    })
+    wait_for(
+        "the first lease expires",
+        Duration::from_secs(100),
+        || async { Ok((lease_count(&client).await? < leases).then_some(())) },
+    )
     .await?;
-    // In a second all are past their time: more at once than may be revoked.
+    // Within a second all leases are due, far more than the rate limit allows. The measured time
+    // includes both counts, which are slow on a loaded machine.
+    let started = wait::now();
     let from = lease_count(&client).await?;
-    let begun = wait::now();
-    let stormy = measure(&clients, async {
-        tokio::time::sleep(WATCHED).await;
+    let during = measure(&clients, async {
+        tokio::time::sleep(OBSERVATION_TIME).await;
         Ok(())
     })
     .await?;
-    let watched = begun.elapsed().as_secs_f64();
     let revoked = from - lease_count(&client).await?;
-    tell("storm", &stormy);
-    let rate = revoked as f64 / watched;
+    let seconds = started.elapsed().as_secs_f64();
+    print_latencies("storm", &during);
+    let rate = revoked as f64 / seconds;
     say(&format!(
-        "{revoked} revoked in {watched:.1} s: {rate:.0} a second"
+        "{revoked} revoked in {seconds:.1} s: {rate:.0} a second"
     ));
-    ensure!(quiet.failed + stormy.failed == 0, "a put failed");
-    // One burst of half a second may lie on either edge.
+    ensure!(quiet.failed + during.failed == 0, "a put failed");
+    // Revocations come in batches of half a second, so the period may include one batch more.
     ensure!(
-        rate <= REVOKES_PER_SECOND_MAX + 500.0 / watched,
-        "more revocations than promised"
+        rate <= REVOKES_PER_SECOND_MAX + 500.0 / seconds,
+        "revocations exceed the rate limit"
     );
     ensure!(rate > 300.0, "revocation does not keep up");
     let allowed = 4 * quiet.quantile(0.99) + Duration::from_millis(100);
     ensure!(
-        stormy.quantile(0.99) <= allowed,
+        during.quantile(0.99) <= allowed,
         "puts wait for revocations: allowed {allowed:?}"
     );
 
-    // What is revoked takes its key along, and nothing else does.
+    // Only the keys of revoked leases are deleted.
     let answer = client
         .clone()
         .kv
@@ -167,7 +177,7 @@ async fn storm(program: &Program) -> Result<()> {
         .into_inner();
     let left = lease_count(&client).await?;
     ensure!(
-        answer.count >= left / KEY_EVERY - 1_000 && answer.count < leases / KEY_EVERY,
+        answer.count >= left / LEASES_PER_KEY - 1_000 && answer.count < leases / LEASES_PER_KEY,
         "{left} leases are left and {} keys",
         answer.count
     );
@@ -175,7 +185,9 @@ async fn storm(program: &Program) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_thousand_leases_that_end_together_do_not_hold_up_puts() {
+async fn a_hundred_thousand_leases_that_expire_together_do_not_delay_puts() {
     let program = Program::under_test().expect("the server under test is built");
-    storm(&program).await.expect("the storm is weathered");
+    storm(&program)
+        .await
+        .expect("the server handles the expiries");
 }

@@ -1,7 +1,8 @@
-//! P24: a log whose end or middle was spoilt, after a clean stop and after kill -9 under writes.
+//! Damages the end or the middle of the log, after a clean stop and after SIGKILL (case P24).
 //!
-//! After a clean stop every change is damage: the member does not start, names file and offset, and leaves the file alone. After a kill a
-//! record that was never synced may be cut, and everything acknowledged is there; anything else is damage too.
+//! After a clean stop, any change is damage: the member refuses to start, names the file and the
+//! offset, and leaves the file unchanged. After a kill, the member may truncate an unsynced record,
+//! but must keep every acknowledged write. Any other change is damage.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,31 +11,30 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::bench::requests::current_revision;
-use ballast_e2e::kill_history::{Attempt, Work, history, judge, write};
+use ballast_e2e::kill_history::{Attempt, Workload, check_history, history, write};
 use ballast_e2e::store_server::{Program, StoreServer};
 use ballast_e2e::up::say;
 use ballast_e2e::wait::wait_for;
 
 const WRITERS: usize = 6;
-/// Before the kill: the first third of the log is then long synced.
+/// Writes before the kill: enough that the first third of the log is certainly synced.
 const WRITES_MIN: i64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spoil {
+enum Damage {
     CutSevenBytesNearTheEnd,
     AppendZeros,
     ZeroTheEnd,
     FlipAnEarlierByte,
 }
 
-const SPOILS: [Spoil; 4] = [
-    Spoil::CutSevenBytesNearTheEnd,
-    Spoil::AppendZeros,
-    Spoil::ZeroTheEnd,
-    Spoil::FlipAnEarlierByte,
+const DAMAGES: [Damage; 4] = [
+    Damage::CutSevenBytesNearTheEnd,
+    Damage::AppendZeros,
+    Damage::ZeroTheEnd,
+    Damage::FlipAnEarlierByte,
 ];
 
-/// The newest segment.
 fn newest_segment(data: &Path) -> Result<PathBuf> {
     let mut segments = Vec::new();
     for entry in std::fs::read_dir(data.join("member/wal"))? {
@@ -44,27 +44,27 @@ fn newest_segment(data: &Path) -> Result<PathBuf> {
         }
     }
     segments.sort();
-    segments.pop().context("there is a segment")
+    segments.pop().context("the log has no segment")
 }
 
-/// Does it, and gives the file.
-fn spoil(data: &Path, what: Spoil) -> Result<PathBuf> {
+/// Damages the newest segment and returns its path.
+fn damage(data: &Path, what: Damage) -> Result<PathBuf> {
     let path = newest_segment(data)?;
     let mut bytes = std::fs::read(&path)?;
     let used = bytes
         .iter()
         .rposition(|&byte| byte != 0)
-        .context("something is written")?
+        .context("the segment is empty")?
         + 1;
     match what {
-        Spoil::CutSevenBytesNearTheEnd => drop(bytes.drain(used - 12..used - 5)),
-        Spoil::AppendZeros => bytes.resize(bytes.len() + (4 << 20), 0),
-        Spoil::ZeroTheEnd => bytes[used - 12..].fill(0),
-        Spoil::FlipAnEarlierByte => {
-            // Within a record's bytes, whatever they are: the file is dense up to its end.
+        Damage::CutSevenBytesNearTheEnd => drop(bytes.drain(used - 12..used - 5)),
+        Damage::AppendZeros => bytes.resize(bytes.len() + (4 << 20), 0),
+        Damage::ZeroTheEnd => bytes[used - 12..].fill(0),
+        Damage::FlipAnEarlierByte => {
+            // The file has no gaps, so this byte belongs to a record.
             let at = (used / 3..used)
                 .find(|&at| bytes[at] != 0)
-                .context("records are not all zeros")?;
+                .context("the records are all zeros")?;
             bytes[at] ^= 0x20;
         }
     }
@@ -86,7 +86,7 @@ fn copy_dir(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes of several clients until the kill.
+/// Kills the server while several clients write, and returns their attempts.
 async fn write_and_kill(server: &mut StoreServer) -> Result<Vec<Attempt>> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
@@ -94,7 +94,7 @@ async fn write_and_kill(server: &mut StoreServer) -> Result<Vec<Attempt>> {
         let client = server.client()?;
         let stop = Arc::clone(&stop);
         writers.push(tokio::spawn(async move {
-            let work = [Work::Txns, Work::Puts][writer % 2];
+            let work = [Workload::Txns, Workload::Puts][writer % 2];
             let name = format!("w{writer}");
             write(client, &name, &name, work, &stop).await
         }));
@@ -113,30 +113,31 @@ async fn write_and_kill(server: &mut StoreServer) -> Result<Vec<Attempt>> {
     Ok(attempts)
 }
 
-/// Starts on a spoilt copy. Ok(true) when it serves with everything acknowledged; Ok(false) when it refuses as it should.
+/// Starts on a damaged log. Returns true if the member serves all acknowledged writes, and false if
+/// it correctly refuses to start.
 async fn outcome(server: &mut StoreServer, path: &Path, attempts: &[Attempt]) -> Result<bool> {
     let before = std::fs::read(path)?;
     let Err(error) = server.restart().await else {
         let (changes, _) = history(&server.client()?, 1).await?;
-        let complaints = judge(attempts, &changes, 1);
-        ensure!(complaints.is_empty(), "{complaints:#?}");
+        let violations = check_history(attempts, &changes, 1);
+        ensure!(violations.is_empty(), "{violations:#?}");
         server.kill()?;
         return Ok(true);
     };
-    let told = format!("{error:#}");
-    let name = path.file_name().context("a file")?.to_string_lossy();
-    ensure!(told.contains("ended with exit status: 1"), "{told}");
+    let message = format!("{error:#}");
+    let name = path.file_name().context("no file name")?.to_string_lossy();
+    ensure!(message.contains("ended with exit status: 1"), "{message}");
     ensure!(
-        told.contains(&*name),
-        "the file {name} is not named: {told}"
+        message.contains(&*name),
+        "the file {name} is not named: {message}"
     );
-    ensure!(told.contains("damaged at byte"), "no offset: {told}");
+    ensure!(message.contains("damaged at byte"), "no offset: {message}");
     ensure!(std::fs::read(path)? == before, "the file was changed");
     Ok(false)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_spoilt_log_is_cut_only_where_nothing_was_acknowledged() -> Result<()> {
+async fn a_damaged_log_is_truncated_only_where_nothing_was_acknowledged() -> Result<()> {
     let mut server = StoreServer::start(&Program::under_test()?, &[]).await?;
     let attempts = write_and_kill(&mut server).await?;
     let killed = server.folder().join("killed");
@@ -147,17 +148,23 @@ async fn a_spoilt_log_is_cut_only_where_nothing_was_acknowledged() -> Result<()>
     copy_dir(&server.data_dir(), &stopped)?;
 
     for (kind, from) in [("killed", &killed), ("stopped", &stopped)] {
-        for what in SPOILS {
+        for what in DAMAGES {
             std::fs::remove_dir_all(server.data_dir())?;
             copy_dir(from, &server.data_dir())?;
-            let path = spoil(&server.data_dir(), what)?;
+            let path = damage(&server.data_dir(), what)?;
             let serves = outcome(&mut server, &path, &attempts)
                 .await
                 .with_context(|| format!("{kind}, {what:?}"))?;
-            let must_refuse = kind == "stopped" || what == Spoil::FlipAnEarlierByte;
-            ensure!(!(must_refuse && serves), "{kind}, {what:?}: it serves");
-            let must_serve = kind == "killed" && what == Spoil::AppendZeros;
-            ensure!(!must_serve || serves, "{kind}, {what:?}: it refuses");
+            let must_refuse = kind == "stopped" || what == Damage::FlipAnEarlierByte;
+            ensure!(
+                !(must_refuse && serves),
+                "{kind}, {what:?}: the member serves"
+            );
+            let must_serve = kind == "killed" && what == Damage::AppendZeros;
+            ensure!(
+                !must_serve || serves,
+                "{kind}, {what:?}: the member refuses"
+            );
             say(&format!(
                 "{kind}, {what:?}: {}",
                 if serves { "serves" } else { "refuses" }

@@ -1,4 +1,4 @@
-//! One member with a bad disk or a thin line: it holds up none of the others, and catches up.
+//! Gives one member a bad disk or a slow link: it must not block the others, and must catch up.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use ballast_e2e::wait;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const DEADLINE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// Three election timeouts.
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
@@ -27,8 +27,8 @@ async fn put(client: &Client, key: usize, bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Three members. The first leads, and has its log on a disk of its own.
-async fn led_from_a_bad_disk() -> Result<(Lossy, Members)> {
+/// Starts three members. The first leads and has its log on the returned disk.
+async fn start_with_leader_on_lossy_disk() -> Result<(Lossy, Members)> {
     let disk = Lossy::start(Names::Journal)?;
     let mut members = Members::prepare(Setup::new(Program::under_test()?, &[]), 3)?;
     let wal = format!("--wal-dir={}", disk.path().join("wal").display());
@@ -36,32 +36,33 @@ async fn led_from_a_bad_disk() -> Result<(Lossy, Members)> {
     for member in &mut members.all {
         member.server.spawn()?;
     }
-    members.wait_healthy(DEADLINE).await?;
-    wait::wait_for("the first member leads", DEADLINE, || async {
+    members.wait_healthy(TIMEOUT).await?;
+    wait::wait_for("the first member leads", TIMEOUT, || async {
         members.move_leader(0).await.map(Some)
     })
     .await?;
     Ok((disk, members))
 }
 
-/// Writes through a follower until another member leads, and once more. None may fail. Gives the time of the slowest.
+/// Writes through a follower until the leader has changed, and once more. No write may fail.
+/// Returns the highest latency.
 async fn write_through_the_handover(members: &Members, bytes: usize) -> Result<Duration> {
     let (first, client) = (members.id(0).await?, members.client(1)?);
-    let (began, mut slowest) = (wait::now(), Duration::ZERO);
+    let (started, mut slowest) = (wait::now(), Duration::ZERO);
     loop {
         let moved = ![0, first].contains(&members.status(1).await?.leader);
-        let asked = wait::now();
+        let sent_at = wait::now();
         put(&client, 0, bytes).await?;
-        slowest = slowest.max(asked.elapsed());
+        slowest = slowest.max(sent_at.elapsed());
         if moved {
             return Ok(slowest);
         }
-        ensure!(began.elapsed() < DEADLINE, "the leader stays in office");
+        ensure!(started.elapsed() < TIMEOUT, "the leader did not change");
     }
 }
 
-async fn readyz_comes_to_say(members: &Members, status: &str, line: &str) -> Result<()> {
-    wait::wait_for(line, DEADLINE, || async {
+async fn wait_for_readyz(members: &Members, status: &str, line: &str) -> Result<()> {
+    wait::wait_for(line, TIMEOUT, || async {
         let mut stream = TcpStream::connect(members.all[0].server.endpoint()).await?;
         let request = b"GET /readyz?verbose HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
         stream.write_all(request).await?;
@@ -78,38 +79,38 @@ async fn readyz_comes_to_say(members: &Members, status: &str, line: &str) -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_log_disk_is_full_hands_over_and_no_write_fails() -> Result<()> {
-    let (disk, members) = led_from_a_bad_disk().await?;
+    let (disk, members) = start_with_leader_on_lossy_disk().await?;
     disk.ask(&format!("full {}", disk.stats()?.used_bytes + (1 << 20)))?;
     let slowest = write_through_the_handover(&members, 256 << 10).await?;
     say(&format!("full disk: the slowest write took {slowest:?}"));
     ensure!(slowest < HANDOVER_MAX);
-    readyz_comes_to_say(&members, "503", "[-]disk failed: no space left").await?;
+    wait_for_readyz(&members, "503", "[-]disk failed: no space left").await?;
     put(&members.client(0)?, 0, 1)
         .await
         .context("through the former leader")?;
     disk.ask("full max")?;
-    readyz_comes_to_say(&members, "200", "[+]disk ok").await
+    wait_for_readyz(&members, "200", "[+]disk ok").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_log_disk_hangs_hands_over_and_no_write_fails() -> Result<()> {
-    let (disk, members) = led_from_a_bad_disk().await?;
+    let (disk, members) = start_with_leader_on_lossy_disk().await?;
     disk.ask("slow-sync 8000")?;
-    let began = wait::now();
+    let started = wait::now();
     let slowest = write_through_the_handover(&members, 100).await?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     say(&format!(
         "hanging disk: another leader after {took:?}, the slowest write took {slowest:?}"
     ));
     ensure!(took < HANDOVER_MAX);
-    readyz_comes_to_say(&members, "503", "[-]disk failed: a sync").await?;
+    wait_for_readyz(&members, "503", "[-]disk failed: a sync").await?;
     disk.ask("slow-sync 0")?;
-    readyz_comes_to_say(&members, "200", "[+]disk ok").await
+    wait_for_readyz(&members, "200", "[+]disk ok").await
 }
 
-/// The connection's pings wait behind the data for longer than an election timeout.
+/// On this link, HTTP/2 pings queue behind the data for longer than an election timeout.
 #[test]
-fn a_learner_behind_a_thin_line_catches_up_by_snapshot_and_by_log() -> Result<()> {
+fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
     Lab::run(|lab| async move {
         let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
         let mut setup = Setup::new(Program::under_test()?, &flags);
@@ -127,11 +128,11 @@ fn a_learner_behind_a_thin_line_catches_up_by_snapshot_and_by_log() -> Result<()
             let last = members.status(0).await?.raft_applied_index;
             Ok((members.status(learner).await?.raft_applied_index >= last).then_some(()))
         };
-        wait::wait_for("the snapshot arrives", DEADLINE, caught_up).await?;
+        wait::wait_for("the snapshot arrives", TIMEOUT, caught_up).await?;
         for key in 0..2 {
             put(&client, key, 1_400_000).await?;
         }
-        wait::wait_for("large entries arrive", DEADLINE, caught_up).await?;
+        wait::wait_for("large entries arrive", TIMEOUT, caught_up).await?;
         let log = members.all[0].server.log();
         ensure!(log.matches("sending merged snapshot").count() == 1, "{log}");
         Ok(())

@@ -1,13 +1,14 @@
-//! The power goes under a mixed load, again and again: what was not synced is dropped, kept or torn sector by sector, and names that no sync
-//! made durable are gone. Nothing acknowledged is lost, no transaction is torn, and it always opens.
+//! Cuts a member's power under load: it must restart with no lost write and no torn transaction.
+//!
+//! At a cut, unsynced data is dropped, kept or torn sector by sector, and unsynced directory
+//! entries may be lost.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use ballast_e2e::lossy::{Lossy, Names};
 use ballast_e2e::store_server::{Program, StoreServer};
-use ballast_e2e::storm::{Counts, Storm, Witness};
+use ballast_e2e::storm::{Witness, crash_rounds};
 use ballast_e2e::suites::rounds;
 use ballast_e2e::up::say;
 use rand::Rng as _;
@@ -15,20 +16,20 @@ use rand::Rng as _;
 const REDB: &str = "--storage-engine=redb";
 const SLED: &str = "--storage-engine=sled";
 
-/// Few, so that the log is purged in most rounds.
+/// A short log, so that it is purged in most rounds.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=500",
     "--snapshot-catchup-entries=100",
     "--max-wals=1",
 ];
 
-/// What is cut off, and how often.
+/// One series of power cuts.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
     engine: &'static str,
     names: Names,
     rounds: usize,
-    /// sled's sync as it was published, which is none.
+    /// Use sled's own sync, which does not make data durable, instead of our replacement.
     as_published: bool,
 }
 
@@ -47,41 +48,11 @@ async fn cuts(plan: Plan) -> Result<()> {
     }
     server.set_data_dir(disk.path().join("data"));
     server.restart().await?;
-    let mut witness = Witness::default();
-    let counts = Arc::new(Counts::default());
-    // A busy machine writes less in a round, and gets more rounds.
-    let mut number = 0;
-    while number < rounds || witness.acknowledged <= rounds * 10 {
-        let acknowledged = witness.acknowledged;
-        ensure!(
-            number < rounds * 10,
-            "only {acknowledged} writes were acknowledged in {number} rounds"
-        );
-        number += 1;
-        let seed = rand::rng().random();
-        let round = async {
-            let storm = Storm::start(&server, &format!("r{number}"), witness.checked, &counts)?;
-            storm.rage().await;
-            disk.ask("off")?;
-            server.kill()?;
-            let attempts = storm.end().await?;
-            disk.cut(seed)?;
-            server.restart().await?;
-            witness.check(&server.client()?, &attempts).await
-        };
-        let told = || format!("{engine}, round {number}, names {names:?}, seed {seed}");
-        round.await.with_context(told)?;
-    }
-    server.stop().await?;
-    server.restart().await?;
-    witness
-        .check(&server.client()?, &[])
+    let label = format!("{engine}, names {names:?}");
+    let summary = crash_rounds(&mut server, Some(&disk), rounds, rounds * 10)
         .await
-        .context("after a clean stop")?;
-    say(&format!(
-        "{engine}, names {names:?}: {number} power cuts, {}",
-        witness.told(&counts)
-    ));
+        .context(label.clone())?;
+    say(&format!("{label}: {summary}"));
     Ok(())
 }
 
@@ -104,7 +75,7 @@ async fn power_cuts_lose_no_acknowledged_write_and_tear_no_transaction() -> Resu
     Ok(())
 }
 
-/// What the replacement of sled's sync is for, and that this suite would notice.
+/// Shows that sled's sync needs its replacement, and that this suite detects a missing sync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
     let plan = Plan {
@@ -116,7 +87,9 @@ async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
     if plan.rounds == 0 {
         return Ok(());
     }
-    let failure = cuts(plan).await.expect_err("it lost nothing");
+    let failure = cuts(plan)
+        .await
+        .expect_err("sled's own sync should lose data");
     let text = format!("{failure:#}");
     say(&format!(
         "sled as published: {}",
@@ -125,9 +98,9 @@ async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
     Ok(())
 }
 
-/// The first start makes everything; wherever it is cut, the next one opens.
+/// The first start creates the data directory. The next start must cope with any part of it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_power_cut_while_a_member_is_made_leaves_one_that_starts() -> Result<()> {
+async fn a_member_starts_after_a_power_cut_during_its_first_start() -> Result<()> {
     let program = Program::under_test()?;
     for number in 0..rounds(8, 80) {
         let names = [Names::Journal, Names::Strict][number % 2];
@@ -144,12 +117,12 @@ async fn a_power_cut_while_a_member_is_made_leaves_one_that_starts() -> Result<(
         disk.ask("off")?;
         server.kill()?;
         disk.cut(seed)?;
-        let told = || format!("{engine}, names {names:?}, seed {seed}, cut after {pause} ms");
-        server.restart().await.with_context(told)?;
+        let label = || format!("{engine}, names {names:?}, seed {seed}, cut after {pause} ms");
+        server.restart().await.with_context(label)?;
         Witness::default()
             .check(&server.client()?, &[])
             .await
-            .with_context(told)?;
+            .with_context(label)?;
     }
     Ok(())
 }

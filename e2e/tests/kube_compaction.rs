@@ -1,8 +1,8 @@
-//! Three kube-apiservers on one store elect their compactor by a compare-and-swap on
-//! `compact_rev_key`. Budget: four minutes.
+//! Checks that three kube-apiservers on one store elect a single compactor.
 //!
-//! The key's version is the servers' clock: it must rise once per interval whatever their number,
-//! go on when the one that raises it is killed, and the revisions below must be gone.
+//! They compete by compare-and-swap on `compact_rev_key`. Its version must rise once per interval,
+//! however many servers there are, and keep rising when the compactor is killed. Compacted
+//! revisions must be unreadable.
 
 use std::fs;
 use std::time::Duration;
@@ -20,35 +20,34 @@ const SERVERS: u16 = 3;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 #[tokio::test]
-async fn three_api_servers_compact_once_per_interval_and_survive_the_compactors_death() -> Result<()>
-{
+async fn api_servers_compact_once_per_interval_and_replace_a_killed_compactor() -> Result<()> {
     let _guard = Guard("compaction".to_owned());
     tokio::time::timeout(BUDGET, run())
         .await
-        .context("over the budget")?
+        .context("the test exceeded its time limit")?
 }
 
 async fn run() -> Result<()> {
     let mut options = Options::api_only("compaction", SERVERS)?;
     options.api_flags = vec![
         format!("--etcd-compaction-interval={}s", INTERVAL.as_secs()),
-        // The line that says who compacted is written at this level.
+        // An API server logs its compactions at this level.
         "--vmodule=compact=4".to_owned(),
     ];
     let cluster = Cluster::up(options, &Progress::new()).await?;
     let old_page = begin_paging(&cluster).await?;
     let old_revision = revision(&cluster)?;
 
-    // The servers start seconds apart and first agree on the clock.
+    // The servers start seconds apart, and must first learn the key's version.
     wait_for("the first compaction", 6 * INTERVAL, || async {
-        Ok(compactors(&cluster)?
+        Ok(compaction_counts(&cluster)?
             .iter()
             .any(|&count| count > 0)
             .then_some(()))
     })
     .await?;
 
-    let before = compactors(&cluster)?;
+    let before = compaction_counts(&cluster)?;
     let rises = observe(&cluster, 4 * INTERVAL).await?;
     ensure!(
         (3..=5).contains(&rises.len()),
@@ -61,7 +60,7 @@ async fn run() -> Result<()> {
             "the version rises at {rises:?}, not once per interval"
         );
     }
-    let after = compactors(&cluster)?;
+    let after = compaction_counts(&cluster)?;
     let active: Vec<u16> = (0..SERVERS)
         .filter(|&index| after[usize::from(index)] > before[usize::from(index)])
         .collect();
@@ -69,12 +68,12 @@ async fn run() -> Result<()> {
         bail!("{active:?} compacted in the same four intervals")
     };
 
-    answers_compacted(&cluster, old_revision, &old_page, (compactor + 1) % SERVERS).await?;
+    ensure_compacted(&cluster, old_revision, &old_page, (compactor + 1) % SERVERS).await?;
 
     let version = compact_version(&cluster)?;
     cluster.process(&api_server_name(compactor))?.kill()?;
     wait_for("another server compacts", 4 * INTERVAL, || async {
-        let others = compactors(&cluster)?;
+        let others = compaction_counts(&cluster)?;
         let took_over = (0..SERVERS).any(|index| {
             index != compactor && others[usize::from(index)] > after[usize::from(index)]
         });
@@ -84,19 +83,19 @@ async fn run() -> Result<()> {
     let rises = observe(&cluster, 3 * INTERVAL).await?;
     ensure!(
         (2..=4).contains(&rises.len()),
-        "after the death the version rose at {rises:?}"
+        "after the kill the version rose at {rises:?}"
     );
     Ok(())
 }
 
-/// Writes a few objects and reads the first page of them: the token of the second.
+/// Creates a few objects, reads their first page and returns the continue token.
 async fn begin_paging(cluster: &Cluster) -> Result<String> {
     let objects: Api<ConfigMap> = Api::namespaced(cluster.client(0).await?, "kube-system");
     for index in 0..5 {
         let object = serde_json::json!({ "metadata": { "name": format!("page-{index}") } });
         let object = serde_json::from_value(object)?;
         wait_for(
-            "the namespace takes objects",
+            "the namespace accepts objects",
             Duration::from_secs(30),
             || async {
                 Ok(objects
@@ -110,11 +109,12 @@ async fn begin_paging(cluster: &Cluster) -> Result<String> {
     let page = objects.list(&ListParams::default().limit(2)).await?;
     page.metadata
         .continue_
-        .context("five objects are more than one page of two")
+        .context("the first page has no continue token")
 }
 
-/// An old revision is refused by the store, and by an API server that did not compact itself.
-async fn answers_compacted(
+/// Checks that an old revision is rejected by the store, and by an API server other than the
+/// compactor.
+async fn ensure_compacted(
     cluster: &Cluster,
     revision: i64,
     token: &str,
@@ -148,7 +148,7 @@ async fn answers_compacted(
     .await
 }
 
-/// The moments, counted from the start, at which the key's version rose by one.
+/// Polls the key for `time`, and returns the offsets at which its version rose.
 async fn observe(cluster: &Cluster, time: Duration) -> Result<Vec<Duration>> {
     let start = now();
     let mut version = compact_version(cluster)?;
@@ -168,8 +168,8 @@ async fn observe(cluster: &Cluster, time: Duration) -> Result<Vec<Duration>> {
     Ok(rises)
 }
 
-/// How often each server has compacted, by its own log.
-fn compactors(cluster: &Cluster) -> Result<Vec<usize>> {
+/// Counts the compactions in each API server's log.
+fn compaction_counts(cluster: &Cluster) -> Result<Vec<usize>> {
     (0..SERVERS)
         .map(|index| {
             let log = cluster
@@ -197,5 +197,5 @@ fn revision(cluster: &Cluster) -> Result<i64> {
     let answer: serde_json::Value = serde_json::from_str(&answer)?;
     answer["header"]["revision"]
         .as_i64()
-        .context("an answer has a revision")
+        .context("the response has no revision")
 }

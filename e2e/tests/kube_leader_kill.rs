@@ -1,9 +1,10 @@
-//! A kube-apiserver on three members, whose leader is killed while two hundred pods are rolled out. Budget: six minutes.
+//! Kills the leader of three members under a kube-apiserver, during a rollout of 200 pods.
 //!
-//! Everything lies in the store as JSON, so that what the API server tells can be compared with what each member holds, field by field:
-//! any list is of one revision, and at that revision the store must hold just that. A watch that was open before must have told each
-//! change of a pod once, in order, as the store's history has it.
-//! There is no node: the test itself says that pods are ready, as a kubelet would.
+//! Objects are stored as JSON, so the API server's responses can be compared with each member's
+//! data field by field. Every list must equal the store at the list's revision. A watch opened
+//! before the kill must deliver each change in the store's history once and in order.
+//!
+//! There is no node: the test marks pods ready, as a kubelet would.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,16 +33,16 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 const BUDGET: Duration = Duration::from_mins(6);
 const MEMBERS: u16 = 3;
 const REPLICAS: i32 = 200;
-/// Of the second version's pods, when the leader is killed.
+/// The leader is killed when this many pods of the second version exist.
 const KILL_AT: usize = 60;
-const ROLLOUT: Duration = Duration::from_mins(2);
-const SOON: Duration = Duration::from_secs(30);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Pods that are made ready at the same time.
-const READY_AT_ONCE: usize = 8;
+const CONCURRENT_UPDATES: usize = 8;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const PODS_STORED: &str = "pods/default/";
-/// What is compared: where the API has it, and where it lies below `/registry/`.
+/// The kinds to compare: each one's API path and its key prefix below `/registry/`.
 const KINDS: [(&str, &str); 9] = [
     ("/api/v1/pods", "pods/"),
     ("/apis/apps/v1/replicasets", "replicasets/"),
@@ -72,12 +73,11 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leaders_death_in_a_rollout_of_two_hundred_pods_leaves_every_object_and_watch_right()
--> Result<()> {
+async fn lists_and_watches_stay_correct_when_the_leader_is_killed_during_a_rollout() -> Result<()> {
     let _guard = Guard("members".to_owned());
     tokio::time::timeout(BUDGET, run())
         .await
-        .context("over the budget")?
+        .context("the test exceeded its time limit")?
 }
 
 async fn run() -> Result<()> {
@@ -89,20 +89,25 @@ async fn run() -> Result<()> {
         "--etcd-compaction-interval=0".to_owned(),
     ];
     let cluster = Cluster::up(options, &Progress::new()).await?;
-    let stores = doors(&cluster)?;
+    let stores = member_clients(&cluster)?;
     cluster.start_controllers(&["--kube-api-qps=100", "--kube-api-burst=200"])?;
     let client = cluster.client(0).await?;
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");
-    wait_for("the default ServiceAccount", SOON, || async {
+    wait_for("the default ServiceAccount", TIMEOUT, || async {
         Ok(accounts.get_opt("default").await?.map(|_| ()))
     })
     .await?;
 
-    let begin = list(&client, PODS, "").await?.revision;
+    let start_revision = list(&client, PODS, "").await?.revision;
     let (new_pods, pods_to_be_ready) = unbounded_channel();
-    let told = Arc::new(Told::default());
+    let received = Arc::new(Received::default());
     let watching = tokio::spawn({
-        let watch = watch_pods(client.clone(), begin, Arc::clone(&told), new_pods);
+        let watch = watch_pods(
+            client.clone(),
+            start_revision,
+            Arc::clone(&received),
+            new_pods,
+        );
         async move { say(&format!("the watch ended: {:?}", watch.await)) }
     });
     let kubelet = tokio::spawn(make_ready(client.clone(), pods_to_be_ready));
@@ -110,8 +115,8 @@ async fn run() -> Result<()> {
     addons::apply(&cluster.kubeconfig(0), WORKLOAD)?;
     rolled_out(&client, "v1").await?;
     roll_out_second(&client).await?;
-    let count = || told.count(|change| change.is_new("v2"));
-    wait_for("the rollout is under way", ROLLOUT, || async {
+    let count = || received.count(|change| change.is_new("v2"));
+    wait_for("the rollout is under way", ROLLOUT_TIMEOUT, || async {
         Ok((count() >= KILL_AT).then_some(()))
     })
     .await?;
@@ -122,12 +127,12 @@ async fn run() -> Result<()> {
     let others: Vec<usize> = (0..stores.len())
         .filter(|&index| index != usize::from(leader))
         .collect();
-    wait_for("the rollout goes on", SOON, || async {
+    wait_for("the rollout continues", TIMEOUT, || async {
         Ok((count() > pods_at_kill).then_some(()))
     })
     .await?;
-    let stood = killed.elapsed();
-    // In the middle of it any list is of one revision too.
+    let stalled = killed.elapsed();
+    // Lists must also be consistent in the middle of the rollout.
     compare(&client, &stores, &others, &KINDS[..1]).await?;
     rolled_out(&client, "v2").await?;
     let took = killed.elapsed();
@@ -137,37 +142,37 @@ async fn run() -> Result<()> {
     let all: Vec<usize> = (0..stores.len()).collect();
     compare(&client, &stores, &all, &KINDS).await?;
     equal_hashes(&stores).await?;
-    let changes = judge_watch(&stores[usize::from(leader)], begin, &told).await?;
+    let changes = check_watch(&stores[usize::from(leader)], start_revision, &received).await?;
     ensure!(!watching.is_finished(), "the watch ended");
     watching.abort();
     kubelet.abort();
     say(&format!(
-        "the leader was killed with {pods_at_kill} new pods; the next one came {stood:?} later, the last {took:?}; \
-         {changes} changes of pods told, the watch resumed {} times",
-        told.resumed()
+        "the leader was killed with {pods_at_kill} new pods; the next came after {stalled:?}, the \
+         last after {took:?}; the watch delivered {changes} changes and resumed {} times",
+        received.resumed()
     ));
     Ok(())
 }
 
-/// Clients of all members, through doors into the cluster's namespace.
-fn doors(cluster: &Cluster) -> Result<Vec<Store>> {
+/// Returns a client for each member, through ports forwarded into the cluster's namespace.
+fn member_clients(cluster: &Cluster) -> Result<Vec<Store>> {
     (0..MEMBERS)
         .map(|index| {
             let name = format!("door-{}", store_name(index));
             let to = store_address(index);
-            let (_, door) = forward::start(cluster.state(), &name, cluster.namespace(), to)?;
-            Store::at(&door.to_string())
+            let (_, address) = forward::start(cluster.state(), &name, cluster.namespace(), to)?;
+            Store::at(&address.to_string())
         })
         .collect()
 }
 
-/// The place of the member that leads.
+/// Returns the leader's index.
 async fn leader(stores: &[Store]) -> Result<u16> {
-    wait_for("a leader", SOON, || async {
+    wait_for("a leader", TIMEOUT, || async {
         for (index, store) in (0..).zip(stores) {
             let mut maintenance = store.maintenance.clone();
             let status = maintenance.status(pb::StatusRequest {}).await?.into_inner();
-            if status.leader == status.header.context("a header")?.member_id {
+            if status.leader == status.header.context("no header")?.member_id {
                 return Ok(Some(index));
             }
         }
@@ -189,21 +194,25 @@ async fn roll_out_second(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Waits until there are as many ready pods of this version as were asked for, and no others.
+/// Waits until all replicas are ready and of this version.
 async fn rolled_out(client: &Client, version: &str) -> Result<()> {
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), "default");
-    wait_for(&format!("{version} is rolled out"), ROLLOUT, || async {
-        let deployment = deployments.get("web").await?;
-        let status = deployment.status.unwrap_or_default();
-        ensure!(
-            status.observed_generation == deployment.metadata.generation
-                && status.updated_replicas == Some(REPLICAS)
-                && status.available_replicas == Some(REPLICAS)
-                && status.replicas == Some(REPLICAS),
-            "{status:?}"
-        );
-        Ok(Some(()))
-    })
+    wait_for(
+        &format!("{version} is rolled out"),
+        ROLLOUT_TIMEOUT,
+        || async {
+            let deployment = deployments.get("web").await?;
+            let status = deployment.status.unwrap_or_default();
+            ensure!(
+                status.observed_generation == deployment.metadata.generation
+                    && status.updated_replicas == Some(REPLICAS)
+                    && status.available_replicas == Some(REPLICAS)
+                    && status.replicas == Some(REPLICAS),
+                "{status:?}"
+            );
+            Ok(Some(()))
+        },
+    )
     .await?;
     let pods = list(client, PODS, "").await?.objects;
     let label = |pod: &Value| pod["metadata"]["labels"]["version"] == version;
@@ -216,19 +225,19 @@ async fn rolled_out(client: &Client, version: &str) -> Result<()> {
     Ok(())
 }
 
-/// Says of each new pod that it runs, as its kubelet would.
+/// Marks each new pod as running and ready, as its kubelet would.
 async fn make_ready(client: Client, names: UnboundedReceiver<String>) {
     let pods: Api<Pod> = Api::namespaced(client, "default");
     let names = UnboundedReceiverStream::new(names);
     names
-        .for_each_concurrent(READY_AT_ONCE, |name| {
+        .for_each_concurrent(CONCURRENT_UPDATES, |name| {
             let pods = pods.clone();
             async move {
                 let ready = json!({ "type": "Ready", "status": "True" });
                 let patch = Patch::Merge(
                     json!({ "status": { "phase": "Running", "conditions": [ready] } }),
                 );
-                // Also while nobody leads the store.
+                // Retry, since the store may have no leader.
                 loop {
                     match pods
                         .patch_status(&name, &PatchParams::default(), &patch)
@@ -259,25 +268,25 @@ struct Change {
     kind: Kind,
     name: String,
     revision: i64,
-    /// As it lies in the store; nothing of one that was deleted.
+    /// The object as stored, or null for a deletion.
     object: Value,
 }
 
 impl Change {
-    /// The first of a pod of this version.
+    /// Whether this is the creation of a pod of the given version.
     fn is_new(&self, version: &str) -> bool {
         self.kind == Kind::Added && self.object["metadata"]["labels"]["version"] == version
     }
 }
 
-/// What a watch was told, over all of its streams.
+/// The changes that a watch received over all its streams, and how often it resumed.
 #[derive(Debug, Default)]
-struct Told(Mutex<(Vec<Change>, usize)>);
+struct Received(Mutex<(Vec<Change>, usize)>);
 
-impl Told {
+impl Received {
     fn add(&self, change: Change) {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        told.0.push(change);
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        received.0.push(change);
     }
 
     fn resume(&self) {
@@ -289,21 +298,21 @@ impl Told {
     }
 
     fn count(&self, is: impl Fn(&Change) -> bool) -> usize {
-        let told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        told.0.iter().filter(|change| is(change)).count()
+        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        received.0.iter().filter(|change| is(change)).count()
     }
 
     fn changes(&self) -> Vec<Change> {
-        let told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        told.0.clone()
+        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        received.0.clone()
     }
 }
 
-/// Watches all pods after `from`; a stream that ends is resumed behind what was told, as clients do. Ends only with an error.
+/// Watches all pods after revision `from`, and resumes when a stream ends. Returns only on error.
 async fn watch_pods(
     client: Client,
     mut from: i64,
-    told: Arc<Told>,
+    received: Arc<Received>,
     new_pods: UnboundedSender<String>,
 ) -> Result<()> {
     loop {
@@ -314,7 +323,7 @@ async fn watch_pods(
             continue;
         };
         let mut stream = std::pin::pin!(stream);
-        // What cannot be read any more is the end of a stream.
+        // A read error counts as the end of the stream.
         while let Some(Ok(event)) = stream.next().await {
             let (kind, object) = match event {
                 WatchEvent::Added(object) => (Kind::Added, object),
@@ -326,7 +335,7 @@ async fn watch_pods(
                     from = at;
                     continue;
                 }
-                WatchEvent::Error(status) => bail!("after {from} the watch was told {status:?}"),
+                WatchEvent::Error(status) => bail!("watch error after {from}: {status:?}"),
             };
             let change = Change {
                 kind,
@@ -339,55 +348,55 @@ async fn watch_pods(
             };
             ensure!(
                 change.revision > from,
-                "after {from} the watch told {change:?}"
+                "after {from} the watch delivered {change:?}"
             );
             from = change.revision;
             if kind == Kind::Added {
-                // Nobody to tell is for the rollout to notice.
+                // If the receiver is gone, the rollout stalls and fails the test.
                 let _ = new_pods.send(change.name.clone());
             }
-            told.add(change);
+            received.add(change);
         }
-        told.resume();
+        received.resume();
     }
 }
 
-/// Holds what the watch told against the store's history; gives the number of changes.
-async fn judge_watch(store: &Store, from: i64, told: &Told) -> Result<usize> {
-    let held = history(store, from).await?;
-    let last = held.last().context("there were pods")?.revision;
-    wait_for("the watch has told the last change", SOON, || async {
-        let reached = told.count(|change| change.revision >= last) > 0;
+/// Compares the watch's changes with the store's history, and returns their number.
+async fn check_watch(store: &Store, from: i64, received: &Received) -> Result<usize> {
+    let stored = history(store, from).await?;
+    let last = stored.last().context("the history has no pods")?.revision;
+    wait_for("the watch delivers the last change", TIMEOUT, || async {
+        let reached = received.count(|change| change.revision >= last) > 0;
         Ok(reached.then_some(()))
     })
     .await?;
-    let told = told.changes();
-    for (index, change) in held.iter().enumerate() {
+    let received = received.changes();
+    for (index, change) in stored.iter().enumerate() {
         ensure!(
-            told.get(index) == Some(change),
-            "change {index} of {}: the store's history has\n{change:?}\nand the watch told\n{:?}",
-            held.len(),
-            told.get(index)
+            received.get(index) == Some(change),
+            "change {index} of {}: the store's history has\n{change:?}\nand the watch has\n{:?}",
+            stored.len(),
+            received.get(index)
         );
     }
     ensure!(
-        told.len() == held.len(),
-        "the watch told {} changes, the store has {}",
-        told.len(),
-        held.len()
+        received.len() == stored.len(),
+        "the watch has {} changes, the store has {}",
+        received.len(),
+        stored.len()
     );
-    Ok(held.len())
+    Ok(stored.len())
 }
 
-/// All changes of pods after `from`, as one member has them.
+/// Reads all changes of pods after revision `from` from one member.
 async fn history(store: &Store, from: i64) -> Result<Vec<Change>> {
     let any = pb::RangeRequest {
         count_only: true,
-        ..below(PODS_STORED)
+        ..prefix_range(PODS_STORED)
     };
     let head = store.kv.clone().range(any).await?.into_inner();
-    let head = head.header.context("a header")?.revision;
-    let range = below(PODS_STORED);
+    let head = head.header.context("no header")?.revision;
+    let range = prefix_range(PODS_STORED);
     let create = pb::WatchCreateRequest {
         key: range.key,
         range_end: range.range_end,
@@ -395,31 +404,35 @@ async fn history(store: &Store, from: i64) -> Result<Vec<Change>> {
         ..pb::WatchCreateRequest::default()
     };
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
-    let ask = async |union| {
+    let send = async |union| {
         let request_union = Some(union);
         sender.send(pb::WatchRequest { request_union }).await
     };
-    ask(RequestUnion::CreateRequest(create)).await?;
+    send(RequestUnion::CreateRequest(create)).await?;
     let requests = ReceiverStream::new(receiver);
     let mut stream = store.watch.clone().watch(requests).await?.into_inner();
     let mut changes = Vec::new();
-    let end = now() + SOON;
+    let end = now() + TIMEOUT;
     loop {
-        ensure!(now() < end, "the history does not end");
+        ensure!(now() < end, "reading the history timed out");
         let Ok(next) = tokio::time::timeout(Duration::from_millis(500), stream.next()).await else {
-            // Answered when everything up to then was told; etcd answers none that comes before.
-            ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await?;
+            // Progress marks the end of the history. etcd ignores the request until the watch has
+            // caught up, so it is repeated.
+            send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await?;
             continue;
         };
         let response = next.context("the store's watch ended")??;
         ensure!(!response.canceled, "{}", response.cancel_reason);
         if response.events.is_empty() && !response.created {
-            let at = response.header.context("a header")?.revision;
-            ensure!(at >= head, "told up to {at} of {head}");
+            let at = response.header.context("no header")?.revision;
+            ensure!(
+                at >= head,
+                "progress {at} is below the current revision {head}"
+            );
             return Ok(changes);
         }
         for event in response.events {
-            let kv = event.kv.context("an event has a key")?;
+            let kv = event.kv.context("the event has no key-value")?;
             let key = String::from_utf8(kv.key.to_vec())?;
             let kind = match event.r#type {
                 deleted if deleted == EventType::Delete as i32 => Kind::Deleted,
@@ -440,18 +453,18 @@ async fn history(store: &Store, from: i64) -> Result<Vec<Change>> {
     }
 }
 
-// What there is.
+// The lists.
 
-/// Objects by their keys below the kind's, each with the revision it was written at.
+/// Objects and their mod revisions, by key below the kind's prefix.
 type Objects = BTreeMap<String, (i64, Value)>;
 
-/// A list, and the revision it is of.
+/// A list and its revision.
 struct List {
     revision: i64,
     objects: Objects,
 }
 
-/// What the API server says: from its watch cache where the query lets it.
+/// Lists objects through the API server, which uses its watch cache if the query allows.
 async fn list(client: &Client, path: &str, query: &str) -> Result<List> {
     let request = http::Request::get(format!("{path}?{query}")).body(Vec::new())?;
     let mut list: Value = client.request(request).await?;
@@ -474,27 +487,29 @@ async fn list(client: &Client, path: &str, query: &str) -> Result<List> {
     Ok(List { revision, objects })
 }
 
-/// What one member holds at a revision.
-async fn held(store: &Store, prefix: &str, revision: i64) -> Result<Objects> {
+/// Reads the objects that one member has at a revision.
+async fn stored(store: &Store, prefix: &str, revision: i64) -> Result<Objects> {
     let request = pb::RangeRequest {
         revision,
-        // It answers by itself, once it has come so far.
+        // Read the member's own data. This fails until the member has reached the revision.
         serializable: true,
-        ..below(prefix)
+        ..prefix_range(prefix)
     };
     let read = || async { Ok(Some(store.kv.clone().range(request.clone()).await?)) };
-    let answer = wait_for("a member answers", SOON, read).await?.into_inner();
+    let answer = wait_for("a member answers", TIMEOUT, read)
+        .await?
+        .into_inner();
     let stem = format!("/registry/{prefix}");
     let objects = answer.kvs.into_iter().map(|kv| {
         let key = String::from_utf8(kv.key.to_vec())?;
-        let key = key.strip_prefix(&stem).context("the prefix")?.to_owned();
+        let key = key.strip_prefix(&stem).context("wrong prefix")?.to_owned();
         let object = as_stored(serde_json::from_slice(&kv.value)?);
         Ok((key, (kv.mod_revision, object)))
     });
     objects.collect()
 }
 
-fn below(prefix: &str) -> pb::RangeRequest {
+fn prefix_range(prefix: &str) -> pb::RangeRequest {
     let key = format!("/registry/{prefix}");
     let end = format!("{}0", key.trim_end_matches('/'));
     pb::RangeRequest {
@@ -504,8 +519,8 @@ fn below(prefix: &str) -> pb::RangeRequest {
     }
 }
 
-/// Lists each kind from the watch cache, consistently, and from the store behind it, and compares each list with what these members hold
-/// at its revision.
+/// Lists each kind consistently, from the watch cache and at an exact revision. Compares each list
+/// with the given members' data at the list's revision.
 async fn compare(
     client: &Client,
     stores: &[Store],
@@ -513,7 +528,7 @@ async fn compare(
     kinds: &[(&str, &str)],
 ) -> Result<()> {
     for (path, prefix) in kinds {
-        let consistent = wait_for("a list", SOON, || async {
+        let consistent = wait_for("a list", TIMEOUT, || async {
             Ok(Some(list(client, path, "").await?))
         })
         .await?;
@@ -522,24 +537,24 @@ async fn compare(
             consistent.revision
         );
         let newest = consistent.objects.values().map(|(at, _)| *at).max();
-        // It may lag, but not for long.
-        let cached = wait_for("the watch cache has come so far", SOON, || async {
+        // The watch cache may lag briefly.
+        let cached = wait_for("the watch cache catches up", TIMEOUT, || async {
             let cached = list(client, path, "resourceVersion=0").await?;
             Ok((Some(cached.revision) >= newest).then_some(cached))
         })
         .await?;
         let exact = list(client, path, &exact).await?;
-        for (how, told) in [
+        for (how, received) in [
             ("consistent", consistent),
             ("cached", cached),
             ("exact", exact),
         ] {
             for &member in members {
-                let held = held(&stores[member], prefix, told.revision).await?;
-                if let Some(difference) = difference(&told.objects, &held) {
+                let stored = stored(&stores[member], prefix, received.revision).await?;
+                if let Some(difference) = difference(&received.objects, &stored) {
                     bail!(
                         "{path}, {how}, at revision {}, and member {member}: {difference}",
-                        told.revision
+                        received.revision
                     );
                 }
             }
@@ -548,24 +563,28 @@ async fn compare(
     Ok(())
 }
 
-/// The first object that is not the same.
-fn difference(told: &Objects, held: &Objects) -> Option<String> {
-    let keys = told.keys().chain(held.keys());
+/// Describes the first object that differs.
+fn difference(received: &Objects, stored: &Objects) -> Option<String> {
+    let keys = received.keys().chain(stored.keys());
     let key = keys
         .into_iter()
-        .find(|key| told.get(*key) != held.get(*key))?;
+        .find(|key| received.get(*key) != stored.get(*key))?;
     Some(format!(
-        "{key} is told as\n{:?}\nand held as\n{:?}",
-        told.get(key),
-        held.get(key)
+        "{key} is listed as\n{:?}\nand stored as\n{:?}",
+        received.get(key),
+        stored.get(key)
     ))
 }
 
 async fn equal_hashes(stores: &[Store]) -> Result<()> {
     let mut kv = stores[0].kv.clone();
-    let header = kv.range(below(PODS_STORED)).await?.into_inner().header;
-    let revision = header.context("a header")?.revision;
-    wait_for("equal hashes", SOON, || async {
+    let header = kv
+        .range(prefix_range(PODS_STORED))
+        .await?
+        .into_inner()
+        .header;
+    let revision = header.context("no header")?.revision;
+    wait_for("equal hashes", TIMEOUT, || async {
         let mut hashes = Vec::new();
         for store in stores {
             let mut maintenance = store.maintenance.clone();
@@ -581,7 +600,7 @@ async fn equal_hashes(stores: &[Store]) -> Result<()> {
     .await
 }
 
-/// Without what the API server makes of the key's revision, and what lists leave out.
+/// Removes the fields that only the API server adds, or that lists omit.
 fn as_stored(mut object: Value) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.remove("apiVersion");
@@ -594,11 +613,11 @@ fn as_stored(mut object: Value) -> Value {
 }
 
 fn name_of(object: &Value) -> Result<String> {
-    let name = object["metadata"]["name"].as_str().context("a name")?;
+    let name = object["metadata"]["name"].as_str().context("no name")?;
     Ok(name.to_owned())
 }
 
 fn revision_of(object: &Value) -> Result<i64> {
     let revision = object["metadata"]["resourceVersion"].as_str();
-    Ok(revision.context("a revision")?.parse()?)
+    Ok(revision.context("no revision")?.parse()?)
 }

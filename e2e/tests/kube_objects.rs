@@ -1,5 +1,4 @@
-//! Five hundred objects through a kube-apiserver: created, watched, listed in pages, deleted.
-//! Budget: three minutes.
+//! Creates, watches, lists in pages and deletes 500 objects through a kube-apiserver.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +20,7 @@ async fn five_hundred_objects_are_created_watched_listed_in_pages_and_deleted() 
     let _guard = Guard("objects".to_owned());
     tokio::time::timeout(BUDGET, run())
         .await
-        .context("over the budget")?
+        .context("the test exceeded its time limit")?
 }
 
 async fn run() -> Result<()> {
@@ -41,7 +40,7 @@ async fn run() -> Result<()> {
     let start = start
         .metadata
         .resource_version
-        .context("a list has a revision")?;
+        .context("the list has no revision")?;
     let parameters = WatchParams::default().labels("suite=objects");
     let mut events = std::pin::pin!(objects.watch(&parameters, &start).await?);
 
@@ -59,15 +58,15 @@ async fn run() -> Result<()> {
     while added.len() < OBJECTS {
         match events.next().await.context("the watch ended early")?? {
             WatchEvent::Added(object) => {
-                let name = object.metadata.name.context("a name")?;
+                let name = object.metadata.name.context("no name")?;
                 ensure!(added.insert(name.clone()), "{name} was added twice");
             }
-            other => bail!("while objects were created the watch told {other:?}"),
+            other => bail!("expected an Added event, got {other:?}"),
         }
     }
     ensure!(
         added == names,
-        "the watch told other names than were created"
+        "the watch delivered other names than were created"
     );
 
     pages(&objects, &names).await?;
@@ -88,7 +87,7 @@ async fn run() -> Result<()> {
             WatchEvent::Deleted(object) => {
                 deleted.extend(object.metadata.name);
             }
-            other => bail!("while objects were deleted the watch told {other:?}"),
+            other => bail!("expected a Deleted event, got {other:?}"),
         }
     }
     let left = objects
@@ -102,8 +101,8 @@ async fn run() -> Result<()> {
     Ok(())
 }
 
-/// Reads all pages: each full, counting down, and all of the first one's revision, although
-/// something is written in between.
+/// Reads all pages, with a write between each two. Every page must have the revision of the first
+/// and the right remaining count.
 async fn pages(objects: &Api<ConfigMap>, names: &BTreeSet<String>) -> Result<()> {
     let mut seen = BTreeSet::new();
     let mut parameters = ListParams::default().limit(PAGE);
@@ -126,8 +125,8 @@ async fn pages(objects: &Api<ConfigMap>, names: &BTreeSet<String>) -> Result<()>
         let remaining = page
             .metadata
             .remaining_item_count
-            .context("more pages, so a count")?;
-        // The namespace's own root certificates are not ours, and no controller made them here.
+            .context("the page has no remaining count")?;
+        // No controller runs, so the namespace has no `kube-root-ca.crt` to count.
         ensure!(
             seen.len() + usize::try_from(remaining)? == OBJECTS,
             "{} seen and {remaining} remaining are not {OBJECTS}",
@@ -155,7 +154,7 @@ fn object(name: &str) -> ConfigMap {
     .expect("the literal is a ConfigMap")
 }
 
-/// An object that comes too late for a list that has begun, and that the watch does not select.
+/// An object created during a paged list. Neither that list nor the watch may include it.
 fn late_object(name: &str) -> ConfigMap {
     serde_json::from_value(serde_json::json!({ "metadata": { "name": name } }))
         .expect("the literal is a ConfigMap")

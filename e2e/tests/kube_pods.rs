@@ -1,7 +1,7 @@
-//! Pods, a Service and names, on a cluster whose control plane lies in the store under test.
+//! Checks pods, a Service and DNS in a Kubernetes that is stored in the server under test.
 //!
-//! What passes here went through everything: controllers, scheduler, kubelet, kube-proxy and
-//! CoreDNS all read and watch the store. Budget: five minutes.
+//! This involves the controllers, the scheduler, the kubelet, kube-proxy and CoreDNS, which all
+//! depend on the store's reads and watches.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -48,7 +48,7 @@ async fn two_pods_answer_behind_a_service_by_address_and_by_name() -> Result<()>
     let _guard = Guard("pods".to_owned());
     tokio::time::timeout(BUDGET, run())
         .await
-        .context("over the budget")?
+        .context("the test exceeded its time limit")?
 }
 
 async fn run() -> Result<()> {
@@ -65,14 +65,11 @@ async fn run() -> Result<()> {
         .await?
         .spec
         .and_then(|spec| spec.cluster_ip);
-    let address = address.context("the Service has an address")?;
+    let address = address.context("the Service has no cluster IP")?;
     let service = SocketAddr::new(address.parse()?, 80);
     let pods: Api<Pod> = Api::namespaced(client, "default");
     let names = pod_names(&pods).await?;
-    ensure!(
-        names.len() == 2,
-        "two pods were asked for, there are {names:?}"
-    );
+    ensure!(names.len() == 2, "expected two pods, got {names:?}");
 
     wait_for(
         "both pods answer through the Service",
@@ -94,10 +91,10 @@ async fn run() -> Result<()> {
     );
     ensure!(
         get("/lookup?name=nobody.default.svc.cluster.local").is_err(),
-        "a name that is not there"
+        "an unknown name resolved"
     );
 
-    let victim = names.first().context("there are two")?;
+    let victim = names.first().context("no pod")?;
     pods.delete(victim, &DeleteParams::default()).await?;
     wait_for(
         "a new pod answers in place of a deleted one",

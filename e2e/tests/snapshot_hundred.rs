@@ -1,4 +1,4 @@
-//! Snapshots under a mixed load: bbolt's own checker finds nothing in them, and each restores to the HashKV of the moment it was taken.
+//! Takes snapshots under load: each must pass bbolt's check and restore to the source's HashKV.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +13,7 @@ use ballast_e2e::suites::rounds;
 use ballast_e2e::tools;
 use ballast_e2e::up::say;
 
-/// A snapshot whose moment a compaction made incomparable is taken again.
+/// A snapshot is retaken if a concurrent compaction makes its hash incomparable.
 const ATTEMPTS_MAX: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,26 +63,26 @@ fn run(program: &Path, arguments: &[&str]) -> Result<String> {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary folders have plain names")
+    path.to_str().expect("temporary paths are UTF-8")
 }
 
 fn revision_of(program: &Program, file: &Path) -> Result<i64> {
-    let told = run(
+    let status = run(
         &program.path,
         &["snapshot", "status", text(file), "-w", "json"],
     )?;
-    let told: serde_json::Value = serde_json::from_str(&told)?;
-    told["revision"].as_i64().context("a revision")
+    let status: serde_json::Value = serde_json::from_str(&status)?;
+    status["revision"].as_i64().context("no revision")
 }
 
-/// Takes one, and the HashKV of its revision from the store that goes on.
+/// Saves a snapshot and returns the source's HashKV at the snapshot's revision.
 async fn take(server: &StoreServer, file: &Path) -> Result<Hash> {
     let client = server.client()?;
     for _ in 0..ATTEMPTS_MAX {
         let before = hash(&client, 0).await?;
         save(&client, file).await?;
         let revision = revision_of(server.program(), file)?;
-        // A compaction may have overtaken it.
+        // The revision may have been compacted meanwhile.
         let Ok(at) = hash(&client, revision).await else {
             continue;
         };
@@ -93,7 +93,7 @@ async fn take(server: &StoreServer, file: &Path) -> Result<Hash> {
     bail!("compactions overtook {ATTEMPTS_MAX} snapshots in a row")
 }
 
-/// The HashKV of a member made of the file.
+/// Restores the file into a new member and returns its HashKV.
 async fn restored(program: &Program, tool: &Path, file: &Path) -> Result<Hash> {
     let mut server = StoreServer::prepare(program, &[])?;
     let arguments = [
@@ -120,15 +120,15 @@ async fn snapshots(server: &StoreServer, count: usize) -> Result<()> {
         let file = server.folder().join("snapshot.db");
         let expected = take(server, &file).await?;
         run(&tools::path("boltcheck")?, &["check", text(&file)])?;
-        // Into etcd every third time.
+        // Restore every third snapshot into etcd.
         let (program, tool) = &tools[usize::from(number % 3 == 2)];
         let found = restored(program, tool, &file).await?;
         ensure!(
             found == expected,
-            "number {number} in {}: {found:?}, and was {expected:?}",
+            "snapshot {number} in {}: got {found:?}, expected {expected:?}",
             program.name
         );
-        // Or each would be larger than the one before; while the next is taken, records go.
+        // This keeps the snapshots small, and removes records while the next one is taken.
         let compaction = CompactionRequest {
             revision: expected.revision,
             physical: false,
@@ -139,7 +139,7 @@ async fn snapshots(server: &StoreServer, count: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_under_load_pass_bbolt_and_restore_to_their_moment() -> Result<()> {
+async fn snapshots_under_load_pass_bbolt_and_restore_to_the_same_hash() -> Result<()> {
     let count = rounds(3, 100);
     let server = StoreServer::start(&Program::under_test()?, &[]).await?;
     let counts = Arc::new(Counts::default());

@@ -1,7 +1,7 @@
-//! etcdctl against the server under test: each command prints what it prints against real etcd.
+//! Checks that etcdctl prints the same against the server under test as against real etcd.
 //!
-//! The same commands run on both, one after the other; output, standard error and exit code are compared after what differs by nature
-//! (ids, sizes, ports, times, Raft's counters) is replaced.
+//! Standard output, standard error and the exit code are compared, with ids, sizes, ports, times
+//! and Raft's counters masked.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -13,9 +13,9 @@ use ballast_e2e::store_server::{Answer, Program, StoreServer, etcdctl};
 use ballast_e2e::tools;
 use serde_json::Value;
 
-const WATCH_DEADLINE: Duration = Duration::from_secs(30);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A command line, and what it reads.
+/// A command line and its standard input.
 struct Step {
     arguments: Vec<&'static str>,
     input: &'static str,
@@ -65,27 +65,27 @@ impl Side {
                 id.clone_into(&mut self.lease);
             }
         }
-        Ok(self.even(&answer))
+        Ok(self.normalize(&answer))
     }
 
-    /// The answer without what may differ.
-    fn even(&self, answer: &Answer) -> String {
+    /// Returns the output with all values masked that may differ between servers.
+    fn normalize(&self, answer: &Answer) -> String {
         let lines = answer
             .stdout
             .lines()
             .map(|line| match serde_json::from_str::<Value>(line) {
                 Ok(mut value @ (Value::Object(_) | Value::Array(_))) => {
-                    even_json(&mut value);
+                    normalize_json(&mut value);
                     value.to_string()
                 }
-                _ => even_text(line),
+                _ => normalize_text(line),
             });
         // etcdctl's own log lines carry times and addresses of its objects.
         let errors = answer
             .stderr
             .lines()
             .filter(|line| !line.starts_with("{\"level\""))
-            .map(even_text);
+            .map(normalize_text);
         let text: Vec<String> = lines.chain(errors).collect();
         let mut text = text.join("\n").replace(&self.server.endpoint(), "ENDPOINT");
         text = text.replace(&self.server.peer_url(), "PEER");
@@ -96,8 +96,8 @@ impl Side {
     }
 }
 
-/// Fields that differ between two members by nature; those of a size or a counter must still be there and not be zero.
-fn even_json(value: &mut Value) {
+/// Masks the fields that differ between servers, keeping only whether each is zero.
+fn normalize_json(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (name, field) in fields {
@@ -108,20 +108,20 @@ fn even_json(value: &mut Value) {
                         let zero = field.as_u64() == Some(0);
                         *field = Value::from(if zero { "zero" } else { "some" });
                     }
-                    // What is left of a lease may have lost a second.
+                    // The remaining TTL depends on timing.
                     "ttl" if field.as_i64().is_some_and(|ttl| ttl > 0) => {
                         *field = Value::from("some");
                     }
-                    _ => even_json(field),
+                    _ => normalize_json(field),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(even_json),
+        Value::Array(items) => items.iter_mut().for_each(normalize_json),
         _ => {}
     }
 }
 
-fn even_text(line: &str) -> String {
+fn normalize_text(line: &str) -> String {
     let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
     for at in 0..words.len() {
         let before = at
@@ -291,7 +291,7 @@ async fn leases_are_answered_as_on_etcd() {
         step("lease grant 1000"),
         step("lease list"),
         step("put a 1 --lease=LEASE"),
-        // One key: etcd lists several in no order.
+        // Leave one key on the lease: etcd lists several in no fixed order.
         step("put b 1 --lease=LEASE"),
         step("put a 2"),
         step("get a -w fields"),
@@ -345,10 +345,10 @@ fn watched(server: &StoreServer, arguments: &[&str], input: &str, lines: usize) 
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
-    // Held open: at its end, an interactive watch ends too.
-    let mut stdin = child.stdin.take().context("it is piped")?;
+    // Keep standard input open, or an interactive watch would exit.
+    let mut stdin = child.stdin.take().context("no pipe")?;
     stdin.write_all(input.as_bytes())?;
-    let stdout = child.stdout.take().context("it is piped")?;
+    let stdout = child.stdout.take().context("no pipe")?;
     let (sender, receiver) = mpsc::channel();
     let reader = std::thread::spawn(move || {
         for line in BufReader::new(stdout).lines().map_while(Result::ok) {
@@ -359,7 +359,7 @@ fn watched(server: &StoreServer, arguments: &[&str], input: &str, lines: usize) 
     });
     let mut text = Vec::new();
     while text.len() < lines {
-        match receiver.recv_timeout(WATCH_DEADLINE) {
+        match receiver.recv_timeout(WATCH_TIMEOUT) {
             Ok(line) => text.push(line),
             Err(error) => {
                 text.push(format!("({error} after {} of {lines} lines)", text.len()));
@@ -391,7 +391,7 @@ async fn watches() -> Result<()> {
             "etcdctl {line}"
         );
     }
-    // Arguments, standard input, and how many lines etcdctl prints for the events there are.
+    // Arguments, standard input, and the number of lines to expect.
     let cases: [(&[&str], &str, usize); 6] = [
         (&["watch", "a", "--rev=1"], "", 6),
         (&["watch", "a", "--prefix", "--rev=1"], "", 15),
@@ -413,7 +413,7 @@ async fn watches() -> Result<()> {
             program.name
         );
     }
-    // A watch below the compacted revision says so and fails.
+    // A watch below the compact revision fails.
     let compaction = step("compaction 5");
     ensure!(
         etcd.run(&compaction)? == ours.run(&compaction)?,
@@ -430,7 +430,7 @@ async fn watches() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_print_what_they_print_on_etcd() {
+async fn watches_print_the_same_as_on_etcd() {
     if let Err(error) = watches().await {
         panic!("{error:#}");
     }

@@ -1,4 +1,4 @@
-//! The JSON gateway beside a real etcd's: the same requests get the same status and the same JSON.
+//! Checks that the JSON gateway returns the same status and JSON as real etcd's.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -52,7 +52,7 @@ const REQUESTS: &str = r#"
 /v3/kv/range/ {}
 "#;
 
-/// Both refuse these, each in the words of its JSON library.
+/// Both servers reject these bodies, each with the message of its own JSON library.
 const MALFORMED: [&str; 9] = [
     "{",
     "[]",
@@ -66,13 +66,18 @@ const MALFORMED: [&str; 9] = [
 ];
 
 /// Numbers that differ from cluster to cluster.
-const OWN: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
+const CLUSTER_FIELDS: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
 
-/// The status, and each line of the body.
-fn ask(server: &StoreServer, method: &str, path: &str, body: &str) -> Result<(String, Vec<Value>)> {
+/// Sends a request and returns the status and the JSON lines of the body.
+fn send(
+    server: &StoreServer,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> Result<(String, Vec<Value>)> {
     let mut stream = TcpStream::connect(server.endpoint())?;
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-    // HTTP/1.0 has no chunks, whose lengths would stand between the lines.
+    // HTTP/1.0 avoids chunked encoding.
     let request = format!(
         "{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
@@ -80,21 +85,21 @@ fn ask(server: &StoreServer, method: &str, path: &str, body: &str) -> Result<(St
     stream.write_all(request.as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let (head, body) = text.split_once("\r\n\r\n").context("an HTTP answer")?;
+    let (head, body) = text.split_once("\r\n\r\n").context("no HTTP response")?;
     let lines: Result<Vec<Value>, _> = body.lines().map(serde_json::from_str).collect();
     let mut lines = lines.with_context(|| format!("{path}: {text}"))?;
-    lines.iter_mut().for_each(blank_own_numbers);
+    lines.iter_mut().for_each(mask_cluster_fields);
     Ok((
-        head.split(' ').nth(1).context("a status")?.to_owned(),
+        head.split(' ').nth(1).context("no status")?.to_owned(),
         lines,
     ))
 }
 
-fn blank_own_numbers(value: &mut Value) {
+fn mask_cluster_fields(value: &mut Value) {
     for (name, value) in value.as_object_mut().into_iter().flatten() {
         match value {
-            Value::String(number) if OWN.contains(&name.as_str()) => number.clear(),
-            _ => blank_own_numbers(value),
+            Value::String(number) if CLUSTER_FIELDS.contains(&name.as_str()) => number.clear(),
+            _ => mask_cluster_fields(value),
         }
     }
 }
@@ -122,20 +127,20 @@ async fn the_gateway_answers_as_etcds() -> Result<()> {
     let mut differences = Vec::new();
     for (method, line) in posts.map(|line| ("POST", line)).chain(others) {
         let (path, body) = line.split_once(' ').unwrap_or((line, ""));
-        let (right, got) = (
-            ask(&etcd, method, path, body)?,
-            ask(&ours, method, path, body)?,
+        let (expected, got) = (
+            send(&etcd, method, path, body)?,
+            send(&ours, method, path, body)?,
         );
-        if got != right {
+        if got != expected {
             differences.push(format!(
-                "{method} {line:.200}\n  etcd: {right:?}\n  ours: {got:?}"
+                "{method} {line:.200}\n  etcd: {expected:?}\n  ours: {got:?}"
             ));
         }
     }
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     for body in MALFORMED {
         for server in [&etcd, &ours] {
-            let (status, lines) = ask(server, "POST", "/v3/kv/range", body)?;
+            let (status, lines) = send(server, "POST", "/v3/kv/range", body)?;
             ensure!(
                 status == "400" && lines[0]["code"] == 3,
                 "{}: {body}: {lines:?}",

@@ -1,5 +1,6 @@
-//! /metrics beside a real etcd's: every name etcd has is here with the same type, labels and buckets, or stands in
-//! `e2e/expected/etcd-metrics.txt` with the reason why not.
+//! Checks that /metrics has every metric of real etcd, with the same type, labels and buckets.
+//!
+//! The exceptions and their reasons are in `e2e/expected/etcd-metrics.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -22,11 +23,11 @@ struct Family {
 fn scrape(server: &StoreServer) -> Result<String> {
     let mut stream = TcpStream::connect(server.endpoint())?;
     stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-    // The older version knows no chunks, whose lengths would stand between the lines.
+    // HTTP/1.0 avoids chunked encoding.
     stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let (head, body) = text.split_once("\r\n\r\n").context("an HTTP answer")?;
+    let (head, body) = text.split_once("\r\n\r\n").context("no HTTP response")?;
     ensure!(head.contains(" 200 OK"), "{head}");
     Ok(body.to_owned())
 }
@@ -78,7 +79,7 @@ fn families(text: &str) -> BTreeMap<String, Family> {
     families
 }
 
-/// Something of everything, so that families that begin with their first event are there.
+/// Sends each kind of request, since some families appear only with their first sample.
 fn exercise(server: &StoreServer) -> Result<()> {
     for line in [
         "put a b",
@@ -106,7 +107,7 @@ fn exercise(server: &StoreServer) -> Result<()> {
     Ok(())
 }
 
-/// What is missing on purpose: a name, or a prefix with a star, then the reason.
+/// Returns the exceptions: a name or a prefix ending in `*`, and the reason.
 fn expected_missing() -> Vec<(String, String)> {
     include_str!("../expected/etcd-metrics.txt")
         .lines()
@@ -133,8 +134,42 @@ fn value(text: &str, series: &str) -> Result<f64> {
                 .is_some_and(|rest| rest.starts_with(' '))
         })
         .with_context(|| format!("no series {series}"))?;
-    let (_, value) = line.rsplit_once(' ').context("a value")?;
+    let (_, value) = line.rsplit_once(' ').context("no value")?;
     Ok(value.parse()?)
+}
+
+/// Compares the families of two scrapes, and checks the list of exceptions against both.
+fn compare_families(theirs_text: &str, ours_text: &str) -> Result<()> {
+    let (theirs, ours_families) = (families(theirs_text), families(ours_text));
+    ensure!(theirs.len() > 90, "etcd has only {} families", theirs.len());
+    let missing = expected_missing();
+    let mut differences = Vec::new();
+    for (name, family) in &theirs {
+        let excused = missing.iter().any(|(pattern, _)| is_covered(name, pattern));
+        match ours_families.get(name) {
+            None if excused => {}
+            None => differences.push(format!("{name}: missing")),
+            Some(_) if excused => {
+                differences.push(format!("{name}: present, but listed as missing"));
+            }
+            Some(own) if own != family => {
+                differences.push(format!("{name}: etcd has {family:?}, here is {own:?}"));
+            }
+            Some(_) => {}
+        }
+    }
+    for (pattern, reason) in &missing {
+        if reason.is_empty() {
+            differences.push(format!("{pattern}: no reason given"));
+        }
+        if !theirs.keys().any(|name| is_covered(name, pattern)) {
+            differences.push(format!("{pattern}: etcd has no such name"));
+        }
+    }
+    if !differences.is_empty() {
+        bail!("{}", differences.join("\n"));
+    }
+    Ok(())
 }
 
 async fn compare() -> Result<()> {
@@ -151,37 +186,9 @@ async fn compare() -> Result<()> {
     }
     let theirs_text = scrape(&etcd)?;
     let ours_text = scrape(&ours)?;
-    let (theirs, ours_families) = (families(&theirs_text), families(&ours_text));
-    ensure!(theirs.len() > 90, "etcd has only {} families", theirs.len());
-    let missing = expected_missing();
-    let mut complaints = Vec::new();
-    for (name, family) in &theirs {
-        let excused = missing.iter().any(|(pattern, _)| is_covered(name, pattern));
-        match ours_families.get(name) {
-            None if excused => {}
-            None => complaints.push(format!("{name}: missing")),
-            Some(_) if excused => {
-                complaints.push(format!("{name}: is there, and listed as missing"));
-            }
-            Some(own) if own != family => {
-                complaints.push(format!("{name}: etcd has {family:?}, here is {own:?}"));
-            }
-            Some(_) => {}
-        }
-    }
-    for (pattern, reason) in &missing {
-        if reason.is_empty() {
-            complaints.push(format!("{pattern}: no reason given"));
-        }
-        if !theirs.keys().any(|name| is_covered(name, pattern)) {
-            complaints.push(format!("{pattern}: etcd has no such name"));
-        }
-    }
-    if !complaints.is_empty() {
-        bail!("{}", complaints.join("\n"));
-    }
+    compare_families(&theirs_text, &ours_text)?;
 
-    // The same work counts the same.
+    // The same requests must produce the same values.
     for series in [
         "etcd_mvcc_put_total",
         "etcd_mvcc_delete_total",
@@ -211,9 +218,13 @@ async fn compare() -> Result<()> {
         let counted = value(&ours_text, &series)? - value(&before, &series)?;
         ensure!((counted - 2.0).abs() < 1e-9, "{series} rose by {counted}");
     }
-    let refused = r#"grpc_server_handled_total{grpc_code="NotFound",grpc_method="LeaseRevoke",grpc_service="etcdserverpb.Lease",grpc_type="unary"}"#;
+    let refused = concat!(
+        r#"grpc_server_handled_total{grpc_code="NotFound",grpc_method="LeaseRevoke","#,
+        r#"grpc_service="etcdserverpb.Lease",grpc_type="unary"}"#
+    );
     ensure!(value(&ours_text, refused)? >= 1.0, "{refused}");
-    // Both count messages without their frames. What comes in is the same; what goes out differs in ids and terms.
+    // Both count message bytes without framing. Requests are identical, but responses differ in ids
+    // and terms.
     let risen = |series: &str| -> Result<(f64, f64)> {
         Ok((
             value(&theirs_text, series)? - value(&etcd_before, series)?,

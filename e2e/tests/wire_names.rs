@@ -1,6 +1,7 @@
-//! Names in peer URLs that resolve only later are waited for: by founders, by a member that joins, and by the others for one that joins.
+//! Checks that members wait for host names in peer URLs that resolve only later.
 //!
-//! Each member has a hosts file of its own over the machine's. `BALLAST_STORE=etcd` is no use here: it gives up after half a minute.
+//! This covers initial members, a joining member, and the members that it joins. The members see a
+//! hosts file that the test controls. etcd gives up after 30 s, so this does not run on etcd.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +13,11 @@ use ballast_e2e::store_server::Program;
 use ballast_e2e::wait::wait_for;
 use tokio::time::timeout;
 
-/// Without names nothing may happen, and no member may give up.
-const WITHOUT: Duration = Duration::from_secs(4);
-const SOON: Duration = Duration::from_secs(30);
-/// A write through a member that cannot reach the leader is given up for the next member's.
-const ATTEMPT: Duration = Duration::from_secs(2);
+/// How long names stay unresolvable. Meanwhile no leader may be elected and no member may exit.
+const UNRESOLVED_TIME: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time a write is retried through the next member.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn put(key: &str) -> pb::PutRequest {
     pb::PutRequest {
@@ -34,7 +35,7 @@ fn get(key: &str) -> pb::RangeRequest {
 }
 
 /// The last lines of each member's log.
-fn said(members: &Members) -> String {
+fn log_tails(members: &Members) -> String {
     let tail = |index: usize| members.all[index].server.log_tail();
     members
         .present()
@@ -45,7 +46,7 @@ fn said(members: &Members) -> String {
 }
 
 async fn all_run_and_none_serves(members: &mut Members) -> Result<()> {
-    tokio::time::sleep(WITHOUT).await;
+    tokio::time::sleep(UNRESOLVED_TIME).await;
     for index in members.present() {
         let status = members.status(index).await;
         ensure!(
@@ -55,7 +56,7 @@ async fn all_run_and_none_serves(members: &mut Members) -> Result<()> {
         let server = &mut members.all[index].server;
         ensure!(
             server.alive()?,
-            "member {index} ended:\n{}",
+            "member {index} exited:\n{}",
             server.log_tail()
         );
     }
@@ -63,7 +64,7 @@ async fn all_run_and_none_serves(members: &mut Members) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_that_resolve_late_are_waited_for() -> Result<()> {
+async fn members_wait_for_names_that_resolve_late() -> Result<()> {
     let hosts = Arc::new(Hosts::new()?);
     let mut setup = Setup::new(Program::under_test()?, &[]);
     setup.hosts = Some(Arc::clone(&hosts));
@@ -72,13 +73,13 @@ async fn names_that_resolve_late_are_waited_for() -> Result<()> {
         member.server.spawn()?;
     }
     all_run_and_none_serves(&mut members).await?;
-    // Two names of three are enough; the third is found when it is told. It may lead meanwhile, since it knows the others: then they cannot pass
-    // anything on to it.
+    // Two resolvable names make a quorum. The third member can reach the others and may become the
+    // leader, to which they cannot forward writes, so every member is tried.
     hosts.tell(&[1, 2])?;
-    wait_for("two make a leader", SOON, || async {
+    wait_for("a write succeeds", TIMEOUT, || async {
         let mut last = None;
         for mut client in members.clients()? {
-            match timeout(ATTEMPT, client.kv.put(put("two"))).await {
+            match timeout(ATTEMPT_TIMEOUT, client.kv.put(put("two"))).await {
                 Ok(Ok(_)) => return Ok(Some(())),
                 Ok(Err(status)) => last = Some(status),
                 Err(_) => {}
@@ -87,25 +88,25 @@ async fn names_that_resolve_late_are_waited_for() -> Result<()> {
         last.map_or(Ok(None), |status| Err(status.into()))
     })
     .await
-    .with_context(|| said(&members))?;
+    .with_context(|| log_tails(&members))?;
     hosts.tell(&[1, 2, 3])?;
-    members.wait_healthy(SOON).await?;
+    members.wait_healthy(TIMEOUT).await?;
     for client in members.clients()? {
         let read = client.kv.clone().range(get("two")).await?.into_inner();
         ensure!(read.count == 1);
     }
 
-    // One that joins: the others are told its name late, and the snapshot or log reaches it then.
+    // A joining member receives the log or a snapshot once the others can resolve its name.
     let joining = members.add(true).await?;
-    tokio::time::sleep(WITHOUT).await;
+    tokio::time::sleep(UNRESOLVED_TIME).await;
     ensure!(members.all[joining].server.alive()?);
     let text = members.all[joining].server.log();
     hosts.tell(&[1, 2, 3, 4])?;
     members.promote(joining).await.with_context(|| text)?;
-    members.wait_healthy(SOON).await?;
+    members.wait_healthy(TIMEOUT).await?;
     members.client(joining)?.kv.put(put("four")).await?;
 
-    // After a restart of all, with no name known at first.
+    // Restart all members, with no name resolvable at first.
     for member in &mut members.all {
         member.kill()?;
     }
@@ -115,14 +116,13 @@ async fn names_that_resolve_late_are_waited_for() -> Result<()> {
     }
     all_run_and_none_serves(&mut members).await?;
     hosts.tell(&[1, 2, 3, 4])?;
-    members.wait_healthy(SOON).await?;
+    members.wait_healthy(TIMEOUT).await?;
     let mut client = members.client(0)?;
     let read = client.kv.range(get("four")).await?.into_inner();
     ensure!(read.count == 1);
     Ok(())
 }
 
-/// A member that joins asks the others by names that it does not know yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_joins_waits_for_the_names_of_the_others() -> Result<()> {
     let hosts = Arc::new(Hosts::new()?);
@@ -134,15 +134,15 @@ async fn a_member_that_joins_waits_for_the_names_of_the_others() -> Result<()> {
     hosts.tell(&[])?;
     members.all[joining].server.spawn()?;
     let server = &mut members.all[joining].server;
-    let told = "no member of the cluster to join answers yet";
-    wait_for(told, SOON, || async {
-        Ok(server.log().contains(told).then_some(()))
+    let line = "no member of the cluster to join answers yet";
+    wait_for(line, TIMEOUT, || async {
+        Ok(server.log().contains(line).then_some(()))
     })
     .await
     .with_context(|| server.log_tail())?;
-    tokio::time::sleep(WITHOUT).await;
-    ensure!(server.alive()?, "it ended:\n{}", server.log_tail());
+    tokio::time::sleep(UNRESOLVED_TIME).await;
+    ensure!(server.alive()?, "the member exited:\n{}", server.log_tail());
     hosts.tell(&[1, 2])?;
     members.promote(joining).await?;
-    members.wait_healthy(SOON).await
+    members.wait_healthy(TIMEOUT).await
 }

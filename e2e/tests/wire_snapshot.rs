@@ -1,6 +1,7 @@
-//! Snapshots between the server under test and real etcd, in both directions, judged by bbolt, etcdutl and HashKV.
+//! Exchanges snapshots with real etcd in both directions, checked by bbolt, etcdutl and HashKV.
 //!
-//! Cases P26 (a bad file is found before anything is touched) and P29 (after a restore no revision is seen twice).
+//! It includes the cases P26 (a bad file is rejected before anything is written) and P29 (no
+//! revision is reused after a restore).
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -24,7 +25,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 const LEASE: i64 = 7_587;
 const FORMATS: [&str; 4] = ["simple", "fields", "json", "table"];
 
-/// Keys with history: overwritten, deleted, deleted and made again, large, on a lease, several in a transaction.
+/// Writes a varied history: overwritten, deleted, recreated, large and leased keys.
 async fn fill(server: &StoreServer) -> Result<()> {
     let mut client = server.client()?;
     client
@@ -76,7 +77,7 @@ async fn put(client: &mut Client, key: &str, value: &[u8], leased: bool) -> Resu
         ..PutRequest::default()
     };
     let header = client.kv.put(request).await?.into_inner().header;
-    Ok(header.context("a header")?.revision)
+    Ok(header.context("no header")?.revision)
 }
 
 fn key(number: usize) -> Bytes {
@@ -93,7 +94,7 @@ async fn delete(client: &mut Client, from: Bytes, to: Bytes) -> Result<()> {
     Ok(())
 }
 
-async fn everything(client: &mut Client) -> Result<RangeResponse> {
+async fn all_keys(client: &mut Client) -> Result<RangeResponse> {
     let request = RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -111,11 +112,11 @@ async fn hash(client: &mut Client, revision: i64) -> Result<(u32, i64)> {
     Ok((answer.hash, answer.hash_revision))
 }
 
-/// Both hold the same, and go on alike.
+/// Asserts that both servers have the same data, also after the same further writes.
 async fn assert_same(one: &StoreServer, other: &StoreServer) -> Result<()> {
     let (mut one, mut other) = (one.client()?, other.client()?);
     assert_eq!(hash(&mut one, 0).await?, hash(&mut other, 0).await?);
-    let (ours, theirs) = (everything(&mut one).await?, everything(&mut other).await?);
+    let (ours, theirs) = (all_keys(&mut one).await?, all_keys(&mut other).await?);
     assert_eq!(ours.kvs, theirs.kvs);
     for client in [&mut one, &mut other] {
         let leases = client
@@ -167,17 +168,17 @@ fn boltcheck(arguments: &[&str]) -> Result<Answer> {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("temporary paths are plain")
+    path.to_str().expect("temporary paths are UTF-8")
 }
 
-/// etcdctl's snapshot of a server.
+/// Saves a snapshot with etcdctl.
 fn save(server: &StoreServer) -> Result<PathBuf> {
     let path = server.folder().join("snapshot.db");
     etcdctl(server, &["snapshot", "save", text(&path)], "")?.ok()?;
     Ok(path)
 }
 
-/// What a restore into a prepared server needs beside the file.
+/// Returns the arguments that restore `file` into a prepared server.
 fn restore_arguments(file: &Path, to: &StoreServer, more: &[&str]) -> Vec<String> {
     let mut arguments = vec![
         "snapshot".to_owned(),
@@ -197,7 +198,7 @@ fn restore(tool: &Path, file: &Path, to: &StoreServer, more: &[&str]) -> Result<
     run(tool, &arguments)
 }
 
-/// A server of `program` on what `tool` makes of a snapshot.
+/// Restores a snapshot with `tool` and starts `program` on the result.
 async fn restored(
     program: &Program,
     tool: &Path,
@@ -239,7 +240,7 @@ async fn etcds_snapshot_restores_into_ours() -> Result<()> {
     let program = Program::under_test()?;
     let mut server = restored(&program, &program.path, &file, &[]).await?;
     assert_same(&etcd, &server).await?;
-    // Not only in memory.
+    // The restored data survives a restart.
     server.stop().await?;
     server.restart().await?;
     let mut clients = (etcd.client()?, server.client()?);
@@ -247,7 +248,7 @@ async fn etcds_snapshot_restores_into_ours() -> Result<()> {
         hash(&mut clients.0, 0).await?,
         hash(&mut clients.1, 0).await?
     );
-    // And through once more, without loss.
+    // It also survives the way back into etcd.
     let again = save(&server)?;
     boltcheck(&["check", text(&again)])?.ok()?;
     let back = restored(&Program::etcd()?, &tools::path("etcdutl")?, &again, &[]).await?;
@@ -255,15 +256,15 @@ async fn etcds_snapshot_restores_into_ours() -> Result<()> {
 }
 
 #[tokio::test]
-async fn our_own_save_equals_etcdctls() -> Result<()> {
+async fn snapshot_save_writes_the_same_file_as_etcdctl() -> Result<()> {
     let server = StoreServer::start(&Program::under_test()?, &[]).await?;
     fill(&server).await?;
     let theirs = save(&server)?;
     let ours = server.folder().join("ours.db");
     let endpoints = format!("--endpoints={}", server.endpoint());
-    let told = ballast(&["snapshot", "save", text(&ours), &endpoints])?.ok()?;
+    let stdout = ballast(&["snapshot", "save", text(&ours), &endpoints])?.ok()?;
     assert_eq!(
-        told,
+        stdout,
         format!(
             "Snapshot saved at {}\nServer version 3.7.0\n",
             ours.display()
@@ -275,7 +276,7 @@ async fn our_own_save_equals_etcdctls() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_pieces_of_a_snapshot_count_down_to_the_hash() -> Result<()> {
+async fn a_snapshot_stream_reports_remaining_bytes_and_ends_with_the_hash() -> Result<()> {
     for program in [Program::etcd()?, Program::under_test()?] {
         let server = StoreServer::start(&program, &[]).await?;
         fill(&server).await?;
@@ -306,7 +307,7 @@ async fn the_pieces_of_a_snapshot_count_down_to_the_hash() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_in_the_middle_holds_nothing_up() -> Result<()> {
+async fn an_abandoned_snapshot_does_not_block_compaction() -> Result<()> {
     let server = StoreServer::start(&Program::under_test()?, &[]).await?;
     fill(&server).await?;
     let mut client = server.client()?;
@@ -316,7 +317,7 @@ async fn a_client_that_leaves_in_the_middle_holds_nothing_up() -> Result<()> {
         let mut pieces = other.maintenance.snapshot(request).await?.into_inner();
         pieces.next().await.context("no piece")??;
     }
-    // A compaction waits for all who read the records it would delete: it must not wait for those.
+    // A compaction waits for open snapshots, but must not wait for the abandoned ones.
     let revision = put(&mut client, "after", b"", false).await?;
     let request = CompactionRequest {
         revision,
@@ -328,7 +329,7 @@ async fn a_client_that_leaves_in_the_middle_holds_nothing_up() -> Result<()> {
     Ok(())
 }
 
-/// P26, etcd-io/etcd#18340 and others: a bad file is found before anything is touched.
+/// P26, etcd-io/etcd#18340.
 #[tokio::test]
 async fn a_bad_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let program = Program::under_test()?;
@@ -361,7 +362,7 @@ async fn a_bad_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
         );
         assert!(!to.data_dir().exists(), "{name}");
     }
-    // Without its hash it is taken when told so, and damage that the hash would have shown is looked for.
+    // `--skip-hash-check` accepts a file without a hash, but still checks its structure.
     let file = server.folder().join("bare.db");
     fs::write(&file, &good[..good.len() - 32])?;
     let bare = restored(&program, &program.path, &file, &["--skip-hash-check"]).await?;
@@ -380,7 +381,7 @@ async fn a_bad_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_there_is_not_restored_over() -> Result<()> {
+async fn a_restore_refuses_an_existing_directory() -> Result<()> {
     let program = Program::under_test()?;
     let mut server = StoreServer::start(&program, &[]).await?;
     fill(&server).await?;
@@ -406,17 +407,17 @@ async fn a_directory_that_is_there_is_not_restored_over() -> Result<()> {
     Ok(())
 }
 
-/// P29, kubernetes/kubernetes#107457: after a restore no client may see a revision again that it saw before.
+/// P29, kubernetes/kubernetes#107457: a restore must not reuse revisions that clients have seen.
 #[tokio::test]
-async fn a_bumped_restore_tells_old_watchers_that_they_are_compacted() -> Result<()> {
+async fn a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
     const BUMP: i64 = 1_000_000;
     let program = Program::under_test()?;
     let server = StoreServer::start(&program, &[]).await?;
     fill(&server).await?;
     let file = save(&server)?;
     let mut client = server.client()?;
-    let before = everything(&mut client).await?;
-    let saved_at = before.header.context("a header")?.revision;
+    let before = all_keys(&mut client).await?;
+    let saved_at = before.header.context("no header")?.revision;
     let later = futures::stream::iter(0..500).map(|_| {
         let mut client = client.clone();
         async move { put(&mut client, "later", b"", false).await }
@@ -437,8 +438,8 @@ async fn a_bumped_restore_tells_old_watchers_that_they_are_compacted() -> Result
     let flags = [bump.as_str(), "--mark-compacted"];
     let ours = restored(&program, &program.path, &file, &flags).await?;
     let mut client = ours.client()?;
-    let after = everything(&mut client).await?;
-    assert!(after.header.context("a header")?.revision >= saved_at + BUMP);
+    let after = all_keys(&mut client).await?;
+    assert!(after.header.context("no header")?.revision >= saved_at + BUMP);
     assert_eq!(after.kvs, before.kvs, "keys keep their revisions");
     watch_is_compacted(&mut client, saved_at + 500).await?;
     // An etcd restored from the same file by the same flags is in the same state.
@@ -463,7 +464,7 @@ async fn watch_is_compacted(client: &mut Client, start: i64) -> Result<()> {
     while wait::now() < deadline {
         let answer = tokio::time::timeout(Duration::from_secs(30), answers.next())
             .await
-            .context("the watcher hears nothing")?
+            .context("no watch response in time")?
             .context("the stream ended")??;
         ensure!(
             answer.events.is_empty(),
@@ -489,7 +490,7 @@ fn files_that_bbolt_made_read_the_same() -> Result<()> {
             etcdutl(&arguments)?.ok()?,
             "{name}"
         );
-        // A page that is neither used nor free is found by both.
+        // Both tools must agree on whether a file with an overwritten last page is valid.
         let mut bytes = fs::read(&path)?;
         let last = bytes.len() - 4_096;
         bytes[last..].fill(0xFF);
@@ -504,9 +505,9 @@ fn files_that_bbolt_made_read_the_same() -> Result<()> {
     Ok(())
 }
 
-/// etcd-io/etcd-operator and others kept files that a broken connection had cut.
+/// etcd-io/etcd-operator and others kept files that a broken connection had truncated.
 #[test]
-fn a_save_that_breaks_off_leaves_no_file() -> Result<()> {
+fn an_interrupted_save_leaves_no_file() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let endpoints = format!("--endpoints={}", listener.local_addr()?);
@@ -514,13 +515,13 @@ fn a_save_that_breaks_off_leaves_no_file() -> Result<()> {
         let (mut stream, _) = listener.accept()?;
         let mut preface = [0; 24];
         stream.read_exact(&mut preface)?;
-        // An empty SETTINGS frame, and no more.
+        // Send an empty SETTINGS frame and hang up.
         stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
     });
     let file = dir.path().join("snapshot.db");
     let answer = ballast(&["snapshot", "save", text(&file), &endpoints])?;
     assert_eq!(answer.code, Some(1), "{}", answer.stdout);
-    hang_up.join().expect("it only listens")?;
+    hang_up.join().expect("the listener does not panic")?;
     assert_eq!(fs::read_dir(dir.path())?.count(), 0);
 
     let answer = ballast(&["snapshot", "save", text(&file), "--endpoints=a:1,b:1"])?;
@@ -541,8 +542,8 @@ async fn an_offline_defragmentation_keeps_everything_and_refuses_a_directory_in_
     assert_eq!(answer.code, Some(1));
     assert!(answer.stderr.contains("in use"), "{}", answer.stderr);
     server.stop().await?;
-    let told = ballast(&["defrag", &flag])?.ok()?;
-    assert!(told.starts_with("defragmented "), "{told}");
+    let stdout = ballast(&["defrag", &flag])?.ok()?;
+    assert!(stdout.starts_with("defragmented "), "{stdout}");
     server.restart().await?;
     assert_eq!(hash(&mut server.client()?, 0).await?, before);
     Ok(())

@@ -1,5 +1,7 @@
-//! etcdctl, and `ballast snapshot save`, over TLS with certificates on both sides: what works in plain text works so, and who has no
-//! certificate, or one of another authority, is kept out. The same on real etcd.
+//! Runs etcdctl and `ballast snapshot save` over mutual TLS, against Ballast and real etcd.
+//!
+//! Both servers must serve a client with a trusted certificate alike, and reject a client with no
+//! certificate or one from another CA.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::store_server::{Answer, Place, Program, StoreServer, etcdctl_at, free_port};
 
-/// A server that is asked over TLS on a second port; the first is the harness's own.
+/// A server with a TLS port for the test, next to the plain port that the harness uses.
 struct Side {
     server: StoreServer,
     secure: String,
@@ -36,7 +38,7 @@ impl Side {
         Ok(Self { server, secure })
     }
 
-    /// etcdctl with these files, in the folder of the server.
+    /// Runs etcdctl with the given TLS flags, in the server's folder.
     fn etcdctl(&self, endpoint: &str, files: &[String], line: &str) -> Result<Answer> {
         let arguments = files.iter().map(String::as_str).chain(line.split(' '));
         let arguments: Vec<&str> = arguments.collect();
@@ -44,8 +46,8 @@ impl Side {
     }
 }
 
-/// `--cacert` of one authority, `--cert` and `--key` of another's client.
-fn shown(trusted: &Pki, client: Option<&Pki>) -> Vec<String> {
+/// Returns `--cacert` for the CA `trusted`, and `--cert` and `--key` for a client of `client`.
+fn tls_flags(trusted: &Pki, client: Option<&Pki>) -> Vec<String> {
     let mut flags = vec![format!("--cacert={}", trusted.file("ca.crt").display())];
     if let Some(client) = client {
         flags.push(format!("--cert={}", client.file("client.crt").display()));
@@ -61,14 +63,14 @@ fn authority(folder: &Path) -> Result<Pki> {
     Ok(files)
 }
 
-/// What etcdctl answers to each line, without what differs by nature.
+/// Runs a series of etcdctl commands and returns their output without times and ids.
 fn answers(side: &Side, files: &[String]) -> Result<Vec<String>> {
     let url = format!("https://{}", side.secure);
     let mut answers = Vec::new();
     for (endpoint, line) in [
         (&url, "put a 1"),
         (&url, "put a 2 --prev-kv"),
-        // Without a scheme the files decide.
+        // Without a scheme, the certificate flags select TLS.
         (&side.secure, "get a --print-value-only"),
         (&url, "get a --consistency=s"),
         (&url, "del a"),
@@ -82,7 +84,7 @@ fn answers(side: &Side, files: &[String]) -> Result<Vec<String>> {
         let answer = side.etcdctl(endpoint, files, line)?;
         let text = format!("{}{}", answer.stdout, answer.stderr);
         let text = text.replace(&side.secure, "ENDPOINT");
-        // Log lines carry times; what follows such words is a time or an id.
+        // Drop log lines, and cut other lines where a time or an id follows.
         let lines = text
             .lines()
             .filter(|line| !line.starts_with('{'))
@@ -112,8 +114,13 @@ fn ballast(ours: &Program, side: &Side, file: &str, flags: &[String]) -> Result<
     })
 }
 
-/// Our own tool, of either server.
-fn saves(ours: &Program, side: &Side, good: &[String], bad: &[Vec<String>]) -> Result<()> {
+/// Checks `ballast snapshot save` against either server, with good and bad certificates.
+fn check_snapshot_save(
+    ours: &Program,
+    side: &Side,
+    good: &[String],
+    bad: &[Vec<String>],
+) -> Result<()> {
     for (n, endpoint) in [format!("https://{}", side.secure), side.secure.clone()]
         .iter()
         .enumerate()
@@ -121,8 +128,8 @@ fn saves(ours: &Program, side: &Side, good: &[String], bad: &[Vec<String>]) -> R
         let endpoint = format!("--endpoints={endpoint}");
         let with = |files: &[String]| [std::slice::from_ref(&endpoint), files].concat();
         let name = format!("own-{n}.db");
-        let told = ballast(ours, side, &name, &with(good))?.ok()?;
-        ensure!(told.contains("Snapshot saved at"), "{told}");
+        let stdout = ballast(ours, side, &name, &with(good))?.ok()?;
+        ensure!(stdout.contains("Snapshot saved at"), "{stdout}");
         ensure!(side.server.folder().join(&name).is_file());
         for files in bad {
             let refused = ballast(ours, side, "refused.db", &with(files))?;
@@ -144,32 +151,32 @@ fn saves(ours: &Program, side: &Side, good: &[String], bad: &[Vec<String>]) -> R
 async fn tools_with_certificates_are_served_and_others_kept_out_as_on_etcd() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let own = authority(&folder.path().join("own"))?;
-    let strange = authority(&folder.path().join("strange"))?;
+    let foreign = authority(&folder.path().join("strange"))?;
     let (etcd, ours) = (Program::etcd()?, Program::under_test()?);
     let sides = [
         Side::start(&etcd, &own).await?,
         Side::start(&ours, &own).await?,
     ];
-    let good = shown(&own, Some(&own));
+    let good = tls_flags(&own, Some(&own));
     let [expected, got] = [answers(&sides[0], &good)?, answers(&sides[1], &good)?];
     for (expected, got) in expected.iter().zip(&got) {
         ensure!(expected == got, "etcd answers\n{expected}\nand we\n{got}");
         ensure!(got.contains("Some(0)"), "{got}");
     }
     let bad = [
-        // No certificate; one that nobody here has signed; a server that is not the one we trust.
-        shown(&own, None),
-        shown(&own, Some(&strange)),
-        shown(&strange, Some(&own)),
+        // No client certificate, an untrusted client certificate, an untrusted server.
+        tls_flags(&own, None),
+        tls_flags(&own, Some(&foreign)),
+        tls_flags(&foreign, Some(&own)),
     ];
     for side in &sides {
         let url = format!("https://{}", side.secure);
         for files in &bad {
-            let impatient = [
+            let short_timeouts = [
                 "--command-timeout=2s".to_owned(),
                 "--dial-timeout=2s".to_owned(),
             ];
-            let files = [&impatient[..], &files[..]].concat();
+            let files = [&short_timeouts[..], &files[..]].concat();
             let refused = side.etcdctl(&url, &files, "put refused 1")?;
             ensure!(refused.code == Some(1), "{files:?}: {refused:?}");
         }
@@ -180,8 +187,8 @@ async fn tools_with_certificates_are_served_and_others_kept_out_as_on_etcd() -> 
         )?;
         ensure!(plain.code == Some(1), "{plain:?}");
         let read = side.etcdctl(&url, &good, "get refused")?;
-        ensure!(read.ok()?.is_empty(), "a write was let in");
-        saves(&ours, side, &good, &bad).context("ballast snapshot save")?;
+        ensure!(read.ok()?.is_empty(), "an unauthenticated write succeeded");
+        check_snapshot_save(&ours, side, &good, &bad).context("ballast snapshot save")?;
     }
     Ok(())
 }
