@@ -258,10 +258,11 @@ pub struct Witness {
     pub hashes: usize,
 }
 
+/// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Hash {
-    revision: i64,
-    compact_revision: i64,
+pub struct Hash {
+    pub revision: i64,
+    pub compact_revision: i64,
     sum: u32,
 }
 
@@ -365,7 +366,8 @@ impl Witness {
     }
 }
 
-async fn hash(client: &Client, revision: i64) -> Result<Hash> {
+/// Calls HashKV at `revision`; 0 means the current one.
+pub async fn hash(client: &Client, revision: i64) -> Result<Hash> {
     let request = HashKvRequest { revision };
     let answer = client.maintenance.clone().hash_kv(request).await?;
     let answer = answer.into_inner();

@@ -136,6 +136,7 @@ async fn outcome(server: &mut StoreServer, path: &Path, attempts: &[Attempt]) ->
     Ok(false)
 }
 
+/// etcd-io/etcd#4012, #11220, #2736.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_log_is_truncated_only_where_nothing_was_acknowledged() -> Result<()> {
     let mut server = StoreServer::start(&Program::under_test()?, &[]).await?;

@@ -5,34 +5,16 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_api::etcdserverpb::{CompactionRequest, HashKvRequest, SnapshotRequest};
+use ballast_api::etcdserverpb::{CompactionRequest, SnapshotRequest};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::store_server::{Client, Program, StoreServer};
-use ballast_e2e::storm::{Counts, Storm};
+use ballast_e2e::storm::{Counts, Hash, Storm, hash};
 use ballast_e2e::suites::rounds;
 use ballast_e2e::tools;
 use ballast_e2e::up::say;
 
 /// A snapshot is retaken if a concurrent compaction makes its hash incomparable.
 const ATTEMPTS_MAX: usize = 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Hash {
-    sum: u32,
-    compact_revision: i64,
-    revision: i64,
-}
-
-async fn hash(client: &Client, revision: i64) -> Result<Hash> {
-    let request = HashKvRequest { revision };
-    let answer = client.maintenance.clone().hash_kv(request).await?;
-    let answer = answer.into_inner();
-    Ok(Hash {
-        sum: answer.hash,
-        compact_revision: answer.compact_revision,
-        revision: answer.hash_revision,
-    })
-}
 
 async fn save(client: &Client, path: &Path) -> Result<()> {
     let answer = client

@@ -329,7 +329,7 @@ async fn an_abandoned_snapshot_does_not_block_compaction() -> Result<()> {
     Ok(())
 }
 
-/// P26, etcd-io/etcd#18340.
+/// P26, etcd-io/etcd#18340, k3s-io/k3s#8824, openshift/cluster-etcd-operator#1626.
 #[tokio::test]
 async fn a_bad_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let program = Program::under_test()?;

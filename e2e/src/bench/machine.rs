@@ -4,9 +4,10 @@ use std::fs::read_to_string;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 
 use super::cost::{MIB, number_after};
+use crate::command;
 use crate::store_server::Program;
 
 /// Describes the server's build, its extra flags and this machine, as part of a sentence.
@@ -27,7 +28,7 @@ pub fn describe(server: &Program, flags: &[String]) -> Result<String> {
         .find_map(|line| line.strip_prefix("model name\t: "))
         .unwrap_or(std::env::consts::ARCH);
     let gib = number_after(&read_to_string("/proc/meminfo")?, "MemTotal:")? as f64 / MIB;
-    let mounts = output(
+    let mounts = command::stdout(
         Command::new("df")
             .arg("--output=fstype")
             .arg(std::env::temp_dir()),
@@ -40,17 +41,9 @@ pub fn describe(server: &Program, flags: &[String]) -> Result<String> {
 
 /// Returns the version that etcd reports, such as `3.7.3`.
 pub fn etcd_version(etcd: &Program) -> Result<String> {
-    let text = output(Command::new(&etcd.path).arg("--version"))?;
+    let text = command::stdout(Command::new(&etcd.path).arg("--version"))?;
     let version = text
         .lines()
         .find_map(|line| line.strip_prefix("etcd Version: "));
     Ok(version.context("etcd printed no version")?.to_owned())
-}
-
-fn output(command: &mut Command) -> Result<String> {
-    let output = command
-        .output()
-        .with_context(|| format!("run {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", output.status);
-    Ok(String::from_utf8(output.stdout)?)
 }

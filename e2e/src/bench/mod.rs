@@ -106,7 +106,7 @@ pub async fn run(args: &Args) -> Result<()> {
             row.table.rounds.push(results);
             // Written after every row, so that an interrupted run keeps its results.
             if let Some(path) = &args.write {
-                let section = page::section(&row.method, &setup, &row.table);
+                let section = page::section(&describe_method(row)?, &setup, &row.table);
                 markdown::update(path, |old| {
                     page::with_row(old, args.members, row.name, &section)
                 })?;
@@ -166,6 +166,15 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
     }
     rows.retain(|row| args.rows.is_empty() || args.rows.iter().any(|name| name == row.name));
     Ok(rows)
+}
+
+/// Returns the method of a row that has run, with the version of kube-apiserver if it used one.
+fn describe_method(row: &Row) -> Result<String> {
+    let mut method = row.method.clone();
+    if matches!(row.name, "apiserver-list" | "disk-objects") {
+        method += &format!("\nkube-apiserver is {}.", tools::kubernetes_version()?);
+    }
+    Ok(method)
 }
 
 fn describe_setup(args: &Args, [etcd, ballast]: &[Program; 2]) -> Result<String> {

@@ -391,6 +391,8 @@ fn run_go(definition: &Definition, folder: &Path, arguments: &[&str]) -> Result<
         .current_dir(folder)
         .env("CGO_ENABLED", "0")
         .env("GOWORK", "off")
+        // Fewer garbage collections make a cold compile faster.
+        .env("GOGC", "400")
         .output()
         .context("start go")?;
     if !output.status.success() {
