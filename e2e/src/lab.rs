@@ -1,14 +1,17 @@
-//! A network of a test's own, made of namespaces, in which the links between members can be broken.
+//! A private network of namespaces in which a test can break the links between members.
 //!
 //! ```text
-//!  the test's threads (hub) --- bridge "clients" --- client0 of each member     always whole
-//!                               bridge "peers" ----- peer0 of each member       cut one way, losing packets, or slow
+//!  the test's threads (hub) --- bridge "clients" --- client0 of each member   never faulty
+//!                               bridge "peers" ----- peer0 of each member     cut, lossy or slow
 //! ```
 //!
-//! Promises: faults touch only what members say to each other; [`Lab::set`] states all of them, so that `Links::default()` heals
-//! everything; the namespaces go away with the value, and those of a process that was killed with the next lab.
-//! Not here: the members (`members.rs`). The kernel may lack netem, so a slow link is one of few bits a second, which delays
-//! packets by their size and by what is queued before them.
+//! Promises: faults affect only peer traffic. [`Lab::set`] replaces all faults, so
+//! `Links::default()` heals the network. Dropping the lab deletes its namespaces, and the next lab
+//! deletes those of a killed process.
+//! Not here: the members (`members.rs`).
+//!
+//! The kernel may lack netem, so a slow link is a rate limit: it delays a packet by its size and by
+//! the queue in front of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -21,29 +24,29 @@ use anyhow::{Context as _, Result, anyhow, bail};
 
 use crate::netns::{NetworkNamespace, enter};
 use crate::packages;
-use crate::store_server::Place;
+use crate::store_server::MemberConfig;
 
 const PREFIX: &str = "ballastlab";
 const PEERS: &str = "10.77.1";
 const CLIENTS: &str = "10.77.2";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// A slow link drops what would wait longer.
+/// A slow link drops packets that would be queued for longer than this.
 const QUEUE_MS: u32 = 2_000;
 
-/// What is wrong with the links between members, who are named by their numbers.
+/// The faults on peer links, by member number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Links {
-    /// Nothing goes from the first to the second.
+    /// Packets from the first member to the second are dropped.
     pub cut: BTreeSet<(u8, u8)>,
-    /// Of the packets that arrive there, per hundred.
+    /// The percentage of a member's incoming packets that is dropped.
     pub loss_percent: BTreeMap<u8, u8>,
-    /// Of what is sent from there.
+    /// The limit on a member's outgoing traffic, in kbit/s.
     pub kilobits: BTreeMap<u8, u32>,
 }
 
 impl Links {
-    /// Nothing between these two, either way.
+    /// Cuts the link between two members in both directions.
     pub fn cut_both(&mut self, one: u8, other: u8) {
         self.cut.insert((one, other));
         self.cut.insert((other, one));
@@ -54,7 +57,7 @@ impl Links {
 #[derive(Debug)]
 pub struct Lab {
     hub: NetworkNamespace,
-    stem: String,
+    prefix: String,
     members: Mutex<BTreeMap<u8, NetworkNamespace>>,
     slow: Mutex<BTreeSet<u8>>,
 }
@@ -63,14 +66,14 @@ impl Lab {
     pub fn new() -> Result<Self> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         packages::ensure_named(&["iproute2", "nftables"])?;
-        sweep();
+        delete_stale_namespaces();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let stem = format!("{PREFIX}-{}-{number}", std::process::id());
-        let hub = NetworkNamespace::named(&format!("{stem}-hub"));
+        let prefix = format!("{PREFIX}-{}-{number}", std::process::id());
+        let hub = NetworkNamespace::named(&format!("{prefix}-hub"));
         hub.add()?;
         let lab = Self {
             hub,
-            stem,
+            prefix,
             members: Mutex::default(),
             slow: Mutex::default(),
         };
@@ -84,7 +87,7 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Does the work, and everything it starts, with the hub as network.
+    /// Creates a lab and runs `work` on a runtime whose threads are all in the hub's namespace.
     pub fn run<T, F>(work: impl FnOnce(Arc<Self>) -> F + Send) -> Result<T>
     where
         T: Send,
@@ -109,9 +112,9 @@ impl Lab {
         })
     }
 
-    /// Makes the place of a member; its number is at least 1 and unlike all others.
-    pub fn place(&self, number: u8) -> Result<Place> {
-        let namespace = NetworkNamespace::named(&format!("{}-m{number}", self.stem));
+    /// Creates a member's namespace and links. `number` must be unique and at least 1.
+    pub fn add_member(&self, number: u8) -> Result<MemberConfig> {
+        let namespace = NetworkNamespace::named(&format!("{}-m{number}", self.prefix));
         namespace.add()?;
         for (bridge, network, device) in
             [("peers", PEERS, "peer0"), ("clients", CLIENTS, "client0")]
@@ -135,7 +138,7 @@ impl Lab {
             namespace.ip(&["address", "add", &address, "dev", device])?;
             namespace.ip(&["link", "set", device, "up"])?;
         }
-        let place = Place {
+        let config = MemberConfig {
             name: format!("m{number}"),
             client: format!("{CLIENTS}.{number}:{CLIENT_PORT}"),
             peer: format!("{PEERS}.{number}:{PEER_PORT}"),
@@ -145,14 +148,14 @@ impl Lab {
             joins: false,
         };
         self.lock().insert(number, namespace);
-        Ok(place)
+        Ok(config)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u8, NetworkNamespace>> {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// These faults, and no others.
+    /// Replaces the current faults with `links`.
     pub fn set(&self, links: &Links) -> Result<()> {
         let members = self.lock();
         let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
@@ -185,7 +188,7 @@ impl Drop for Lab {
     }
 }
 
-/// What member `number` does not take in.
+/// The nftables rules that drop incoming packets of member `number`.
 fn rules(number: u8, links: &Links) -> String {
     let mut rules = String::new();
     for (from, to) in &links.cut {
@@ -205,8 +208,8 @@ fn rules(number: u8, links: &Links) -> String {
     )
 }
 
-/// Takes away what processes that are gone have left.
-fn sweep() {
+/// Deletes the namespaces of lab processes that have exited.
+fn delete_stale_namespaces() {
     let Ok(entries) = std::fs::read_dir("/run/netns") else {
         return;
     };
@@ -222,12 +225,12 @@ fn sweep() {
     }
 }
 
-/// The number of the member at this place.
-pub fn number_of(place: &Place) -> Result<u8> {
-    let digits = place.name.trim_start_matches('m');
+/// A member's number, from its name.
+pub fn number_of(config: &MemberConfig) -> Result<u8> {
+    let digits = config.name.trim_start_matches('m');
     match digits.parse() {
         Ok(number) => Ok(number),
-        Err(_) => bail!("{} is no member of a lab", place.name),
+        Err(_) => bail!("{} is not a member of a lab", config.name),
     }
 }
 

@@ -1,22 +1,28 @@
-//! A file system that forgets what was not synced, and has other faults of a disk when told to.
+//! A FUSE file system that loses unsynced data at a power cut and injects other disk faults.
 //!
-//!     program --FUSE--> live image --fsync--> durable image          cut: live := durable and a random part of the rest
+//! ```text
+//! program --FUSE--> live image --fsync--> durable image
+//! cut: live := durable, plus a random part of the rest
+//! ```
 //!
-//! It is a process of its own (`ballast-e2e lossy`), told over a socket, one line a command, one line an answer:
+//! It runs as a separate process (`ballast-e2e lossy`) with a control socket. Each command and each
+//! reply is one line.
 //!
-//! | command | |
+//! | command | effect |
 //! |---|---|
-//! | `off` | every request fails: the power is about to go |
-//! | `cut SEED` | unsynced sectors are dropped, kept or torn at random, names that were not durable too |
-//! | `remount` | requests are answered again |
-//! | `stats` | counters and what is held, as JSON |
-//! | `fail-sync NAME [TIMES]` | a sync of a file whose name contains NAME fails, and what it should have written is never written |
-//! | `slow-sync MS` | each sync takes so much longer |
-//! | `full BYTES` | so many bytes of blocks in all; `full max` for no limit |
-//! | `flip FILE OFFSET [BIT]` | a bit turns over |
+//! | `off` | fails every request, in preparation for a cut |
+//! | `cut SEED` | drops, keeps or tears unsynced sectors, and drops unsynced names, at random |
+//! | `remount` | serves requests again |
+//! | `stats` | returns counters and usage as JSON |
+//! | `fail-sync NAME [TIMES]` | fails syncs of files with NAME in their name, and drops the data |
+//! | `slow-sync MS` | delays each sync of a file |
+//! | `full BYTES` | sets the capacity; `full max` removes the limit |
+//! | `flip FILE OFFSET [BIT]` | flips one bit |
 //!
-//! The order of a power cut: `off`, kill the program, `cut`, `remount`, start it again.
-//! Promises: what a sync that was answered covers is there after every cut. When the process that started it goes away, it unmounts.
+//! A power cut is: `off`, kill the program, `cut`, `remount`, restart the program.
+//!
+//! Promises: data covered by a successful sync survives every cut. The file system unmounts when
+//! its parent process exits.
 
 mod content;
 mod mount;
@@ -37,29 +43,29 @@ use rustix::mount::{UnmountFlags, unmount};
 use serde::{Deserialize, Serialize};
 
 pub use content::Losses;
-pub use tree::{Held, Names};
+pub use tree::{Names, Usage};
 
 use crate::{paths, wait};
 use mount::Device;
 use tree::{Ino, Tree};
 
 const SOURCE: &str = "ballast-lossy";
-const START_DEADLINE: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// `ballast-e2e lossy`.
+/// The arguments of `ballast-e2e lossy`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// An empty folder.
+    /// The mount point, an empty folder.
     #[arg(long)]
     mount: PathBuf,
-    /// The control socket to make.
+    /// The control socket to create.
     #[arg(long)]
     socket: PathBuf,
     #[arg(long, value_enum, default_value_t)]
     names: Names,
 }
 
-/// What happened so far, as `stats` tells it.
+/// The reply to `stats`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
     pub writes: u64,
@@ -72,11 +78,11 @@ pub struct Stats {
     pub pending_names: u64,
 }
 
-/// The faults in force.
+/// The active faults.
 #[derive(Debug, Default)]
 struct Faults {
     off: bool,
-    /// Part of a name, and how often.
+    /// A substring of the file name, and how many more syncs are to fail.
     fail_sync: Option<(String, u64)>,
     slow_sync: Duration,
 }
@@ -92,7 +98,7 @@ struct State {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic in one request is told on standard error and fails that one.
+    // The panic that poisoned the lock has already been printed on standard error.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -108,8 +114,8 @@ impl State {
         }
     }
 
-    fn on<T>(&self, work: impl FnOnce(&mut Tree) -> Result<T, Errno>) -> Result<T, Errno> {
-        // The tree first: what is under way when the power goes is done before it.
+    fn with_tree<T>(&self, work: impl FnOnce(&mut Tree) -> Result<T, Errno>) -> Result<T, Errno> {
+        // Lock the tree first, so that a request in progress completes before `off` takes effect.
         let mut tree = lock(&self.tree);
         if lock(&self.faults).off {
             return Err(Errno::IO);
@@ -131,7 +137,7 @@ impl State {
 
     fn sync(&self, ino: Ino) -> Result<(), Errno> {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        self.on(|tree| {
+        self.with_tree(|tree| {
             if self.fails(tree, ino) {
                 self.failed_syncs.fetch_add(1, Ordering::Relaxed);
                 tree.forget(ino)?;
@@ -156,19 +162,19 @@ impl State {
 
     fn sync_dir(&self, ino: Ino) -> Result<(), Errno> {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        self.on(|tree| {
+        self.with_tree(|tree| {
             tree.sync_dir(ino);
             Ok(())
         })
     }
 
     fn stats(&self) -> Stats {
-        let Held {
+        let Usage {
             files,
             used_bytes,
             dirty_sectors,
             pending_names,
-        } = lock(&self.tree).held();
+        } = lock(&self.tree).usage();
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
             writes: get(&self.writes),
@@ -182,19 +188,19 @@ impl State {
         }
     }
 
-    /// Obeys one line.
-    fn obey(&self, line: &str, device: &Device) -> Result<String> {
+    /// Executes one control command.
+    fn execute(&self, line: &str, device: &Device) -> Result<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["off"] => {
-                // Taken with the tree, so that no request is half way when this is answered.
+                // Hold the tree's lock, so that no request is in progress when `off` returns.
                 let _tree = lock(&self.tree);
                 lock(&self.faults).off = true;
             }
             ["remount"] => lock(&self.faults).off = false,
             ["cut", seed] => {
-                let seed = seed.parse().context("the seed is a number")?;
-                ensure!(lock(&self.faults).off, "first `off`");
+                let seed = seed.parse().context("invalid seed")?;
+                ensure!(lock(&self.faults).off, "`cut` requires `off` first");
                 self.cuts.fetch_add(1, Ordering::Relaxed);
                 return Ok(serde_json::to_string(&lock(&self.tree).cut(seed))?);
             }
@@ -203,16 +209,16 @@ impl State {
                 lock(&self.faults).fail_sync = Some((part.to_owned(), u64::MAX));
             }
             ["fail-sync", part, times] => {
-                let times = times.parse().context("the times are a number")?;
+                let times = times.parse().context("invalid count")?;
                 lock(&self.faults).fail_sync = Some((part.to_owned(), times));
             }
             ["slow-sync", ms] => {
-                let ms = ms.parse().context("milliseconds are a number")?;
+                let ms = ms.parse().context("invalid number of milliseconds")?;
                 lock(&self.faults).slow_sync = Duration::from_millis(ms);
             }
             ["full", "max"] => lock(&self.tree).capacity = u64::MAX,
             ["full", bytes] => {
-                lock(&self.tree).capacity = bytes.parse().context("bytes are a number")?;
+                lock(&self.tree).capacity = bytes.parse().context("invalid number of bytes")?;
             }
             ["flip", file, offset] => self.flip(file, offset, "0", device)?,
             ["flip", file, offset, bit] => self.flip(file, offset, bit, device)?,
@@ -222,12 +228,13 @@ impl State {
     }
 
     fn flip(&self, file: &str, offset: &str, bit: &str, device: &Device) -> Result<()> {
-        let offset = offset.parse().context("the offset is a number")?;
-        let bit = bit.parse().context("the bit is a number")?;
+        let offset = offset.parse().context("invalid offset")?;
+        let bit = bit.parse().context("invalid bit number")?;
         let ino = lock(&self.tree)
             .flip(file, offset, bit)
             .with_context(|| format!("no byte {offset} in {file}"))?;
-        // Not under the lock: the kernel may be waiting for us with the page locked.
+        // The tree must be unlocked here: the kernel may hold the page's lock while it waits for a
+        // read.
         device.invalidate(ino);
         Ok(())
     }
@@ -244,28 +251,28 @@ pub fn run(args: &Args) -> Result<()> {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let (state, device) = (Arc::clone(&state), Arc::clone(&device));
-            std::thread::spawn(move || converse(&state, &stream, &device));
+            std::thread::spawn(move || serve_commands(&state, &stream, &device));
         }
     });
     std::io::stdin().read_to_end(&mut Vec::new())?;
-    // Lazily: a program that still has files open gets errors from now on.
+    // The unmount is lazy: a program that still has files open gets errors once this process exits.
     unmount(&args.mount, UnmountFlags::DETACH)?;
     Ok(())
 }
 
-fn converse(state: &State, stream: &UnixStream, device: &Device) {
+fn serve_commands(state: &State, stream: &UnixStream, device: &Device) {
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
-        let answer = match state.obey(&line, device) {
-            Ok(answer) => format!("ok {answer}\n"),
+        let response = match state.execute(&line, device) {
+            Ok(response) => format!("ok {response}\n"),
             Err(error) => format!("error {error:#}\n"),
         };
-        if (&*stream).write_all(answer.as_bytes()).is_err() {
+        if (&*stream).write_all(response.as_bytes()).is_err() {
             return;
         }
     }
 }
 
-/// A mounted one, and the process that serves it.
+/// A mounted file system, and the process that serves it.
 #[derive(Debug)]
 pub struct Lossy {
     child: Child,
@@ -274,7 +281,7 @@ pub struct Lossy {
 
 impl Lossy {
     pub fn start(names: Names) -> Result<Self> {
-        sweep();
+        unmount_stale();
         let folder = tempfile::Builder::new()
             .prefix("ballast-lossy-")
             .tempdir()?;
@@ -291,26 +298,27 @@ impl Lossy {
             .arg("--socket")
             .arg(&socket)
             .args(["--names", names])
-            // It ends when this pipe does, whatever becomes of us; a kill of our group must not reach it.
+            // The child unmounts when this pipe closes, however the test ends. It has its own
+            // process group so that killing the test's group does not leave a dead mount.
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn()?;
         let mut lossy = Self { child, folder };
-        wait::wait_for_blocking("the lossy file system", START_DEADLINE, || {
+        wait::wait_for_blocking("the lossy file system", START_TIMEOUT, || {
             if let Some(status) = lossy.child.try_wait()? {
-                bail!("it ended with {status}");
+                bail!("the file system exited with {status}");
             }
             Ok(lossy.ask("stats").ok())
         })?;
         Ok(lossy)
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> PathBuf {
         self.folder.path().join("disk")
     }
 
-    /// One command and its answer.
+    /// Sends a control command and returns the reply.
     pub fn ask(&self, command: &str) -> Result<String> {
         let mut stream = UnixStream::connect(self.folder.path().join("socket"))?;
         stream.write_all(format!("{command}\n").as_bytes())?;
@@ -321,7 +329,7 @@ impl Lossy {
             .split_once(' ')
             .unwrap_or((line.trim_end(), ""))
         {
-            ("ok", answer) => Ok(answer.to_owned()),
+            ("ok", response) => Ok(response.to_owned()),
             (_, error) => bail!("{command}: {error}"),
         }
     }
@@ -330,7 +338,7 @@ impl Lossy {
         Ok(serde_json::from_str(&self.ask("stats")?)?)
     }
 
-    /// `cut` and `remount`, after `off`. What was lost, as JSON.
+    /// Sends `cut` and `remount`; call it after `off`. Returns the [`Losses`] as JSON.
     pub fn cut(&self, seed: u64) -> Result<String> {
         let losses = self.ask(&format!("cut {seed}"))?;
         self.ask("remount")?;
@@ -341,7 +349,7 @@ impl Lossy {
 impl Drop for Lossy {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
-        let ended = wait::wait_for_blocking("the lossy file system ends", START_DEADLINE, || {
+        let ended = wait::wait_for_blocking("the lossy file system exits", START_TIMEOUT, || {
             Ok(self.child.try_wait()?)
         });
         if ended.is_err() {
@@ -352,22 +360,21 @@ impl Drop for Lossy {
     }
 }
 
-/// Unmounts what a killed process left.
-fn sweep() {
+/// Unmounts the file systems whose process was killed.
+fn unmount_stale() {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     for line in mounts.lines() {
         let mut words = line.split(' ');
         let (Some(source), Some(path)) = (words.next(), words.next()) else {
             continue;
         };
-        // A served one answers.
-        if source == SOURCE && dead(Path::new(path)) {
+        if source == SOURCE && is_disconnected(Path::new(path)) {
             let _ = unmount(path, UnmountFlags::DETACH);
         }
     }
 }
 
-fn dead(path: &Path) -> bool {
+fn is_disconnected(path: &Path) -> bool {
     std::fs::metadata(path)
         .is_err_and(|error| error.raw_os_error() == Some(Errno::NOTCONN.raw_os_error()))
 }

@@ -1,8 +1,9 @@
-//! A cluster of member processes: real etcd's, or those of the program under test.
+//! Runs a cluster of etcd, or of the server under test, and changes its membership.
 //!
-//! Promises: `start`, `add` and `replace` return when the members serve, or fail with the ends of their logs; a member keeps its place,
-//! whatever happens to it; what a test leaves paused or running is killed with the value. Each wait has a deadline.
-//! Not here: the network between them (`lab.rs`), when what is done to whom (`nemesis`).
+//! Promises: `start` and `replace` return once all members serve, or fail with the tails of their
+//! logs. A member keeps its index and addresses, even when it is replaced. Dropping the value kills
+//! all processes, paused ones too. Every wait has a timeout.
+//! Not here: the network between members (`lab.rs`), the schedule of faults (`nemesis`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,31 +16,32 @@ use rustix::process::Signal;
 
 use crate::lab::{Lab, number_of};
 use crate::lossy::{Lossy, Names};
-use crate::store_server::{Client, Place, Program, StoreServer};
+use crate::store_server::{Client, MemberConfig, Program, StoreServer};
 use crate::wait;
 
-/// All members must serve within this after a start.
-const START_DEADLINE: Duration = Duration::from_mins(1);
-/// A request to one member, where another could be asked.
-const ASK_DEADLINE: Duration = Duration::from_secs(3);
-/// etcd refuses changes until all members were connected for five seconds.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(40);
-/// Of one request for a change.
-const CHANGE_ASK_DEADLINE: Duration = Duration::from_secs(8);
+/// How long the members may take to serve after a start.
+const START_TIMEOUT: Duration = Duration::from_mins(1);
+/// Short, because the caller can try another member.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// etcd refuses membership changes until all members have been connected for five seconds.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The timeout of one attempt at a membership change.
+const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 const LIBFAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
-/// What all members have in common.
+/// The settings that all members share.
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub program: Program,
     pub flags: Vec<String>,
-    /// On loopback when there is none.
+    /// The network to run in; loopback by default.
     pub lab: Option<Arc<Lab>>,
-    /// Their data lies on a disk that can be made to fail.
+    /// Puts each member's data on a [`Lossy`] file system.
     pub lossy: bool,
-    /// Their peer URLs have names, which these know once they are told. Needs root.
+    /// Uses host names in peer URLs, resolved through this file. Needs root.
     pub hosts: Option<Arc<Hosts>>,
-    /// Their wall clocks can be set. Needs libfaketime, and a program that is linked dynamically.
+    /// Lets a test shift each member's wall clock. Needs libfaketime and a dynamically linked
+    /// server.
     pub clocks: bool,
 }
 
@@ -56,21 +58,21 @@ impl Setup {
     }
 }
 
-/// Names of members, as a file that lies over the machine's own for them alone.
+/// An `/etc/hosts` that only the members see.
 #[derive(Debug)]
 pub struct Hosts {
     folder: tempfile::TempDir,
 }
 
 impl Hosts {
-    const ALWAYS: &str = "127.0.0.1 localhost\n";
+    const LOCALHOST: &str = "127.0.0.1 localhost\n";
 
-    /// No name is known yet.
+    /// Creates a file in which no member's name resolves.
     pub fn new() -> Result<Self> {
         let hosts = Self {
             folder: tempfile::tempdir()?,
         };
-        std::fs::write(hosts.file(), Self::ALWAYS)?;
+        std::fs::write(hosts.file(), Self::LOCALHOST)?;
         Ok(hosts)
     }
 
@@ -78,37 +80,37 @@ impl Hosts {
         self.folder.path().join("hosts")
     }
 
-    /// The name of the member of this number.
+    /// The host name of a member.
     pub fn name(number: u8) -> String {
         format!("m{number}.members.invalid")
     }
 
-    /// From now on the names of these members lead to loopback.
-    pub fn tell(&self, numbers: &[u8]) -> Result<()> {
-        let mut text = Self::ALWAYS.to_owned();
+    /// Makes the names of exactly these members resolve, to loopback.
+    pub fn set_resolvable(&self, numbers: &[u8]) -> Result<()> {
+        let mut text = Self::LOCALHOST.to_owned();
         for number in numbers {
             text.push_str(&format!("127.0.0.1 {}\n", Self::name(*number)));
         }
-        // In place: what lies over the machine's file is this very one.
-        std::fs::write(self.file(), text).context("the hosts file")
+        // Write in place: the bind mount refers to this inode.
+        std::fs::write(self.file(), text).context("cannot write the hosts file")
     }
 }
 
-/// One of them.
+/// One member, with the faults that can be injected into it.
 pub struct Member {
     pub server: StoreServer,
     pub disk: Option<Lossy>,
-    /// The file that says how far its wall clock is off.
+    /// The file from which libfaketime reads the wall clock's offset.
     clock: Option<PathBuf>,
     pub paused: bool,
-    /// It was taken out of the cluster.
+    /// Set while the member is not in the cluster's member list.
     pub removed: bool,
 }
 
 impl Member {
-    /// Its number in the lab.
+    /// The member's number in the lab.
     pub fn number(&self) -> Result<u8> {
-        number_of(self.server.place())
+        number_of(self.server.config())
     }
 
     fn make_disk(&mut self) -> Result<()> {
@@ -118,7 +120,7 @@ impl Member {
         Ok(())
     }
 
-    /// An empty disk takes the place of its own.
+    /// Replaces the member's disk with an empty one.
     pub fn lose_disk(&mut self) -> Result<()> {
         if self.disk.take().is_some() {
             return self.make_disk();
@@ -126,10 +128,13 @@ impl Member {
         Ok(std::fs::remove_dir_all(self.server.data_dir())?)
     }
 
-    /// An offset such as `+3600`.
+    /// Shifts the wall clock by an offset in seconds, such as `+3600`.
     pub fn set_clock(&self, offset: &str) -> Result<()> {
-        let clock = self.clock.as_ref().context("its clock cannot be set")?;
-        std::fs::write(clock, offset).context("the clock's file")
+        let clock = self
+            .clock
+            .as_ref()
+            .context("the member was started without `Setup::clocks`")?;
+        std::fs::write(clock, offset).context("cannot write the clock offset")
     }
 
     pub fn pause(&mut self) -> Result<()> {
@@ -152,7 +157,7 @@ impl Member {
     }
 }
 
-/// All of them.
+/// The cluster.
 pub struct Members {
     setup: Setup,
     pub all: Vec<Member>,
@@ -165,47 +170,47 @@ impl Members {
         for member in &mut members.all {
             member.server.spawn()?;
         }
-        members.wait_healthy(START_DEADLINE).await?;
+        members.wait_healthy(START_TIMEOUT).await?;
         Ok(members)
     }
 
-    /// Places of a new cluster, nothing running yet.
+    /// Configures a new cluster without starting it.
     pub fn prepare(setup: Setup, count: usize) -> Result<Self> {
         let mut members = Self {
             setup,
             all: Vec::new(),
         };
         for _ in 0..count {
-            members.add_place()?;
+            members.configure_member()?;
         }
         let initial: Vec<String> = members
             .all
             .iter()
-            .map(|member| member.server.place().initial())
+            .map(|member| member.server.config().initial())
             .collect();
         for member in &mut members.all {
-            let place = Place {
+            let config = MemberConfig {
                 initial_cluster: Some(initial.join(",")),
-                ..member.server.place().clone()
+                ..member.server.config().clone()
             };
-            member.server.set_place(place);
+            member.server.set_config(config);
         }
         Ok(members)
     }
 
-    /// One more place; its index.
-    fn add_place(&mut self) -> Result<usize> {
-        let number = u8::try_from(self.all.len() + 1).context("few members")?;
-        let mut place = match &self.setup.lab {
-            Some(lab) => lab.place(number)?,
-            None => Place::on_loopback(&format!("m{number}"))?,
+    /// Configures one more member and returns its index.
+    fn configure_member(&mut self) -> Result<usize> {
+        let number = u8::try_from(self.all.len() + 1).context("too many members")?;
+        let mut config = match &self.setup.lab {
+            Some(lab) => lab.add_member(number)?,
+            None => MemberConfig::on_loopback(&format!("m{number}"))?,
         };
         if self.setup.hosts.is_some() {
-            place.peer_host = Some(Hosts::name(number));
+            config.peer_host = Some(Hosts::name(number));
         }
         let flags: Vec<&str> = self.setup.flags.iter().map(String::as_str).collect();
         let mut member = Member {
-            server: StoreServer::prepare_at(&self.setup.program, &flags, place)?,
+            server: StoreServer::prepare_at(&self.setup.program, &flags, config)?,
             disk: None,
             clock: None,
             paused: false,
@@ -216,14 +221,16 @@ impl Members {
         }
         if let Some(hosts) = &self.setup.hosts {
             member.server.set_overlay(hosts.file(), "/etc/hosts");
-            // A machine without an answer to its name servers' questions would wait long for each.
+            // Keep lookups short on a machine whose name servers do not respond.
             (member.server).set_environment("RES_OPTIONS", "timeout:1 attempts:1");
         }
         if self.setup.clocks {
             let clock = member.server.folder().join("clock");
             std::fs::write(&clock, "+0")?;
             let server = &mut member.server;
-            let file = clock.to_str().context("a plain name")?;
+            let file = clock
+                .to_str()
+                .context("the clock file's path is not UTF-8")?;
             server.set_environment("LD_PRELOAD", LIBFAKETIME);
             server.set_environment("FAKETIME_TIMESTAMP_FILE", file);
             server.set_environment("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -234,7 +241,7 @@ impl Members {
         Ok(self.all.len() - 1)
     }
 
-    /// Members of the cluster, whether they run or not.
+    /// The indexes of the current members, running or not.
     pub fn present(&self) -> Vec<usize> {
         (0..self.all.len())
             .filter(|&index| !self.all[index].removed)
@@ -257,26 +264,34 @@ impl Members {
     }
 
     pub fn lab(&self) -> Result<&Arc<Lab>> {
-        self.setup.lab.as_ref().context("no lab")
+        self.setup
+            .lab
+            .as_ref()
+            .context("the cluster does not run in a lab")
     }
 
-    /// What a member says of itself.
     pub async fn status(&self, index: usize) -> Result<pb::StatusResponse> {
         let mut maintenance = self.client(index)?.maintenance;
-        let asked = maintenance.status(pb::StatusRequest {});
-        let answer = tokio::time::timeout(ASK_DEADLINE, asked).await;
-        Ok(answer.context("no answer")??.into_inner())
+        let call = maintenance.status(pb::StatusRequest {});
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
+        Ok(response
+            .context("the status request timed out")??
+            .into_inner())
     }
 
     /// The member's id.
     pub async fn id(&self, index: usize) -> Result<u64> {
         let status = self.status(index).await?;
-        Ok(status.header.context("an answer has a header")?.member_id)
+        Ok(status
+            .header
+            .context("the response has no header")?
+            .member_id)
     }
 
-    /// The member that takes itself for the leader, in the highest term.
+    /// Waits for a member that reports itself as leader; of several, returns that of the highest
+    /// term.
     pub async fn leader(&self) -> Result<usize> {
-        wait::wait_for("a leader", START_DEADLINE, || async {
+        wait::wait_for("a leader", START_TIMEOUT, || async {
             let mut best = None;
             for index in self.present() {
                 if self.all[index].paused {
@@ -285,7 +300,10 @@ impl Members {
                 let Ok(status) = self.status(index).await else {
                     continue;
                 };
-                let id = status.header.context("a header")?.member_id;
+                let id = status
+                    .header
+                    .context("the response has no header")?
+                    .member_id;
                 if status.leader == id && best.is_none_or(|(term, _)| term < status.raft_term) {
                     best = Some((status.raft_term, index));
                 }
@@ -299,12 +317,14 @@ impl Members {
     pub async fn follower(&self) -> Result<usize> {
         let leader = self.leader().await?;
         let mut others = self.present().into_iter();
-        others.rfind(|&index| index != leader).context("a follower")
+        others
+            .rfind(|&index| index != leader)
+            .context("the cluster has no follower")
     }
 
     /// Waits until all present members run, agree on the leader and answer linearizable reads.
-    pub async fn wait_healthy(&mut self, deadline: Duration) -> Result<()> {
-        let end = wait::now() + deadline;
+    pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<()> {
+        let end = wait::now() + timeout;
         loop {
             let Err(error) = self.healthy().await else {
                 return Ok(());
@@ -314,7 +334,10 @@ impl Members {
                 if server.pid().is_ok()
                     && let Some(status) = server.ended()?
                 {
-                    bail!("member {index} ended with {status}:\n{}", server.log_tail());
+                    bail!(
+                        "member {index} exited with {status}:\n{}",
+                        server.log_tail()
+                    );
                 }
             }
             if wait::now() >= end {
@@ -323,7 +346,7 @@ impl Members {
                     let tail = self.all[index].server.log_tail();
                     logs.push_str(&format!("\n-- member {index}:\n{tail}"));
                 }
-                return Err(error.context(format!("not healthy within {deadline:?}{logs}")));
+                return Err(error.context(format!("not healthy within {timeout:?}{logs}")));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -333,7 +356,7 @@ impl Members {
         let mut leaders = BTreeMap::new();
         for index in self.present() {
             let status = (self.status(index).await).with_context(|| format!("member {index}"))?;
-            ensure!(status.leader != 0, "member {index} knows no leader");
+            ensure!(status.leader != 0, "member {index} has no leader");
             leaders.insert(index, status.leader);
             if status.is_learner {
                 continue;
@@ -343,7 +366,7 @@ impl Members {
                 key: "health".into(),
                 ..pb::RangeRequest::default()
             });
-            tokio::time::timeout(ASK_DEADLINE, read)
+            tokio::time::timeout(REQUEST_TIMEOUT, read)
                 .await
                 .with_context(|| format!("member {index} does not answer a read"))?
                 .with_context(|| format!("member {index}"))?;
@@ -356,36 +379,36 @@ impl Members {
         Ok(())
     }
 
-    /// Asks one member after the other until one has done it, or the deadline passes.
+    /// Sends a membership change to each member in turn until it succeeds or times out.
     async fn change<T, F>(
         &self,
         what: &str,
         except: Option<usize>,
-        ask: impl Fn(Client) -> F,
+        send: impl Fn(Client) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T, tonic::Status>>,
     {
         let turn = std::cell::Cell::new(0);
-        wait::wait_for(what, CHANGE_DEADLINE, || {
+        wait::wait_for(what, CHANGE_TIMEOUT, || {
             let others: Vec<usize> = (self.present().into_iter())
                 .filter(|&index| Some(index) != except)
                 .collect();
             let index = others[turn.get() % others.len()];
             turn.set(turn.get() + 1);
-            let asked = self.client(index).map(&ask);
+            let call = self.client(index).map(&send);
             async move {
-                // One whose leader is gone may never be answered.
-                let answer = tokio::time::timeout(CHANGE_ASK_DEADLINE, asked?).await;
-                Ok(Some(answer.context("no answer")??))
+                // A member that has lost its leader may never respond.
+                let response = tokio::time::timeout(CHANGE_ATTEMPT_TIMEOUT, call?).await;
+                Ok(Some(response.context("the request timed out")??))
             }
         })
         .await
     }
 
-    /// Adds a member to the cluster and starts it; its index.
+    /// Adds a member to the cluster, starts it and returns its index.
     pub async fn add(&mut self, learner: bool) -> Result<usize> {
-        let index = self.add_place()?;
+        let index = self.configure_member()?;
         self.all[index].removed = true;
         self.join(index, learner).await?;
         Ok(index)
@@ -393,19 +416,19 @@ impl Members {
 
     /// Adds a member to the cluster and leaves it to the caller to start it.
     pub async fn add_unstarted(&mut self, learner: bool) -> Result<usize> {
-        let index = self.add_place()?;
+        let index = self.configure_member()?;
         self.all[index].removed = true;
-        self.take_in(index, learner).await?;
+        self.register(index, learner).await?;
         Ok(index)
     }
 
     async fn join(&mut self, index: usize, learner: bool) -> Result<()> {
-        self.take_in(index, learner).await?;
+        self.register(index, learner).await?;
         self.all[index].server.spawn()
     }
 
-    /// Has the cluster take in the member of this place, which is to start with nothing on its disk.
-    async fn take_in(&mut self, index: usize, learner: bool) -> Result<()> {
+    /// Calls `MemberAdd` for this member, and configures it to join with an empty disk.
+    async fn register(&mut self, index: usize, learner: bool) -> Result<()> {
         let url = self.all[index].server.peer_url();
         let known = self
             .change("a member is added", Some(index), |mut client| {
@@ -415,8 +438,8 @@ impl Members {
                 };
                 async move {
                     match client.cluster.member_add(request).await {
-                        Ok(answer) => Ok(answer.into_inner().members),
-                        // An earlier attempt was done after all.
+                        Ok(response) => Ok(response.into_inner().members),
+                        // An earlier attempt succeeded.
                         Err(status) if status.message().contains("Peer URLs already exists") => {
                             let all = pb::MemberListRequest { linearizable: true };
                             Ok(client.cluster.member_list(all).await?.into_inner().members)
@@ -426,7 +449,7 @@ impl Members {
                 }
             })
             .await?;
-        let own = self.all[index].server.place().clone();
+        let own = self.all[index].server.config().clone();
         let initial: Vec<String> = known
             .iter()
             .flat_map(|member| {
@@ -440,7 +463,7 @@ impl Members {
             .collect();
         let member = &mut self.all[index];
         member.removed = false;
-        member.server.set_place(Place {
+        member.server.set_config(MemberConfig {
             initial_cluster: Some(initial.join(",")),
             joins: true,
             ..own
@@ -448,9 +471,9 @@ impl Members {
         Ok(())
     }
 
-    /// Makes a voter of a learner as soon as it has caught up.
+    /// Promotes a learner as soon as it has caught up.
     pub async fn promote(&self, index: usize) -> Result<()> {
-        let id = wait::wait_for("the learner answers", START_DEADLINE, || async {
+        let id = wait::wait_for("the learner answers", START_TIMEOUT, || async {
             Ok(Some(self.id(index).await?))
         })
         .await?;
@@ -458,7 +481,7 @@ impl Members {
             let request = pb::MemberPromoteRequest { id };
             async move {
                 match client.cluster.member_promote(request).await {
-                    // The same.
+                    // Unless the learner still lags, an earlier attempt succeeded.
                     Err(status) if status.message().contains("only promote a learner member") => {
                         let in_sync = status.message().contains("in sync");
                         if in_sync { Err(status) } else { Ok(()) }
@@ -470,13 +493,13 @@ impl Members {
         .await
     }
 
-    /// Takes a member out of the cluster; its process is killed if it does not end by itself.
+    /// Removes a member from the cluster, and kills its process if it still runs.
     pub async fn remove(&mut self, index: usize, id: u64) -> Result<()> {
         self.change("a member is removed", Some(index), |mut client| {
             let request = pb::MemberRemoveRequest { id };
             async move {
                 match client.cluster.member_remove(request).await {
-                    // An earlier attempt was done after all.
+                    // An earlier attempt succeeded.
                     Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
                     other => other.map(drop),
                 }
@@ -490,41 +513,42 @@ impl Members {
         Ok(())
     }
 
-    /// The member is lost with its disk; another takes its place, first as a learner.
+    /// Kills a member, wipes its disk, and adds a replacement at the same address as a learner
+    /// first.
     pub async fn replace(&mut self, index: usize) -> Result<()> {
         let id = self.id(index).await?;
         self.all[index].kill()?;
         self.replace_ended(index, id).await
     }
 
-    /// The same for a member that does not run.
+    /// Like [`Self::replace`], for a member that has already exited.
     pub async fn replace_ended(&mut self, index: usize, id: u64) -> Result<()> {
         self.remove(index, id).await?;
         self.all[index].lose_disk()?;
         self.join(index, true).await?;
         self.promote(index).await?;
-        self.wait_healthy(START_DEADLINE).await
+        self.wait_healthy(START_TIMEOUT).await
     }
 
-    /// Has `to` be the leader.
+    /// Transfers the leadership to member `to`.
     pub async fn move_leader(&self, to: usize) -> Result<()> {
         let from = self.leader().await?;
         let request = pb::MoveLeaderRequest {
             target_id: self.id(to).await?,
         };
         let mut maintenance = self.client(from)?.maintenance;
-        let asked = maintenance.move_leader(request);
-        tokio::time::timeout(ASK_DEADLINE, asked)
+        let call = maintenance.move_leader(request);
+        tokio::time::timeout(REQUEST_TIMEOUT, call)
             .await
-            .context("no answer")??;
+            .context("the leadership transfer timed out")??;
         Ok(())
     }
 
-    /// The logs of all members, for one who looks into a failure.
+    /// Copies the logs of all members to `folder`, for debugging a failure.
     pub fn keep_logs(&self, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;
         for member in &self.all {
-            let name = format!("{}.log", member.server.place().name);
+            let name = format!("{}.log", member.server.config().name);
             std::fs::write(folder.join(name), member.server.log())?;
         }
         Ok(())

@@ -1,8 +1,8 @@
-//! Long-running programs: started into a namespace with a log file, recorded on disk, and stopped
-//! by the recorded process.
+//! Runs programs that outlive the harness, and records them on disk so that `down` can stop them.
 //!
 //! A record holds the process's start time beside its id, so that a later `down` never signals
 //! another process that got the same id.
+//! Not here: servers that end with their test (`ballast_testkit::process`).
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::process::CommandExt as _;
@@ -55,9 +55,11 @@ impl Program {
         self
     }
 
-    /// Starts it. Its output goes to `<state>/log/<name>.log`, its record to `<state>/run/`.
+    /// Starts the program. Its output goes to `<state>/log/<name>.log`, its record to
+    /// `<state>/run/`.
     ///
-    /// One of the same name that runs still is ended first: its record is overwritten, and nobody would end it any more.
+    /// A running program of the same name is killed first, because its record is about to be
+    /// overwritten.
     pub fn start(&self, state: &Path) -> Result<Process> {
         for older in recorded(state)? {
             if older.name() == self.name && older.alive() {
@@ -76,7 +78,7 @@ impl Program {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output)
-            // A Ctrl-C at the terminal is for the harness, not for what it keeps running.
+            // Ctrl-C at the terminal must reach only the harness.
             .process_group(0);
         let child = command
             .spawn()
@@ -84,7 +86,7 @@ impl Program {
         let record = Record {
             name: self.name.clone(),
             pid: child.id(),
-            started: start_time(child.id()).context("the program ended at once")?,
+            started: start_time(child.id()).context("the program exited immediately")?,
         };
         let path = records.join(format!("{}.json", self.name));
         serde_json::to_writer(File::create(&path)?, &record)?;
@@ -97,7 +99,7 @@ impl Program {
 
     fn command(&self) -> Command {
         let mut command = if let Some(namespace) = &self.namespace {
-            // nsenter replaces itself by the program: the process id stays the program's.
+            // nsenter execs the program, so the process id is the program's.
             let mut command = Command::new("nsenter");
             command.arg(namespace.nsenter()).arg("--").arg(&self.path);
             command
@@ -138,18 +140,19 @@ impl Process {
     }
 
     pub fn alive(&self) -> bool {
-        // The parent reaps; another run's call finds no child of that id, which is fine.
+        // Reap the process if it is our child. For a process of an earlier run this fails
+        // harmlessly.
         let _ = waitpid(Some(self.pid()), WaitOptions::NOHANG);
         start_time(self.record.pid) == Some(self.record.started)
     }
 
-    /// An error that shows the end of the log when the program has ended.
+    /// Fails with the tail of the log if the program has exited.
     pub fn check(&self) -> Result<()> {
         if self.alive() {
             return Ok(());
         }
         bail!(
-            "{} has ended; {}:\n{}",
+            "{} has exited; {}:\n{}",
             self.record.name,
             self.log.display(),
             tail(&self.log)
@@ -164,17 +167,17 @@ impl Process {
         Ok(())
     }
 
-    /// Asks it to end, insists after the grace period, and forgets it.
+    /// Sends SIGTERM, then SIGKILL after the grace period, and removes the record.
     pub fn stop(&self, grace: Duration) -> Result<()> {
         self.signal(Signal::TERM)?;
         let gone = || Ok((!self.alive()).then_some(()));
-        if wait_for_blocking(&format!("{} ends", self.record.name), grace, gone).is_err() {
+        if wait_for_blocking(&format!("{} exits", self.record.name), grace, gone).is_err() {
             return self.kill();
         }
-        self.forget()
+        self.remove_record()
     }
 
-    /// Kills it at once, as a crash would, and forgets it.
+    /// Sends SIGKILL and removes the record.
     pub fn kill(&self) -> Result<()> {
         self.signal(Signal::KILL)?;
         wait_for_blocking(
@@ -182,10 +185,10 @@ impl Process {
             Duration::from_secs(20),
             || Ok((!self.alive()).then_some(())),
         )?;
-        self.forget()
+        self.remove_record()
     }
 
-    fn forget(&self) -> Result<()> {
+    fn remove_record(&self) -> Result<()> {
         match fs::remove_file(&self.record_path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
             _ => Ok(()),
@@ -197,7 +200,7 @@ impl Process {
     }
 }
 
-/// Everything that was recorded under this state folder, whether it still runs or not.
+/// All processes recorded under this state folder, running or not, oldest first.
 pub fn recorded(state: &Path) -> Result<Vec<Process>> {
     let mut processes = Vec::new();
     let entries = match fs::read_dir(state.join("run")) {
@@ -210,7 +213,7 @@ pub fn recorded(state: &Path) -> Result<Vec<Process>> {
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
         }
-        // A record cut short by a crash names nothing that could be stopped.
+        // Skip a record that a crash truncated.
         let Ok(record) = serde_json::from_slice::<Record>(&fs::read(&path)?) else {
             continue;
         };
@@ -225,10 +228,10 @@ pub fn recorded(state: &Path) -> Result<Vec<Process>> {
     Ok(processes)
 }
 
-/// The process's start in clock ticks since boot; nothing when it is gone or only a zombie.
+/// The process's start time in clock ticks since boot; `None` if it is gone or a zombie.
 fn start_time(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything; the fields after it are plain.
+    // The command name in parentheses may contain any character, so split after it.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     if matches!(*fields.first()?, "Z" | "X") {
         return None;
@@ -280,7 +283,7 @@ mod tests {
         assert!(!other.alive());
         other
             .signal(Signal::KILL)
-            .expect("a signal to nobody is no error");
+            .expect("signalling an exited process is not an error");
         assert!(started.alive());
         started.kill().expect("sleep can be killed");
     }

@@ -1,8 +1,8 @@
-//! A store as a process: one member of etcd, or of the program under test, on free loopback ports with a data directory of its own.
+//! Runs one member of etcd, or of the server under test, with its own ports and data directory.
 //!
-//! Promises: `start` and `restart` return only when the member answers a linearizable read, or fail with the end of its log; a process
-//! is signalled through its own handle, never by name; dropping the handle kills the process and removes its directory.
-//! Not here: what is asked of the store (the suites), clusters of several members.
+//! Promises: `start` and `restart` return once the member answers a linearizable read, or fail with
+//! the tail of its log. Dropping the value kills the process and removes its directory.
+//! Not here: clusters of several members (`members.rs`).
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -26,17 +26,18 @@ use tonic::transport::{Channel, Endpoint};
 use crate::netns::NetworkNamespace;
 use crate::{paths, tools, wait};
 
-/// A member must answer within this after its start, whatever else the machine does.
-const START_DEADLINE: Duration = Duration::from_mins(1);
-/// A member must end within this after SIGTERM.
-const STOP_DEADLINE: Duration = Duration::from_secs(30);
+/// Long enough for a busy machine.
+const START_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long a member may take to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSION_DEADLINE: Duration = Duration::from_secs(30);
-/// Below the range from which the kernel takes ports of outgoing connections, so that a member that restarts finds its port free.
+/// Below the range from which the kernel takes ports of outgoing connections, so that a member that
+/// restarts finds its port free.
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 /// Lists of a large keyspace come in one message.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
-/// A server program and the name under which reports speak of it.
+/// A server binary, and its name in reports.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub name: String,
@@ -52,7 +53,8 @@ impl Program {
         })
     }
 
-    /// What a suite of clusters runs on: the server under test, or real etcd with `BALLAST_STORE=etcd`, which shows that the suite is right.
+    /// The server under test, or real etcd with `BALLAST_STORE=etcd`, which validates the suite
+    /// itself.
     pub fn chosen() -> Result<Self> {
         match std::env::var("BALLAST_STORE").as_deref() {
             Ok("etcd") => Self::etcd(),
@@ -79,25 +81,25 @@ impl Program {
     }
 }
 
-/// Where a member is, and with whom it begins.
+/// A member's name, addresses and bootstrap settings.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct MemberConfig {
     pub name: String,
     /// `host:port` for clients and for peers.
     pub client: String,
     pub peer: String,
-    /// The name by which peers know the host, instead of its address.
+    /// The host name to advertise to peers instead of the address.
     pub peer_host: Option<String>,
-    /// Where its sockets are; none is where the test runs.
+    /// The member's network namespace, if not the test's own.
     pub namespace: Option<NetworkNamespace>,
-    /// `name=url,...`; the member alone when there is none.
+    /// `name=url,...`; by default this member alone.
     pub initial_cluster: Option<String>,
-    /// It joins members that run already.
+    /// Starts with `--initial-cluster-state=existing`.
     pub joins: bool,
 }
 
-impl Place {
-    /// Alone on free ports of loopback.
+impl MemberConfig {
+    /// A single member on free loopback ports.
     pub fn on_loopback(name: &str) -> Result<Self> {
         Ok(Self {
             name: name.to_owned(),
@@ -110,7 +112,7 @@ impl Place {
         })
     }
 
-    /// As the others know it.
+    /// The advertised peer URL.
     pub fn peer_url(&self) -> String {
         let port = self.peer.rsplit_once(':').map_or("", |(_, port)| port);
         match &self.peer_host {
@@ -119,22 +121,22 @@ impl Place {
         }
     }
 
-    /// As `--initial-cluster` names it.
+    /// This member's entry in `--initial-cluster`.
     pub fn initial(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
     }
 }
 
-/// One member.
+/// One member, running or not. The `set_` methods take effect at its next start.
 pub struct StoreServer {
     program: Program,
     flags: Vec<String>,
     environment: Vec<(String, String)>,
-    /// Files that lie over others of the machine, for this process alone.
+    /// Files that are bind-mounted over the machine's own, for this process only.
     overlays: Vec<(PathBuf, &'static str)>,
     folder: TempDir,
     data_dir: PathBuf,
-    place: Place,
+    config: MemberConfig,
     child: Option<Child>,
 }
 
@@ -146,13 +148,14 @@ impl StoreServer {
         Ok(server)
     }
 
-    /// Ports and directories of a member, nothing running yet: for one whose data directory is filled first.
+    /// Allocates ports and directories without starting, so that the caller can fill the data
+    /// directory.
     pub fn prepare(program: &Program, flags: &[&str]) -> Result<Self> {
-        Self::prepare_at(program, flags, Place::on_loopback("default")?)
+        Self::prepare_at(program, flags, MemberConfig::on_loopback("default")?)
     }
 
-    /// The same at a place somebody else chose.
-    pub fn prepare_at(program: &Program, flags: &[&str], place: Place) -> Result<Self> {
+    /// Like [`Self::prepare`], with the caller's addresses.
+    pub fn prepare_at(program: &Program, flags: &[&str], config: MemberConfig) -> Result<Self> {
         let folder = tempfile::Builder::new()
             .prefix("ballast-store-")
             .tempdir()?;
@@ -163,68 +166,63 @@ impl StoreServer {
             overlays: Vec::new(),
             data_dir: folder.path().join("data"),
             folder,
-            place,
+            config,
             child: None,
         })
     }
 
-    /// Elsewhere than in the server's own folder, from the next start on.
     pub fn set_data_dir(&mut self, data_dir: PathBuf) {
         self.data_dir = data_dir;
     }
 
-    pub fn place(&self) -> &Place {
-        &self.place
+    pub fn config(&self) -> &MemberConfig {
+        &self.config
     }
 
-    /// For the next start.
-    pub fn set_place(&mut self, place: Place) {
-        self.place = place;
+    pub fn set_config(&mut self, config: MemberConfig) {
+        self.config = config;
     }
 
-    /// Another build from the next start on.
     pub fn set_program(&mut self, program: &Program) {
         self.program = program.clone();
     }
 
-    /// For the next start.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// From the next start on the process finds `file` where the machine has `over`. Needs root.
+    /// Makes the process see `file` at the path `over`. Needs root.
     pub fn set_overlay(&mut self, file: PathBuf, over: &'static str) {
         self.overlays.push((file, over));
     }
 
-    /// Other flags from the next start on.
     pub fn set_flags(&mut self, flags: &[&str]) {
         self.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     }
 
-    /// Starts the process on the data that is there and waits until it answers.
+    /// Starts the process on its existing data and waits until it answers.
     pub async fn restart(&mut self) -> Result<()> {
         self.spawn()?;
-        self.wait_ready(START_DEADLINE).await
+        self.wait_ready(START_TIMEOUT).await
     }
 
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self) -> Result<()> {
         if self.child.is_some() {
-            bail!("{} runs already", self.program.name);
+            bail!("{} is already running", self.program.name);
         }
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.log_path())?;
         let client = format!("http://{}", self.endpoint());
-        let (listen, peer) = (format!("http://{}", self.place.peer), self.peer_url());
-        let state = if self.place.joins { "existing" } else { "new" };
-        let initial = &self.place.initial_cluster;
-        let initial = initial.clone().unwrap_or_else(|| self.place.initial());
+        let (listen, peer) = (format!("http://{}", self.config.peer), self.peer_url());
+        let state = if self.config.joins { "existing" } else { "new" };
+        let initial = &self.config.initial_cluster;
+        let initial = initial.clone().unwrap_or_else(|| self.config.initial());
         let mut command = self.command();
         command
-            .arg(format!("--name={}", self.place.name))
+            .arg(format!("--name={}", self.config.name))
             .arg(format!("--data-dir={}", self.data_dir().display()))
             .arg(format!("--listen-client-urls={client}"))
             .arg(format!("--advertise-client-urls={client}"))
@@ -237,7 +235,7 @@ impl StoreServer {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        let child = match &self.place.namespace {
+        let child = match &self.config.namespace {
             Some(namespace) => namespace.inside(|| command.spawn())?,
             None => command.spawn(),
         };
@@ -246,7 +244,7 @@ impl StoreServer {
         Ok(())
     }
 
-    /// The program; with overlays in a mount namespace of its own, as the same process.
+    /// With overlays, a shell mounts them in a new mount namespace and then execs the server.
     fn command(&self) -> Command {
         if self.overlays.is_empty() {
             return Command::new(&self.program.path);
@@ -264,9 +262,9 @@ impl StoreServer {
         command
     }
 
-    /// Waits for the first linearizable read that is answered.
-    pub async fn wait_ready(&mut self, deadline: Duration) -> Result<()> {
-        let end = wait::now() + deadline;
+    /// Waits until the member answers a linearizable read.
+    pub async fn wait_ready(&mut self, timeout: Duration) -> Result<()> {
+        let end = wait::now() + timeout;
         loop {
             if let Some(status) = self.child.as_mut().context("not started")?.try_wait()? {
                 self.child = None;
@@ -282,7 +280,7 @@ impl StoreServer {
             };
             if wait::now() >= end {
                 bail!(
-                    "{} did not answer within {deadline:?} ({why:#}):\n{}",
+                    "{} did not answer within {timeout:?} ({why:#}):\n{}",
                     self.program.name,
                     self.log_tail()
                 );
@@ -309,11 +307,11 @@ impl StoreServer {
 
     /// `host:port`, as etcdctl takes it.
     pub fn endpoint(&self) -> String {
-        self.place.client.clone()
+        self.config.client.clone()
     }
 
     pub fn peer_url(&self) -> String {
-        self.place.peer_url()
+        self.config.peer_url()
     }
 
     pub fn program(&self) -> &Program {
@@ -324,7 +322,7 @@ impl StoreServer {
         self.data_dir.clone()
     }
 
-    /// A folder that goes away with the server, for files a test makes.
+    /// A folder for the test's own files, removed with the server.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -333,7 +331,7 @@ impl StoreServer {
         self.folder.path().join("server.log")
     }
 
-    /// What the process printed, over all its starts.
+    /// The output of all starts of this member.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
@@ -344,12 +342,11 @@ impl StoreServer {
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
-    /// The process, while it runs.
     pub fn pid(&self) -> Result<u32> {
         Ok(self.child.as_ref().context("the server does not run")?.id())
     }
 
-    /// How the process ended by itself; None while it runs.
+    /// The exit status, or `None` while the process runs.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         let child = self.child.as_mut().context("the server does not run")?;
         let ended = child.try_wait()?;
@@ -359,7 +356,6 @@ impl StoreServer {
         Ok(ended)
     }
 
-    /// Whether the process still runs by itself.
     pub fn alive(&mut self) -> Result<bool> {
         match &mut self.child {
             Some(child) => Ok(child.try_wait()?.is_none()),
@@ -373,7 +369,7 @@ impl StoreServer {
         Ok(rustix::process::kill_process(pid, signal)?)
     }
 
-    /// SIGKILL, as a crash of the process.
+    /// Sends SIGKILL, to simulate a crash.
     pub fn kill(&mut self) -> Result<()> {
         let mut child = self.child.take().context("the server does not run")?;
         child.kill()?;
@@ -381,12 +377,12 @@ impl StoreServer {
         Ok(())
     }
 
-    /// SIGTERM; the process must end by itself.
+    /// Sends SIGTERM and waits for the exit.
     pub async fn stop(&mut self) -> Result<ExitStatus> {
         let mut child = self.child.take().context("the server does not run")?;
         let pid = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
-        let end = wait::now() + STOP_DEADLINE;
+        let end = wait::now() + STOP_TIMEOUT;
         loop {
             if let Some(status) = child.try_wait()? {
                 return Ok(status);
@@ -395,7 +391,7 @@ impl StoreServer {
                 child.kill()?;
                 child.wait()?;
                 bail!(
-                    "{} did not end within {STOP_DEADLINE:?} of SIGTERM:\n{}",
+                    "{} did not end within {STOP_TIMEOUT:?} of SIGTERM:\n{}",
                     self.program.name,
                     self.log_tail()
                 );
@@ -408,7 +404,7 @@ impl StoreServer {
         connect_endpoint(&self.endpoint())
     }
 
-    /// A connection that dials when first used and again after a loss.
+    /// A channel that connects on first use and reconnects after a failure.
     pub fn channel(&self) -> Result<Channel> {
         Ok(self.connect_endpoint()?.connect_lazy())
     }
@@ -446,7 +442,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Of the store at `host:port`, over one connection that dials when first used and again after a loss.
+    /// Of the store at `host:port`, over one connection that dials when first used and again after
+    /// a loss.
     pub fn at(endpoint: &str) -> Result<Self> {
         let channel = connect_endpoint(endpoint)?.connect_lazy();
         Ok(Self {
@@ -459,8 +456,9 @@ impl Client {
         })
     }
 
-    /// Until the server reports the storage version of this release. A new etcd reports an old one for a moment after it became
-    /// healthy, and a new Ballast none: who compares what they say of themselves waits for it.
+    /// Until the server reports the storage version of this release. A new etcd reports an old one
+    /// for a moment after it became healthy, and a new Ballast none: who compares what they say of
+    /// themselves waits for it.
     pub async fn wait_storage_version(&self) -> Result<()> {
         wait::wait_for("the storage version", VERSION_DEADLINE, || async {
             let status = (self.maintenance.clone()).status(StatusRequest {}).await?;
@@ -470,7 +468,7 @@ impl Client {
     }
 }
 
-/// What a command line tool answered.
+/// The exit code and output of a command line tool.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub code: Option<i32>,
@@ -479,7 +477,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The standard output, or an error with all of the answer when the tool failed.
+    /// The standard output, or an error with all output if the tool failed.
     pub fn ok(self) -> Result<String> {
         if self.code == Some(0) {
             return Ok(self.stdout);
@@ -495,7 +493,7 @@ pub fn etcdctl(server: &StoreServer, arguments: &[&str], input: &str) -> Result<
     etcdctl_at(&server.endpoint(), server.folder(), &arguments, input)
 }
 
-/// Runs etcdctl on whoever serves at this endpoint, in this folder.
+/// Runs etcdctl against an endpoint, with `folder` as its working directory.
 pub fn etcdctl_at(
     endpoint: &str,
     folder: &Path,
@@ -512,11 +510,11 @@ pub fn etcdctl_at(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    // A tool that ends without reading its input is judged by its answer.
+    // etcdctl may exit without reading its input; its exit code shows whether that is a failure.
     let _ = child
         .stdin
         .take()
-        .expect("it is piped")
+        .expect("stdin is piped")
         .write_all(input.as_bytes());
     let output = child.wait_with_output()?;
     Ok(Answer {
@@ -526,7 +524,8 @@ pub fn etcdctl_at(
     })
 }
 
-/// A port nobody listens on now. Ports are handed out in turn: one that was given to a member that has not started yet looks free too.
+/// A port nobody listens on now. Ports are handed out in turn: one that was given to a member that
+/// has not started yet looks free too.
 pub fn free_port() -> Result<u16> {
     static NEXT: LazyLock<AtomicUsize> =
         LazyLock::new(|| AtomicUsize::new(rand::random_range(0..PORTS.len())));

@@ -75,7 +75,7 @@ async fn members_wait_for_names_that_resolve_late() -> Result<()> {
     all_run_and_none_serves(&mut members).await?;
     // Two resolvable names make a quorum. The third member can reach the others and may become the
     // leader, to which they cannot forward writes, so every member is tried.
-    hosts.tell(&[1, 2])?;
+    hosts.set_resolvable(&[1, 2])?;
     wait_for("a write succeeds", TIMEOUT, || async {
         let mut last = None;
         for mut client in members.clients()? {
@@ -89,7 +89,7 @@ async fn members_wait_for_names_that_resolve_late() -> Result<()> {
     })
     .await
     .with_context(|| log_tails(&members))?;
-    hosts.tell(&[1, 2, 3])?;
+    hosts.set_resolvable(&[1, 2, 3])?;
     members.wait_healthy(TIMEOUT).await?;
     for client in members.clients()? {
         let read = client.kv.clone().range(get("two")).await?.into_inner();
@@ -101,7 +101,7 @@ async fn members_wait_for_names_that_resolve_late() -> Result<()> {
     tokio::time::sleep(UNRESOLVED_TIME).await;
     ensure!(members.all[joining].server.alive()?);
     let text = members.all[joining].server.log();
-    hosts.tell(&[1, 2, 3, 4])?;
+    hosts.set_resolvable(&[1, 2, 3, 4])?;
     members.promote(joining).await.with_context(|| text)?;
     members.wait_healthy(TIMEOUT).await?;
     members.client(joining)?.kv.put(put("four")).await?;
@@ -110,12 +110,12 @@ async fn members_wait_for_names_that_resolve_late() -> Result<()> {
     for member in &mut members.all {
         member.kill()?;
     }
-    hosts.tell(&[])?;
+    hosts.set_resolvable(&[])?;
     for member in &mut members.all {
         member.server.spawn()?;
     }
     all_run_and_none_serves(&mut members).await?;
-    hosts.tell(&[1, 2, 3, 4])?;
+    hosts.set_resolvable(&[1, 2, 3, 4])?;
     members.wait_healthy(TIMEOUT).await?;
     let mut client = members.client(0)?;
     let read = client.kv.range(get("four")).await?.into_inner();
@@ -126,12 +126,12 @@ async fn members_wait_for_names_that_resolve_late() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_joins_waits_for_the_names_of_the_others() -> Result<()> {
     let hosts = Arc::new(Hosts::new()?);
-    hosts.tell(&[1])?;
+    hosts.set_resolvable(&[1])?;
     let mut setup = Setup::new(Program::under_test()?, &[]);
     setup.hosts = Some(Arc::clone(&hosts));
     let mut members = Members::start(setup, 1).await?;
     let joining = members.add_unstarted(true).await?;
-    hosts.tell(&[])?;
+    hosts.set_resolvable(&[])?;
     members.all[joining].server.spawn()?;
     let server = &mut members.all[joining].server;
     let line = "no member of the cluster to join answers yet";
@@ -142,7 +142,7 @@ async fn a_member_that_joins_waits_for_the_names_of_the_others() -> Result<()> {
     .with_context(|| server.log_tail())?;
     tokio::time::sleep(UNRESOLVED_TIME).await;
     ensure!(server.alive()?, "the member exited:\n{}", server.log_tail());
-    hosts.tell(&[1, 2])?;
+    hosts.set_resolvable(&[1, 2])?;
     members.promote(joining).await?;
     members.wait_healthy(TIMEOUT).await
 }

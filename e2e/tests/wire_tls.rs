@@ -8,7 +8,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::pki::Pki;
-use ballast_e2e::store_server::{Answer, Place, Program, StoreServer, etcdctl_at, free_port};
+use ballast_e2e::store_server::{
+    Answer, MemberConfig, Program, StoreServer, etcdctl_at, free_port,
+};
 
 /// A server with a TLS port for the test, next to the plain port that the harness uses.
 struct Side {
@@ -18,7 +20,7 @@ struct Side {
 
 impl Side {
     async fn start(program: &Program, files: &Pki) -> Result<Self> {
-        let place = Place::on_loopback("default")?;
+        let place = MemberConfig::on_loopback("default")?;
         let secure = format!("127.0.0.1:{}", free_port()?);
         let file = |flag: &str, name: &str| format!("--{flag}={}", files.file(name).display());
         let flags = [

@@ -1,6 +1,6 @@
-//! The bytes of one file, twice: as programs see them, and as the disk will have them after a power cut.
+//! The contents of one file, in a live version and the durable one that survives a power cut.
 //!
-//! Pages are shared between the two until one is written again, so that a preallocated log costs nothing.
+//! The two are sparse and share pages copy-on-write, so a preallocated log takes no memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,19 +14,19 @@ const SECTORS_PER_PAGE: usize = PAGE / SECTOR;
 
 type Page = Arc<[u8; PAGE]>;
 
-/// Bytes with a length; pages that are not there read as zeros.
+/// A sparse file image. Missing pages read as zeros.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     pub(super) len: u64,
     pages: BTreeMap<u64, Page>,
-    /// Blocks up to here are taken, written or not.
+    /// Blocks up to this offset are allocated, whether written or not.
     reserved: u64,
-    /// Pages that lie behind `reserved`.
+    /// The number of written pages past `reserved`.
     beyond: u64,
 }
 
 impl Content {
-    /// Bytes of blocks it takes.
+    /// The disk space in use, in bytes.
     pub(super) fn allocated(&self) -> u64 {
         self.reserved + self.beyond * PAGE as u64
     }
@@ -52,8 +52,8 @@ impl Content {
         out
     }
 
-    /// Bytes of new blocks that a write there needs.
-    fn needs(&self, offset: u64, size: usize) -> u64 {
+    /// The additional disk space that this write needs, in bytes.
+    fn space_needed(&self, offset: u64, size: usize) -> u64 {
         let (first, end) = pages_of(offset, size);
         let reserved = self.reserved.div_ceil(PAGE as u64);
         let new = (first.max(reserved)..end.max(reserved))
@@ -90,13 +90,13 @@ fn split(at: u64) -> (u64, usize) {
     (at / PAGE as u64, (at % PAGE as u64) as usize)
 }
 
-/// First page, and the one behind the last.
+/// The first page of a byte range, and the page after its last.
 fn pages_of(offset: u64, size: usize) -> (u64, u64) {
     let end = offset + size as u64;
     (offset / PAGE as u64, end.div_ceil(PAGE as u64))
 }
 
-/// Sectors by page, a bit each.
+/// A bit mask of sectors for each page.
 type Sectors = BTreeMap<u64, u8>;
 
 /// A file: what programs see, what is on the disk, and which sectors differ.
@@ -105,11 +105,11 @@ pub(super) struct File {
     pub(super) live: Content,
     durable: Content,
     dirty: Sectors,
-    /// Sectors whose sync failed: as with a kernel, which then counts them as clean, no later sync writes them.
+    /// Sectors whose sync failed. Linux marks these clean, so no later sync writes them.
     forgotten: Sectors,
 }
 
-/// What a power cut did.
+/// The fate of the unsynced sectors and names in one power cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Losses {
     pub sectors_kept: u64,
@@ -119,9 +119,9 @@ pub struct Losses {
     pub names_dropped: u64,
 }
 
-/// How likely an unsynced sector is there after the cut.
+/// The probabilities that a cut keeps or tears an unsynced sector.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mood {
+pub(super) struct CutOdds {
     pub(super) keep: f64,
     pub(super) tear: f64,
 }
@@ -133,9 +133,9 @@ impl File {
         dirty + forgotten
     }
 
-    /// Bytes of new blocks that a write there needs.
-    pub(super) fn needs(&self, offset: u64, size: usize) -> u64 {
-        self.live.needs(offset, size)
+    /// The additional disk space that this write needs, in bytes.
+    pub(super) fn space_needed(&self, offset: u64, size: usize) -> u64 {
+        self.live.space_needed(offset, size)
     }
 
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
@@ -179,8 +179,8 @@ impl File {
         self.live.set_len(len);
     }
 
-    /// Bytes of new blocks for a reservation up to `end`.
-    pub(super) fn reserve_needs(&self, end: u64) -> u64 {
+    /// The additional disk space that preallocating up to `end` needs, in bytes.
+    pub(super) fn space_needed_to_reserve(&self, end: u64) -> u64 {
         let end = end.next_multiple_of(PAGE as u64);
         if end <= self.live.reserved {
             return 0;
@@ -198,7 +198,7 @@ impl File {
         }
     }
 
-    /// What is dirty is on the disk now, length and reservation too.
+    /// Makes the dirty sectors, the length and the preallocation durable.
     pub(super) fn sync(&mut self) {
         self.durable.set_len(self.durable.len.min(self.live.len));
         for (page, mask) in std::mem::take(&mut self.dirty) {
@@ -223,14 +223,15 @@ impl File {
         self.durable.recount();
     }
 
-    /// The sync failed: what was dirty is never written, unless a program writes it again.
+    /// Simulates a failed sync: no later sync covers the dirty sectors unless they are written
+    /// again.
     pub(super) fn forget(&mut self) {
         for (page, mask) in std::mem::take(&mut self.dirty) {
             *self.forgotten.entry(page).or_default() |= mask;
         }
     }
 
-    /// Turns a bit over, on the disk and in what programs see.
+    /// Flips a bit in both the live and the durable version.
     pub(super) fn flip(&mut self, offset: u64, bit: u8) {
         let (page, within) = split(offset);
         for content in [&mut self.live, &mut self.durable] {
@@ -240,12 +241,12 @@ impl File {
         }
     }
 
-    /// The power is gone: what was not synced is there, or not, or torn, sector by sector.
-    pub(super) fn cut(&mut self, mood: Mood, random: &mut StdRng, losses: &mut Losses) {
+    /// Simulates a power cut: each unsynced sector is kept, dropped or torn.
+    pub(super) fn cut(&mut self, odds: CutOdds, random: &mut StdRng, losses: &mut Losses) {
         let mut content = std::mem::take(&mut self.durable);
         let live = std::mem::take(&mut self.live);
         // A length may reach the disk before the bytes do.
-        if live.len != content.len && random.random_bool(mood.keep) {
+        if live.len != content.len && random.random_bool(odds.keep) {
             content.set_len(live.len);
             content.reserved = live.reserved;
             content.recount();
@@ -262,12 +263,12 @@ impl File {
             let zeros = Arc::new([0; PAGE]);
             let new = live.pages.get(&page).unwrap_or(&zeros);
             for sector in sectors(mask) {
-                if random.random_bool(mood.tear) {
+                if random.random_bool(odds.tear) {
                     let torn = sector.start + random.random_range(1..SECTOR);
                     content.page(page)[sector.start..torn]
                         .copy_from_slice(&new[sector.start..torn]);
                     losses.sectors_torn += 1;
-                } else if random.random_bool(mood.keep) {
+                } else if random.random_bool(odds.keep) {
                     content.page(page)[sector.clone()].copy_from_slice(&new[sector]);
                     losses.sectors_kept += 1;
                 } else {
@@ -297,18 +298,18 @@ mod tests {
 
     use super::*;
 
-    const DROP: Mood = Mood {
+    const DROP: CutOdds = CutOdds {
         keep: 0.0,
         tear: 0.0,
     };
-    const KEEP: Mood = Mood {
+    const KEEP: CutOdds = CutOdds {
         keep: 1.0,
         tear: 0.0,
     };
 
-    fn cut(file: &mut File, mood: Mood) -> Losses {
+    fn cut(file: &mut File, odds: CutOdds) -> Losses {
         let mut losses = Losses::default();
-        file.cut(mood, &mut StdRng::seed_from_u64(1), &mut losses);
+        file.cut(odds, &mut StdRng::seed_from_u64(1), &mut losses);
         losses
     }
 
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_kept_by_chance_is_there() {
+    fn unsynced_bytes_may_survive_a_cut() {
         let mut file = File::default();
         file.write(5_000, b"abc");
         cut(&mut file, KEEP);
@@ -342,7 +343,7 @@ mod tests {
         file.write(0, &[2; SECTOR]);
         let losses = cut(
             &mut file,
-            Mood {
+            CutOdds {
                 keep: 0.0,
                 tear: 1.0,
             },
@@ -355,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_forgets_for_good_unless_it_is_written_again() {
+    fn sectors_of_a_failed_sync_stay_unsynced_until_written_again() {
         let mut file = File::default();
         file.write(0, &[1; 2 * SECTOR]);
         file.forget();
@@ -368,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn cutting_a_file_short_is_as_unsynced_as_writing_it() {
+    fn a_truncation_is_durable_only_after_a_sync() {
         let mut file = File::default();
         file.write(0, &[1; 3 * PAGE]);
         file.sync();
@@ -387,11 +388,11 @@ mod tests {
     #[test]
     fn blocks_are_counted_once_reserved_or_written() {
         let mut file = File::default();
-        assert_eq!(file.reserve_needs(10_000), 12_288);
+        assert_eq!(file.space_needed_to_reserve(10_000), 12_288);
         file.reserve(10_000, false);
         assert_eq!(file.live.allocated(), 12_288);
-        assert_eq!(file.needs(0, 12_288), 0);
-        assert_eq!(file.needs(12_000, 1_000), 4_096);
+        assert_eq!(file.space_needed(0, 12_288), 0);
+        assert_eq!(file.space_needed(12_000, 1_000), 4_096);
         file.write(12_000, &[1; 1_000]);
         assert_eq!(file.live.allocated(), 16_384);
         file.set_len(5);

@@ -1,8 +1,10 @@
-//! The kernel's side of the file system: requests read from /dev/fuse, answered from a [`Tree`]. The protocol is the kernel's own
-//! (`include/uapi/linux/fuse.h`, version 7.31), of which little is needed.
+//! The kernel's side of the file system: requests read from /dev/fuse, answered from a [`Tree`].
+//! The protocol is the kernel's own (`include/uapi/linux/fuse.h`, version 7.31), of which little is
+//! needed.
 //!
-//! What would make it lie, and is avoided: a sync left unimplemented counts as done for the kernel; a cached name or attribute would outlive
-//! a cut (nothing is cached, and numbers change at a cut); a write with O_DSYNC is a write and a sync; `direct_io` would break mmap.
+//! What would make it lie, and is avoided: a sync left unimplemented counts as done for the kernel;
+//! a cached name or attribute would outlive a cut (nothing is cached, and numbers change at a cut);
+//! a write with O_DSYNC is a write and a sync; `direct_io` would break mmap.
 
 use std::ffi::{CString, OsStr};
 use std::fs::{File, OpenOptions};
@@ -147,15 +149,15 @@ impl Device {
                 continue;
             };
             let unique = request.unique;
-            match self.answer(state, request) {
-                Reply::Now(answer) => self.reply(unique, answer),
+            match self.response(state, request) {
+                Reply::Now(response) => self.reply(unique, response),
                 Reply::Later | Reply::Never => {}
             }
         }
     }
 
-    fn reply(&self, unique: u64, answer: Result<Vec<u8>, Errno>) {
-        let (error, body) = match answer {
+    fn reply(&self, unique: u64, response: Result<Vec<u8>, Errno>) {
+        let (error, body) = match response {
             Ok(body) => (0, body),
             Err(errno) => (-errno.raw_os_error(), Vec::new()),
         };
@@ -177,7 +179,8 @@ impl Device {
         self.send(0, NOTIFY_INVAL_INODE, &body.0);
     }
 
-    /// Syncs a file as the present faults have it, then replies: with a slow disk, later and elsewhere.
+    /// Syncs a file as the present faults have it, then replies: with a slow disk, later and
+    /// elsewhere.
     fn sync(self: &Arc<Self>, state: &Arc<State>, request: &Request<'_>, body: Vec<u8>) -> Reply {
         let (ino, unique) = (request.node, request.unique);
         let slow = state.slow_sync();
@@ -192,10 +195,10 @@ impl Device {
         Reply::Later
     }
 
-    fn answer(self: &Arc<Self>, state: &Arc<State>, mut request: Request<'_>) -> Reply {
+    fn response(self: &Arc<Self>, state: &Arc<State>, mut request: Request<'_>) -> Reply {
         let node = request.node;
         let done = |()| Vec::new();
-        let answer = match request.opcode {
+        let response = match request.opcode {
             op::FORGET | op::INTERRUPT | op::BATCH_FORGET => return Reply::Never,
             op::FSYNC => return self.sync(state, &request, Vec::new()),
             op::WRITE => {
@@ -210,9 +213,9 @@ impl Device {
             }
             op::RELEASEDIR | op::DESTROY => Ok(Vec::new()),
             op::FSYNCDIR => state.sync_dir(node).map(done),
-            _ => state.on(|tree| on_tree(tree, &mut request)),
+            _ => state.with_tree(|tree| on_tree(tree, &mut request)),
         };
-        Reply::Now(answer)
+        Reply::Now(response)
     }
 
     fn write(
@@ -225,7 +228,7 @@ impl Device {
         let (_, _, flags, _) = (body.u32()?, body.u64()?, body.u32()?, body.u32()?);
         let data = body.0.get(..size as usize).ok_or(Errno::INVAL)?;
         state.count_write();
-        state.on(|tree| tree.write(request.node, offset, data))?;
+        state.with_tree(|tree| tree.write(request.node, offset, data))?;
         let mut out = Out::default();
         out.u32(size).u32(0);
         if OFlags::from_bits_retain(flags).contains(OFlags::DSYNC) {

@@ -1,8 +1,8 @@
-//! The whole file system in memory: names and files, live and on the disk.
+//! The directory tree in memory, in a live and a durable version.
 //!
-//! Promises: after [`Tree::cut`] there is exactly what a disk could have kept: every synced byte, every name whose change was made
-//! durable, and of everything else a random part. Changes of names reach the disk in their order.
-//! Not here: the kernel's side (`mount.rs`).
+//! Promises: [`Tree::cut`] leaves a state that a real disk could have: every synced byte, every
+//! durable name, and a random part of the rest. Directory changes become durable in order.
+//! Not here: the FUSE interface (`mount.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
@@ -11,19 +11,19 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rustix::io::Errno;
 
-use super::content::{File, Losses, Mood};
+use super::content::{CutOdds, File, Losses};
 
 pub(super) type Ino = u64;
 
 pub(super) const ROOT: Ino = 1;
 
-/// When a name that was made, renamed or removed is on the disk.
+/// When a create, rename or unlink becomes durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Names {
-    /// At the next sync of anything, as ext4's journal does it.
+    /// At the next sync of any file, as with ext4's journal.
     #[default]
     Journal,
-    /// Only at a sync of its directory: all that POSIX promises.
+    /// Only at a sync of the directory, which is all that POSIX promises.
     Strict,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Node {
 
 type Directories = HashMap<Ino, BTreeMap<OsString, Ino>>;
 
-/// Part of a change of names.
+/// A change to one directory entry. A rename has two.
 #[derive(Clone, Debug)]
 struct Edit {
     dir: Ino,
@@ -52,16 +52,16 @@ pub(super) struct Tree {
     nodes: HashMap<Ino, Node>,
     live: Directories,
     durable: Directories,
-    /// Changes of names that are not durable; the edits of one are there together or not at all.
+    /// Directory changes that are not yet durable. A cut keeps or drops each change as a whole.
     pending: Vec<Vec<Edit>>,
     next: Ino,
-    /// Bytes of blocks there are.
+    /// The size of the disk in bytes.
     pub(super) capacity: u64,
 }
 
-/// What it holds.
+/// The space in use, and the amount of unsynced state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Held {
+pub struct Usage {
     pub files: u64,
     pub used_bytes: u64,
     pub dirty_sectors: u64,
@@ -111,14 +111,14 @@ impl Tree {
         self.entries(dir)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
-    /// By its path below the root.
+    /// Looks up a path relative to the root.
     pub(super) fn find(&self, path: &str) -> Result<Ino, Errno> {
         path.split('/')
             .filter(|part| !part.is_empty())
             .try_fold(ROOT, |dir, name| self.lookup(dir, OsStr::new(name)))
     }
 
-    /// Its name, without the folders above it.
+    /// The inode's file name, without its directory.
     pub(super) fn name_of(&self, ino: Ino) -> Option<&str> {
         let mut all = self.live.values().flatten();
         all.find_map(|(name, &to)| (to == ino).then(|| name.to_str())?)
@@ -175,14 +175,14 @@ impl Tree {
         replace: bool,
     ) -> Result<(), Errno> {
         let ino = self.lookup(from.0, from.1)?;
-        if let Ok(there) = self.lookup(to.0, to.1) {
+        if let Ok(existing) = self.lookup(to.0, to.1) {
             if !replace {
                 return Err(Errno::EXIST);
             }
-            if there == ino {
+            if existing == ino {
                 return Ok(());
             }
-            self.check_removable(there, self.live.contains_key(&ino))?;
+            self.check_removable(existing, self.live.contains_key(&ino))?;
         }
         self.change(vec![
             edit(from.0, from.1, None),
@@ -194,7 +194,7 @@ impl Tree {
     fn change(&mut self, edits: Vec<Edit>) {
         apply(&mut self.live, &edits);
         self.pending.push(edits);
-        self.sweep();
+        self.free_unreferenced();
     }
 
     pub(super) fn opened(&mut self, ino: Ino) -> Result<(), Errno> {
@@ -206,14 +206,14 @@ impl Tree {
         if let Some(node) = self.nodes.get_mut(&ino) {
             node.opens = node.opens.saturating_sub(1);
             if node.opens == 0 {
-                self.sweep();
+                self.free_unreferenced();
             }
         }
     }
 
     pub(super) fn write(&mut self, ino: Ino, offset: u64, data: &[u8]) -> Result<(), Errno> {
-        let needs = self.file(ino)?.needs(offset, data.len());
-        self.check_space(needs)?;
+        let space_needed = self.file(ino)?.space_needed(offset, data.len());
+        self.check_space(space_needed)?;
         self.file_mut(ino)?.write(offset, data);
         Ok(())
     }
@@ -224,20 +224,20 @@ impl Tree {
     }
 
     pub(super) fn reserve(&mut self, ino: Ino, end: u64, keep_len: bool) -> Result<(), Errno> {
-        let needs = self.file(ino)?.reserve_needs(end);
-        self.check_space(needs)?;
+        let space_needed = self.file(ino)?.space_needed_to_reserve(end);
+        self.check_space(space_needed)?;
         self.file_mut(ino)?.reserve(end, keep_len);
         Ok(())
     }
 
-    fn check_space(&self, needs: u64) -> Result<(), Errno> {
-        if needs > 0 && self.used() + needs > self.capacity {
+    fn check_space(&self, space_needed: u64) -> Result<(), Errno> {
+        if space_needed > 0 && self.used() + space_needed > self.capacity {
             return Err(Errno::NOSPC);
         }
         Ok(())
     }
 
-    /// Bytes of blocks taken by what has a name or is open.
+    /// The bytes allocated to files that are linked or open.
     pub(super) fn used(&self) -> u64 {
         let named: BTreeSet<Ino> = self
             .live
@@ -253,9 +253,9 @@ impl Tree {
             .sum()
     }
 
-    pub(super) fn held(&self) -> Held {
+    pub(super) fn usage(&self) -> Usage {
         let files = self.nodes.values().filter_map(|node| node.file.as_ref());
-        Held {
+        Usage {
             files: files.clone().count() as u64,
             used_bytes: self.used(),
             dirty_sectors: files.map(File::dirty_sectors).sum(),
@@ -298,11 +298,11 @@ impl Tree {
         for edits in std::mem::take(&mut self.pending) {
             apply(&mut self.durable, &edits);
         }
-        self.sweep();
+        self.free_unreferenced();
     }
 
-    /// Lets go of what no name, live or durable, and no program knows any more.
-    fn sweep(&mut self) {
+    /// Frees the inodes that are not open and have no live, durable or pending name.
+    fn free_unreferenced(&mut self) {
         let mut known: BTreeSet<Ino> = BTreeSet::from([ROOT]);
         for directories in [&self.live, &self.durable] {
             known.extend(directories.values().flat_map(BTreeMap::values));
@@ -324,20 +324,21 @@ impl Tree {
         Ok(ino)
     }
 
-    /// The power goes and comes back. Every file gets a new number, so that nothing the kernel has cached is taken for it.
+    /// Simulates a power cut. Every file gets a new inode number, so that the kernel cannot serve
+    /// it from its page cache.
     pub(super) fn cut(&mut self, seed: u64) -> Losses {
         let random = &mut StdRng::seed_from_u64(seed);
         // Some cuts lose everything, some nothing, most something.
-        let mood = match random.random_range(0..8) {
-            0 => Mood {
+        let odds = match random.random_range(0..8) {
+            0 => CutOdds {
                 keep: 0.0,
                 tear: 0.0,
             },
-            1 => Mood {
+            1 => CutOdds {
                 keep: 1.0,
                 tear: 0.0,
             },
-            _ => Mood {
+            _ => CutOdds {
                 keep: random.random_range(0.0..1.0),
                 tear: [0.0, 0.05, 0.3][random.random_range(0..3)],
             },
@@ -362,7 +363,7 @@ impl Tree {
             };
             node.opens = 0;
             if let Some(file) = &mut node.file {
-                file.cut(mood, random, &mut losses);
+                file.cut(odds, random, &mut losses);
             } else {
                 let entries = directories.entry(new).or_default();
                 for (name, old) in self.durable.remove(&old).unwrap_or_default() {
@@ -404,7 +405,7 @@ mod tests {
 
     fn make(tree: &mut Tree, name: &str) -> Ino {
         tree.make(ROOT, OsStr::new(name), 0o600, (0, 0), false)
-            .expect("it can be made")
+            .expect("the name is free")
     }
 
     fn names(tree: &Tree) -> Vec<&str> {
@@ -412,7 +413,7 @@ mod tests {
         entries.keys().filter_map(|name| name.to_str()).collect()
     }
 
-    /// A seed whose cut does this to the names.
+    /// Cuts the power with the first seed that keeps exactly `kept` directory changes.
     fn cut(mut tree: Tree, kept: u64) -> Tree {
         for seed in 0.. {
             let mut copy = Tree {
@@ -431,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_without_a_sync_may_be_gone_and_one_with_is_there() {
+    fn a_synced_name_survives_a_cut_and_an_unsynced_one_may_not() {
         let mut tree = Tree::new(Names::Journal);
         let first = make(&mut tree, "first");
         tree.sync(first).expect("a file");
@@ -476,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_and_takes_again_what_was_freed() {
+    fn a_full_disk_refuses_writes_until_space_is_freed() {
         let mut tree = Tree::new(Names::Journal);
         tree.capacity = 8_192;
         let ino = make(&mut tree, "first");

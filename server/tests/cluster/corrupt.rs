@@ -1,5 +1,7 @@
-//! One of three members has other data than the rest, with checksums that are right: every check finds it and only it, and it is
-//! rebuilt from the leader.
+//! Corruption checks, and `ballast rebuild`.
+//!
+//! One of three members has altered data with valid checksums. Each check must name that member and
+//! no other.
 
 use std::process::{Command, Output};
 
@@ -14,10 +16,10 @@ use tonic::Code;
 use crate::harness::{Cluster, Member, eventually};
 
 const AT_START: &str = "--feature-gates=InitialCorruptCheck=true";
-const WRONG: usize = 2;
+const ALTERED: usize = 2;
 
-/// Writes another value for `key` into the database of a member that does not run, as a faulty disk or program could: the engine
-/// makes the checksums that belong to it.
+/// Changes the value of `key` in a stopped member's database. The write goes through the engine, so
+/// the checksums stay valid.
 fn alter(member: &Member, key: &str) {
     let dir = member.data_dir().join("member/db");
     let (kind, path) = current::find(&dir).unwrap();
@@ -25,30 +27,30 @@ fn alter(member: &Member, key: &str) {
     let (start, end) = ([Table::Key.prefix()], [Table::Key.prefix() + 1]);
     let records = engine.scan(&start, &end, usize::MAX).unwrap();
     let mut batch = Batch::default();
-    for (at, stored) in records {
+    for (engine_key, stored) in records {
         let Ok(mut kv) = mvccpb::KeyValue::decode(stored) else {
             continue;
         };
         if kv.key == key {
             kv.value = Bytes::from_static(b"altered");
-            batch.put(at, kv.encode_to_vec());
+            batch.put(engine_key, kv.encode_to_vec());
         }
     }
     assert!(!batch.ops.is_empty(), "no record of {key}");
     engine.write(&batch).unwrap();
 }
 
-/// Three members, the last of them stopped and altered. Gives its id.
-async fn altered(flags: &[&str]) -> (Cluster, u64) {
+/// Starts three members, then stops the last and alters its data. Returns that member's id.
+async fn cluster_with_altered_member(flags: &[&str]) -> (Cluster, u64) {
     let mut cluster = Cluster::start(3, flags).await;
     for i in 0..20 {
         let writer = &cluster.members[0];
         writer.put_eventually(&format!("k{i}"), "right").await;
     }
-    cluster.agree().await;
-    let id = cluster.members[WRONG].id().await;
-    cluster.stop(WRONG).await;
-    alter(&cluster.members[WRONG], "k7");
+    cluster.wait_for_equal_hashes().await;
+    let id = cluster.members[ALTERED].id().await;
+    cluster.stop(ALTERED).await;
+    alter(&cluster.members[ALTERED], "k7");
     (cluster, id)
 }
 
@@ -60,22 +62,22 @@ fn alarm(action: AlarmAction, member_id: u64) -> pb::AlarmRequest {
     }
 }
 
-async fn alarmed(member: &Member) -> Vec<u64> {
-    let told = member.maintenance().alarm(alarm(AlarmAction::Get, 0)).await;
-    let alarms = told.map(|told| told.into_inner().alarms);
+async fn alarmed_members(member: &Member) -> Vec<u64> {
+    let response = member.maintenance().alarm(alarm(AlarmAction::Get, 0)).await;
+    let alarms = response.map(|response| response.into_inner().alarms);
     let alarms = alarms.unwrap_or_default();
     alarms.into_iter().map(|alarm| alarm.member_id).collect()
 }
 
-async fn until_alarmed(cluster: &Cluster) -> Vec<u64> {
+async fn wait_for_alarm(cluster: &Cluster) -> Vec<u64> {
     eventually("an alarm", || async {
-        Some(alarmed(&cluster.members[0]).await).filter(|ids| !ids.is_empty())
+        Some(alarmed_members(&cluster.members[0]).await).filter(|ids| !ids.is_empty())
     })
     .await
 }
 
-fn rebuild(cluster: &Cluster, at: usize) -> Output {
-    let member = &cluster.members[at];
+fn rebuild(cluster: &Cluster, index: usize) -> Output {
+    let member = &cluster.members[index];
     Command::new(env!("CARGO_BIN_EXE_ballast"))
         .env_clear()
         .arg("rebuild")
@@ -91,58 +93,62 @@ fn stderr(output: &Output) -> String {
 
 #[tokio::test]
 async fn altered_data_refuses_the_start_is_found_at_intervals_and_is_rebuilt() {
-    let (mut cluster, wrong) = altered(&["--corrupt-check-time=1s", AT_START]).await;
-    cluster.run(WRONG, "new");
-    let status = cluster.members[WRONG].ended().await;
+    let (mut cluster, altered_id) =
+        cluster_with_altered_member(&["--corrupt-check-time=1s", AT_START]).await;
+    cluster.run(ALTERED, "new");
+    let status = cluster.members[ALTERED].wait_exit().await;
     assert_eq!(status.code(), Some(1));
-    let refused = format!("{wrong:x} found data inconsistency with peers");
-    cluster.members[WRONG].logged(&refused).await;
-    // Without the check it starts, and the leader finds it.
+    let refused = format!("{altered_id:x} found data inconsistency with peers");
+    cluster.members[ALTERED].wait_for_log(&refused).await;
+    // Without the initial check the member starts, and the leader's periodic check finds it.
     cluster.add_flag("--feature-gates=InitialCorruptCheck=false");
-    cluster.run(WRONG, "new");
-    assert_eq!(until_alarmed(&cluster).await, [wrong]);
-    // What the alarm means: nothing is written, reads go on.
+    cluster.run(ALTERED, "new");
+    assert_eq!(wait_for_alarm(&cluster).await, [altered_id]);
+    // The alarm blocks writes but not reads.
     let refusal = cluster.members[0].put("k", "v").await.unwrap_err();
     let expected = (Code::DataLoss, "etcdserver: corrupt cluster");
     assert_eq!((refusal.code(), refusal.message()), expected);
     let read = cluster.members[0].get("k7").await.unwrap();
     assert_eq!(read.as_deref(), Some("right"));
-    // A member that most agree with starts, whatever the third has.
+    // A member that agrees with the majority passes the initial check.
     cluster.add_flag(AT_START);
     cluster.stop(1).await;
     cluster.run(1, "new");
     cluster.members[1]
-        .logged("ready to serve client requests")
+        .wait_for_log("ready to serve client requests")
         .await;
-    // While it runs it is not rebuilt.
-    let output = rebuild(&cluster, WRONG);
+    // A running member cannot be rebuilt.
+    let output = rebuild(&cluster, ALTERED);
     assert!(stderr(&output).contains("in use by another process"));
-    cluster.stop(WRONG).await;
-    let output = rebuild(&cluster, WRONG);
+    cluster.stop(ALTERED).await;
+    let output = rebuild(&cluster, ALTERED);
     assert!(output.status.success(), "{}", stderr(&output));
-    cluster.run(WRONG, "new");
-    cluster.members[WRONG]
-        .logged("initial corruption checking passed")
+    cluster.run(ALTERED, "new");
+    cluster.members[ALTERED]
+        .wait_for_log("initial corruption checking passed")
         .await;
-    assert_eq!(cluster.members[WRONG].id().await, wrong);
-    let disarming = alarm(AlarmAction::Deactivate, wrong);
+    assert_eq!(cluster.members[ALTERED].id().await, altered_id);
+    let disarming = alarm(AlarmAction::Deactivate, altered_id);
     let mut maintenance = cluster.members[0].maintenance();
     maintenance.alarm(disarming).await.unwrap();
-    cluster.members[WRONG].put_eventually("k", "again").await;
-    cluster.agree().await;
-    let read = cluster.members[WRONG].get_serializable("k7").await.unwrap();
+    cluster.members[ALTERED].put_eventually("k", "again").await;
+    cluster.wait_for_equal_hashes().await;
+    let read = cluster.members[ALTERED]
+        .get_serializable("k7")
+        .await
+        .unwrap();
     assert_eq!(read.as_deref(), Some("right"));
-    // It is checked again, and nothing is found.
+    // Later checks find nothing.
     let leader = cluster.leader().await;
-    let before = checks(&cluster.members[leader]);
+    let before = finished_checks(&cluster.members[leader]);
     eventually("two more checks", || async {
-        (checks(&cluster.members[leader]) >= before + 2).then_some(())
+        (finished_checks(&cluster.members[leader]) >= before + 2).then_some(())
     })
     .await;
-    assert!(alarmed(&cluster.members[0]).await.is_empty());
+    assert!(alarmed_members(&cluster.members[0]).await.is_empty());
 }
 
-fn checks(member: &Member) -> usize {
+fn finished_checks(member: &Member) -> usize {
     member
         .log()
         .matches("finished peer corruption check")
@@ -155,17 +161,19 @@ async fn altered_data_is_found_at_a_compaction_also_when_the_leader_has_it() {
         "--feature-gates=CompactHashCheck=true",
         "--compact-hash-check-time=1s",
     ];
-    let (mut cluster, wrong) = altered(&flags).await;
-    cluster.run(WRONG, "new");
-    cluster.members[WRONG]
-        .logged("ready to serve client requests")
+    let (mut cluster, altered_id) = cluster_with_altered_member(&flags).await;
+    cluster.run(ALTERED, "new");
+    cluster.members[ALTERED]
+        .wait_for_log("ready to serve client requests")
         .await;
     eventually("the altered member leads", || async {
         let leader = cluster.leader().await;
-        if leader == WRONG {
+        if leader == ALTERED {
             return Some(());
         }
-        let moving = pb::MoveLeaderRequest { target_id: wrong };
+        let moving = pb::MoveLeaderRequest {
+            target_id: altered_id,
+        };
         let mut maintenance = cluster.members[leader].maintenance();
         let _ = maintenance.move_leader(moving).await;
         None
@@ -177,8 +185,8 @@ async fn altered_data_is_found_at_a_compaction_also_when_the_leader_has_it() {
     };
     let mut kv = cluster.members[0].kv();
     kv.compact(compaction).await.unwrap();
-    assert_eq!(until_alarmed(&cluster).await, [wrong]);
-    // Nobody rebuilds from a leader that most others contradict.
+    assert_eq!(wait_for_alarm(&cluster).await, [altered_id]);
+    // A rebuild is refused if the majority disagrees with the leader.
     cluster.stop(1).await;
     let output = rebuild(&cluster, 1);
     assert_eq!(output.status.code(), Some(1));

@@ -1,4 +1,4 @@
-//! Leaders that die, stand still, or leave.
+//! Failover when the leader is killed, paused or stopped, and reads under the leader's lease.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::harness::{Cluster, eventually, introduced};
 
-const BY_LEASE: &str = "--leader-lease-reads";
+const LEASE_READS: &str = "--leader-lease-reads";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_after_the_leader_was_killed_and_it_comes_back() {
@@ -23,21 +23,21 @@ async fn writes_go_on_after_the_leader_was_killed_and_it_comes_back() {
     let back = &cluster.members[leader];
     assert_eq!(back.get("before").await.unwrap().as_deref(), Some("1"));
     assert_eq!(back.get("after").await.unwrap().as_deref(), Some("2"));
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
 }
 
-/// etcd#20418: what a leader is asked while it stands still is not answered from what it knew.
+/// etcd#20418: a read sent to a paused leader must not be served from its old state.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_stood_still_reads_nothing_stale_and_expires_no_lease() {
-    stands_still(&[]).await;
+async fn a_paused_leader_serves_no_stale_read_and_expires_no_lease() {
+    pause_and_resume_leader(&[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nor_does_one_that_answers_by_its_lease() {
-    stands_still(&[BY_LEASE]).await;
+async fn a_paused_leader_with_lease_reads_serves_no_stale_read() {
+    pause_and_resume_leader(&[LEASE_READS]).await;
 }
 
-async fn stands_still(flags: &[&str]) {
+async fn pause_and_resume_leader(flags: &[&str]) {
     let cluster = Cluster::start(3, flags).await;
     let leader = cluster.leader().await;
     let next = (leader + 1) % 3;
@@ -54,8 +54,8 @@ async fn stands_still(flags: &[&str]) {
     running.kv().put(put).await.unwrap();
 
     paused.signal(Signal::STOP);
-    // Connected before, asked while it stands still.
-    let asked = tokio::spawn({
+    // This read is sent while the leader is paused.
+    let read = tokio::spawn({
         let mut kv = paused.kv();
         let request = pb::RangeRequest {
             key: "k".into(),
@@ -65,7 +65,7 @@ async fn stands_still(flags: &[&str]) {
     });
     eventually("another leader", || async {
         let status = running.status().await.ok()?;
-        let old = status.leader == 0 || status.leader == old_leader(&cluster, leader);
+        let old = status.leader == 0 || status.leader == id_from_log(&cluster, leader);
         (!old).then_some(())
     })
     .await;
@@ -74,15 +74,15 @@ async fn stands_still(flags: &[&str]) {
     let kept_until = tokio::time::Instant::now() + Duration::from_secs(5);
     while tokio::time::Instant::now() < kept_until {
         let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
-        let answers = running.lease().lease_keep_alive(once).await.unwrap();
-        let answer = answers.into_inner().next().await.unwrap().unwrap();
-        assert!(answer.ttl > 0, "the lease is gone");
+        let responses = running.lease().lease_keep_alive(once).await.unwrap();
+        let response = responses.into_inner().next().await.unwrap().unwrap();
+        assert!(response.ttl > 0, "the lease is gone");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     paused.signal(Signal::CONT);
-    if let Ok(answer) = asked.await.unwrap() {
-        let answer = answer.into_inner();
-        assert_eq!(&answer.kvs[0].value[..], b"new");
+    if let Ok(response) = read.await.unwrap() {
+        let response = response.into_inner();
+        assert_eq!(&response.kvs[0].value[..], b"new");
     }
     eventually("an answer of the old leader", || async {
         paused
@@ -93,14 +93,14 @@ async fn stands_still(flags: &[&str]) {
     })
     .await;
     let request = pb::LeaseTimeToLiveRequest { id: 9, keys: true };
-    let told = paused.lease().lease_time_to_live(request).await.unwrap();
-    assert_eq!(told.into_inner().keys, ["leased"]);
-    cluster.agree().await;
+    let response = paused.lease().lease_time_to_live(request).await.unwrap();
+    assert_eq!(response.into_inner().keys, ["leased"]);
+    cluster.wait_for_equal_hashes().await;
 }
 
-/// The id under which the others knew it.
-fn old_leader(cluster: &Cluster, at: usize) -> u64 {
-    let log = cluster.members[at].log();
+/// Reads a member's id from its log, since a paused member does not respond.
+fn id_from_log(cluster: &Cluster, index: usize) -> u64 {
+    let log = cluster.members[index].log();
     let (_, id) = log.split_once("\"local-member-id\":\"").unwrap();
     u64::from_str_radix(id.split('"').next().unwrap(), 16).unwrap()
 }
@@ -110,9 +110,9 @@ async fn a_leader_that_is_stopped_hands_over_first() {
     let mut cluster = Cluster::start(3, &[]).await;
     let leader = cluster.leader().await;
     cluster.members[leader].signal(Signal::TERM);
-    cluster.members[leader].ended().await;
+    cluster.members[leader].wait_exit().await;
     cluster.members[leader]
-        .logged("leadership transfer finished")
+        .wait_for_log("leadership transfer finished")
         .await;
     let next = (leader + 1) % 3;
     cluster.members[next].put("k", "v").await.unwrap();
@@ -124,90 +124,95 @@ async fn the_leadership_moves_to_voters_only_and_from_the_leader_only() {
     let leader = cluster.leader().await;
     let target = (leader + 1) % 3;
     let target_id = cluster.members[target].id().await;
-    let asked = |at: usize, target_id: u64| {
+    let transfer = |index: usize, target_id: u64| {
         let request = pb::MoveLeaderRequest { target_id };
-        let mut client = cluster.members[at].maintenance();
+        let mut client = cluster.members[index].maintenance();
         async move { client.move_leader(request).await }
     };
-    let refused = asked(target, target_id).await.unwrap_err();
+    let refused = transfer(target, target_id).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: not leader");
-    let refused = asked(leader, 1).await.unwrap_err();
+    let refused = transfer(leader, 1).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: bad leader transferee");
-    asked(leader, target_id).await.unwrap();
+    transfer(leader, target_id).await.unwrap();
     let status = cluster.members[leader].status().await.unwrap();
     assert_eq!(status.leader, target_id);
     cluster.members[leader].put("k", "v").await.unwrap();
 }
 
-/// Stops both followers, and gives how long after that the last linearizable read was asked for that the leader answered.
-async fn answered_alone(flags: &[&str]) -> Option<Duration> {
-    const PATIENCE: Duration = Duration::from_millis(200);
+/// Pauses both followers. Returns how long afterwards the last successful linearizable read on the
+/// leader was sent.
+async fn last_read_without_quorum(flags: &[&str]) -> Option<Duration> {
+    const READ_TIMEOUT: Duration = Duration::from_millis(200);
     let cluster = Cluster::start(3, flags).await;
     let leader = cluster.leader().await;
     let member = &cluster.members[leader];
     member.put("k", "v").await.unwrap();
-    // The connection is made before.
+    // Connect before the followers are paused.
     let mut kv = member.kv();
     let request = pb::RangeRequest {
         key: "k".into(),
         ..Default::default()
     };
     kv.range(request.clone()).await.unwrap();
-    for at in (0..3).filter(|at| *at != leader) {
-        cluster.members[at].signal(Signal::STOP);
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.members[index].signal(Signal::STOP);
     }
     let stopped = tokio::time::Instant::now();
     let mut last = None;
     while stopped.elapsed() < 3 * LEASE {
-        let asked = stopped.elapsed();
-        let answer = tokio::time::timeout(PATIENCE, kv.range(request.clone())).await;
-        if matches!(answer, Ok(Ok(_))) {
-            last = Some(asked);
+        let sent = stopped.elapsed();
+        let response = tokio::time::timeout(READ_TIMEOUT, kv.range(request.clone())).await;
+        if matches!(response, Ok(Ok(_))) {
+            last = Some(sent);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for at in (0..3).filter(|at| *at != leader) {
-        cluster.members[at].signal(Signal::CONT);
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.members[index].signal(Signal::CONT);
     }
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     last
 }
 
-/// 0.3 elections of five seconds.
+/// The leader's lease: 0.3 of an election timeout of five seconds.
 const LEASE: Duration = Duration::from_millis(1500);
 
-/// No round: nobody else need run, as long as nobody else can have been elected.
+/// A lease read needs no quorum round while no other leader can have been elected.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_answers_by_its_lease_alone_and_not_longer() {
+async fn a_leader_serves_reads_without_a_quorum_only_during_its_lease() {
     let slow = ["--election-timeout=5000", "--heartbeat-interval=100"];
-    let with_lease = [&slow[..], &[BY_LEASE]].concat();
-    let (with, without) = tokio::join!(answered_alone(&with_lease), answered_alone(&slow));
+    let with_lease = [&slow[..], &[LEASE_READS]].concat();
+    let (with, without) = tokio::join!(
+        last_read_without_quorum(&with_lease),
+        last_read_without_quorum(&slow)
+    );
     let last = with.expect("no read was answered by the lease");
     assert!(last < LEASE, "the leader answered alone after {last:?}");
-    assert_eq!(without, None, "a round was answered by nobody");
+    assert_eq!(without, None, "a read without a lease needs a quorum");
 }
 
-/// It may have heard the leader right before it ended, and who reads by the leader's lease counts on that.
+/// The member may have renewed the leader's lease just before it was killed, and lease reads rely
+/// on it not voting.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_restarted_votes_for_nobody_at_once() {
-    // 0.4 elections.
-    const HELD: Duration = Duration::from_secs(2);
+async fn a_restarted_member_delays_its_first_vote() {
+    // 0.4 of the election timeout.
+    const VOTE_DELAY: Duration = Duration::from_secs(2);
     let mut cluster = Cluster::start(3, &["--election-timeout=5000"]).await;
     cluster.members[0].put("k", "v").await.unwrap();
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     let leader = cluster.leader().await;
     let (restarted, candidate) = ((leader + 1) % 3, (leader + 2) % 3);
     let from = cluster.members[candidate].id().await;
     let status = cluster.members[restarted].status().await.unwrap();
     let header = status.header.unwrap();
-    for at in [leader, candidate] {
-        cluster.members[at].signal(Signal::STOP);
+    for index in [leader, candidate] {
+        cluster.members[index].signal(Signal::STOP);
     }
     cluster.members[restarted].kill();
-    let begun = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     cluster.run(restarted, "new");
-    // Of a later term and with all of the log: nothing else stands against it.
-    let asked = peerpb::VoteRequest {
+    // The candidate has a later term and a longer log, so only the delay holds the vote back.
+    let request = peerpb::VoteRequest {
         vote: Some(peerpb::Vote {
             term: 1_000,
             voted_for: from,
@@ -221,18 +226,18 @@ async fn a_member_that_was_restarted_votes_for_nobody_at_once() {
     };
     let member = &cluster.members[restarted];
     let reply = eventually("an answer", || async {
-        let asked = introduced(asked, from, &header);
-        member.peer().pre_vote(asked).await.ok()
+        let request = introduced(request, from, &header);
+        member.peer().pre_vote(request).await.ok()
     })
     .await;
     assert!(reply.into_inner().granted);
-    let took = begun.elapsed();
-    assert!(took >= HELD, "it would vote after {took:?}");
+    let took = start.elapsed();
+    assert!(took >= VOTE_DELAY, "the vote was granted after {took:?}");
 }
 
-/// What the others have open with it ends with it, and is not waited for.
+/// Shutdown closes the peers' open streams instead of waiting for them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_stops_is_gone_at_once() {
+async fn a_stopping_leader_does_not_wait_for_peer_streams() {
     let mut cluster = Cluster::start(3, &[]).await;
     for member in &cluster.members {
         member.put("k", "v").await.unwrap();
@@ -240,16 +245,16 @@ async fn a_leader_that_stops_is_gone_at_once() {
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     let stopped = &cluster.members[leader];
-    stopped.logged("\"stopped\"").await;
+    stopped.wait_for_log("\"stopped\"").await;
     let log = stopped.log();
     assert!(!log.contains("did not drain in time"), "{log}");
     cluster.members.remove(leader);
     cluster.members[0].put_eventually("k", "w").await;
 }
 
-/// What was under way with the library when it ended is no error of anybody.
+/// Requests that are in flight when openraft shuts down are not logged as errors.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_stop_under_writes_tell_of_no_error() {
+async fn members_that_stop_under_writes_log_no_error() {
     let mut cluster = Cluster::start(3, &[]).await;
     let writers: Vec<_> = (cluster.members.iter())
         .flat_map(|member| std::iter::repeat_with(|| member.kv()).take(8))
@@ -265,17 +270,17 @@ async fn members_that_stop_under_writes_tell_of_no_error() {
         })
         .collect();
     let reached = || async { cluster.members[0].put("reached", "v").await.ok() };
-    let begun = eventually("a first write", reached).await;
-    eventually("writes under way", || async {
-        reached().await.filter(|revision| *revision > begun + 500)
+    let start = eventually("a first write", reached).await;
+    eventually("500 concurrent writes", || async {
+        reached().await.filter(|revision| *revision > start + 500)
     })
     .await;
     for member in &cluster.members {
         member.signal(Signal::TERM);
     }
     for member in &mut cluster.members {
-        member.ended().await;
-        member.logged("\"stopped\"").await;
+        member.wait_exit().await;
+        member.wait_for_log("\"stopped\"").await;
         let log = member.log();
         assert!(!log.contains("\"level\":\"error\""), "{log}");
     }

@@ -1,28 +1,28 @@
-//! `--force-new-cluster`: one of three goes on alone with its data, and grows again.
+//! `--force-new-cluster`: one member continues alone with its data, and the cluster grows again.
 
 use ballast_api::etcdserverpb as pb;
 use rustix::process::Signal;
 
 use crate::harness::{Cluster, eventually};
 
-async fn listed(cluster: &Cluster) -> Vec<u64> {
+async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let request = pb::MemberListRequest { linearizable: true };
-    let listed = cluster.members[0].cluster().member_list(request).await;
-    let listed = listed.unwrap().into_inner();
-    listed.members.iter().map(|member| member.id).collect()
+    let list = cluster.members[0].cluster().member_list(request).await;
+    let list = list.unwrap().into_inner();
+    list.members.iter().map(|member| member.id).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_goes_on_alone_keeps_the_others_out_and_grows_again() {
+async fn a_forced_member_continues_alone_rejects_the_others_and_grows_again() {
     const FORCE: &str = "--force-new-cluster";
     let mut cluster = Cluster::start(3, &[]).await;
     for n in 0..50 {
         let member = &cluster.members[n % 3];
         member.put_eventually(&format!("k{n}"), "before").await;
     }
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     let (_, revision) = cluster.members[0].hash().await.unwrap();
-    // One that only followed: somebody else's word stands in its log.
+    // Force a follower, whose log holds another member's entries.
     let leader = cluster.leader().await;
     cluster.members.swap(0, (leader + 1) % 3);
     let own = cluster.members[0].id().await;
@@ -36,52 +36,52 @@ async fn one_of_three_goes_on_alone_keeps_the_others_out_and_grows_again() {
     cluster.run(0, "new");
     cluster.ready().await;
     let alone = &cluster.members[0];
-    assert_eq!(listed(&cluster).await, [own]);
+    assert_eq!(member_ids(&cluster).await, [own]);
     assert_eq!(alone.id().await, own);
     assert_eq!(alone.get("k49").await.unwrap().as_deref(), Some("before"));
     let put = alone.put("alone", "1").await.unwrap();
     assert_eq!(put, revision + 1);
 
-    // It stays so without the flag.
+    // The member stays alone after a restart without the flag.
     cluster.stop(0).await;
-    let (code, said) = cluster.members[0].check();
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.members[0].check();
+    assert_eq!(code, Some(0), "{output}");
     cluster.drop_flag(FORCE);
     cluster.run(0, "new");
     cluster.ready().await;
-    assert_eq!(listed(&cluster).await, [own]);
+    assert_eq!(member_ids(&cluster).await, [own]);
 
-    // The others, a majority of what was, come back with their data, and are told.
+    // The other two, the former majority, return with their data and learn that they were removed.
     cluster.members.append(&mut others);
-    for at in [1, 2] {
-        cluster.run(at, "new");
+    for index in [1, 2] {
+        cluster.run(index, "new");
     }
-    for at in [1, 2] {
-        let member = &mut cluster.members[at];
-        assert!(member.ended().await.success());
+    for index in [1, 2] {
+        let member = &mut cluster.members[index];
+        assert!(member.wait_exit().await.success());
         let text = "the member has been permanently removed from the cluster";
         assert!(member.log().contains(text), "{}", member.log());
     }
-    // Nor is one let in that asks who it is.
+    // A removed member cannot join with an empty disk either.
     cluster.members[1].lose_data();
     cluster.run(1, "existing");
-    assert!(!cluster.members[1].ended().await.success());
+    assert!(!cluster.members[1].wait_exit().await.success());
     assert!(cluster.members[1].log().contains("add it with"));
     cluster.members.truncate(1);
     cluster.members[0].put("alone", "2").await.unwrap();
 
     for _ in 0..2 {
-        let at = cluster.grow().await;
-        let member = &cluster.members[at];
+        let index = cluster.grow().await;
+        let member = &cluster.members[index];
         eventually("an answer of the new voter", || async {
             member.get("k0").await.ok().flatten()
         })
         .await;
     }
-    let members = listed(&cluster).await;
+    let members = member_ids(&cluster).await;
     assert_eq!(members.len(), 3);
     assert!(lost.iter().all(|id| !members.contains(id)));
-    // Three again: one may be missed.
+    // With three members again, the cluster tolerates one failure.
     let leader = cluster.leader().await;
     cluster.members[leader].kill();
     let other = &cluster.members[(leader + 1) % 3];
@@ -91,22 +91,22 @@ async fn one_of_three_goes_on_alone_keeps_the_others_out_and_grows_again() {
     for member in &cluster.members {
         assert_eq!(member.get("alone").await.unwrap().as_deref(), Some("2"));
     }
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
 }
 
-/// What only a minority had is not known to be lost: it may have been acknowledged.
+/// A forced member keeps its uncommitted entries: it cannot know whether they were acknowledged.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_member_has_stays_though_nobody_else_has_it() {
-    // Long enough that a leader which has just lost the others still takes a write into its log.
+async fn a_forced_member_keeps_its_uncommitted_entries() {
+    // With this timeout a leader that has just lost its followers still appends a write to its log.
     let mut cluster = Cluster::start(3, &["--election-timeout=5000"]).await;
     cluster.members[0].put_eventually("k", "all").await;
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     let leader = cluster.leader().await;
     cluster.members.swap(0, leader);
-    for at in [1, 2] {
-        cluster.members[at].kill();
+    for index in [1, 2] {
+        cluster.members[index].kill();
     }
-    // It is in the log of the one that led, and in no other; it is never answered.
+    // The write reaches only the leader's log and is never acknowledged.
     assert!(cluster.members[0].put("k", "one").await.is_err());
     cluster.members[0].kill();
     cluster.members.truncate(1);
@@ -117,9 +117,10 @@ async fn what_the_member_has_stays_though_nobody_else_has_it() {
     assert_eq!(read.as_deref(), Some("one"));
 }
 
-/// It takes the snapshot's place as a process of the same arguments, and forced itself alone again: the others ended, with what they had acknowledged.
+/// After installing a snapshot the process re-executes itself with the same arguments. Applying the
+/// flag again would remove the other members and lose writes that they acknowledged.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_still_has_the_flag_when_a_snapshot_comes_stays_one_of_three() {
+async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
     const FORCE: &str = "--force-new-cluster";
     let flags = [
         FORCE,
@@ -143,9 +144,9 @@ async fn who_still_has_the_flag_when_a_snapshot_comes_stays_one_of_three() {
         cluster.members[1].put_eventually("k", &n.to_string()).await;
     }
     cluster.members[0].signal(Signal::CONT);
-    cluster.members[0].logged("beginning anew").await;
-    cluster.agree().await;
-    assert!(listed(&cluster).await.contains(&behind));
+    cluster.members[0].wait_for_log("beginning anew").await;
+    cluster.wait_for_equal_hashes().await;
+    assert!(member_ids(&cluster).await.contains(&behind));
     for member in &cluster.members {
         assert_eq!(member.get("k").await.unwrap().as_deref(), Some("499"));
     }

@@ -20,7 +20,7 @@ use crate::get::get;
 use crate::ports::free_port;
 
 /// Whatever is waited for comes within this, also on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const STEP: Duration = Duration::from_millis(50);
 
 type Log = Arc<Mutex<Vec<String>>>;
@@ -43,7 +43,7 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     flags: Vec<String>,
     /// What the build says of itself.
-    pretended: Option<String>,
+    version: Option<String>,
     token: String,
     folder: tempfile::TempDir,
     /// Peers meet at socket files.
@@ -59,7 +59,7 @@ where
 {
     eventually_or(probe)
         .await
-        .unwrap_or_else(|| panic!("not within {DEADLINE:?}: {what}"))
+        .unwrap_or_else(|| panic!("not within {TIMEOUT:?}: {what}"))
 }
 
 /// None after the deadline.
@@ -75,7 +75,7 @@ where
             tokio::time::sleep(STEP).await;
         }
     };
-    tokio::time::timeout(DEADLINE, waited).await.ok()
+    tokio::time::timeout(TIMEOUT, waited).await.ok()
 }
 
 impl Member {
@@ -202,7 +202,7 @@ impl Member {
     }
 
     /// Waits for the process to end by itself.
-    pub(crate) async fn ended(&mut self) -> ExitStatus {
+    pub(crate) async fn wait_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().unwrap();
         let status = Mutex::new(&mut child);
         eventually("the end of the process", || async {
@@ -216,7 +216,7 @@ impl Member {
         self.log.lock().unwrap().join("\n")
     }
 
-    pub(crate) async fn logged(&self, words: &str) {
+    pub(crate) async fn wait_for_log(&self, words: &str) {
         eventually(words, || async { self.log().contains(words).then_some(()) }).await;
     }
 
@@ -227,9 +227,11 @@ impl Member {
             .arg(&self.dir)
             .output()
             .unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said).into_owned();
-        (output.status.code(), said)
+        let printed = [output.stdout, output.stderr].concat();
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&printed).into_owned(),
+        )
     }
 
     /// Another directory, as if the disk had been replaced.
@@ -254,7 +256,7 @@ impl Cluster {
         let folder = tempfile::tempdir().unwrap();
         let mut cluster = Self {
             members: Vec::new(),
-            pretended: None,
+            version: None,
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             token: folder.path().display().to_string(),
             folder,
@@ -278,8 +280,8 @@ impl Cluster {
     }
 
     async fn begin(mut self) -> Self {
-        for at in 0..self.members.len() {
-            self.run(at, "new");
+        for index in 0..self.members.len() {
+            self.run(index, "new");
         }
         self.ready().await;
         self
@@ -304,7 +306,7 @@ impl Cluster {
 
     /// Ports and a directory; gives its place.
     pub(crate) fn add_member(&mut self) -> usize {
-        let at = self.members.len();
+        let index = self.members.len();
         self.named += 1;
         let name = format!("m{}", self.named);
         self.members.push(Member {
@@ -317,7 +319,7 @@ impl Cluster {
             child: None,
             log: Log::default(),
         });
-        at
+        index
     }
 
     /// Peers speak over TLS when they have certificates.
@@ -333,8 +335,8 @@ impl Cluster {
     }
 
     /// Members that are started from now on say that they are of this version.
-    pub(crate) fn pretend(&mut self, version: Option<&str>) {
-        self.pretended = version.map(str::to_owned);
+    pub(crate) fn set_version(&mut self, version: Option<&str>) {
+        self.version = version.map(str::to_owned);
     }
 
     /// For members that are started from now on.
@@ -347,33 +349,33 @@ impl Cluster {
     }
 
     /// Ends a member with SIGTERM.
-    pub(crate) async fn stop(&mut self, at: usize) {
-        self.members[at].signal(Signal::TERM);
-        self.members[at].ended().await;
+    pub(crate) async fn stop(&mut self, index: usize) {
+        self.members[index].signal(Signal::TERM);
+        self.members[index].wait_exit().await;
     }
 
     pub(crate) fn set_token(&mut self, token: &str) {
         token.clone_into(&mut self.token);
     }
 
-    pub(crate) fn run(&mut self, at: usize, state: &str) {
+    pub(crate) fn run(&mut self, index: usize, state: &str) {
         let all: Vec<String> = self
             .members
             .iter()
             .map(|member| format!("{}={}", member.name, member.peer_url()))
             .collect();
-        self.run_with(at, state, &all.join(","));
+        self.run_with(index, state, &all.join(","));
     }
 
-    pub(crate) fn run_with(&mut self, at: usize, state: &str, initial_cluster: &str) {
-        let member = &mut self.members[at];
+    pub(crate) fn run_with(&mut self, index: usize, state: &str, initial_cluster: &str) {
+        let member = &mut self.members[index];
         assert!(member.child.is_none(), "{} runs already", member.name);
         let client = member.client_url();
         let peer = member.peer_url();
         let mut child = Command::new(env!("CARGO_BIN_EXE_ballast"))
             .env_clear()
             .envs(
-                self.pretended
+                self.version
                     .iter()
                     .map(|it| ("BALLAST_PRETEND_VERSION", it)),
             )
@@ -405,9 +407,9 @@ impl Cluster {
 
     /// Adds a learner, starts it, and makes it a voter.
     pub(crate) async fn grow(&mut self) -> usize {
-        let at = self.add_member();
+        let index = self.add_member();
         let request = pb::MemberAddRequest {
-            peer_ur_ls: vec![self.members[at].peer_url()],
+            peer_ur_ls: vec![self.members[index].peer_url()],
             is_learner: true,
         };
         let added = eventually("a learner", || async {
@@ -419,25 +421,25 @@ impl Cluster {
         })
         .await;
         let id = added.into_inner().member.unwrap().id;
-        self.run(at, "existing");
+        self.run(index, "existing");
         let request = pb::MemberPromoteRequest { id };
         eventually("a promotion", || async {
             let promoted = self.members[0].cluster().member_promote(request).await;
             promoted.ok()
         })
         .await;
-        at
+        index
     }
 
     /// The place of the leader that a majority knows.
     pub(crate) async fn leader(&self) -> usize {
         eventually("a leader", || async {
-            for (at, member) in self.members.iter().enumerate() {
+            for (index, member) in self.members.iter().enumerate() {
                 let Ok(status) = member.status().await else {
                     continue;
                 };
                 if status.leader == status.header.unwrap().member_id {
-                    return Some(at);
+                    return Some(index);
                 }
             }
             None
@@ -446,7 +448,7 @@ impl Cluster {
     }
 
     /// Until all have the same.
-    pub(crate) async fn agree(&self) {
+    pub(crate) async fn wait_for_equal_hashes(&self) {
         eventually("equal hashes", || async {
             let mut first = None;
             for member in &self.members {

@@ -1,4 +1,4 @@
-//! Clusters of the real binary on loopback: bootstrap, failover, membership, catch-up, and who is kept out.
+//! Tests clusters of the real binary on loopback: bootstrap, failover, membership and catch-up.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

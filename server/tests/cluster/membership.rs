@@ -1,4 +1,4 @@
-//! Members that come and go, and those that are kept out.
+//! Adding, promoting, updating and removing members, and rejecting those that do not belong.
 
 use ballast_api::etcdserverpb as pb;
 use tonic::Code;
@@ -7,33 +7,33 @@ use crate::harness::{Cluster, Member, eventually, is};
 use crate::ports::free_port;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_grows_to_three_and_five_through_learners_and_shrinks_again() {
+async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three() {
     let mut cluster = Cluster::start(1, &[]).await;
     cluster.members[0].put("first", "1").await.unwrap();
     for count in 2..=5 {
-        let at = cluster.grow().await;
-        let member = &cluster.members[at];
+        let index = cluster.grow().await;
+        let member = &cluster.members[index];
         eventually("an answer of the new voter", || async {
             member.get("first").await.ok().flatten()
         })
         .await;
         member.put(&format!("by{count}"), "x").await.unwrap();
     }
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     for _ in 0..2 {
         let leader = cluster.leader().await;
-        // The leader first, then one that follows.
+        // Each round removes the current leader, through a follower.
         let id = cluster.members[leader].id().await;
-        let asked = (leader + 1) % cluster.members.len();
+        let follower = (leader + 1) % cluster.members.len();
         let request = pb::MemberRemoveRequest { id };
         eventually("a removal", || async {
-            let removed = cluster.members[asked]
+            let removed = cluster.members[follower]
                 .cluster()
                 .member_remove(request)
                 .await;
             match removed {
                 Ok(response) => Some(response),
-                // Of an attempt before, whose answer was lost.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(status) if status.code() == Code::NotFound => {
                     Some(tonic::Response::new(pb::MemberRemoveResponse::default()))
                 }
@@ -41,29 +41,29 @@ async fn one_grows_to_three_and_five_through_learners_and_shrinks_again() {
             }
         })
         .await;
-        assert!(cluster.members[leader].ended().await.success());
+        assert!(cluster.members[leader].wait_exit().await.success());
         cluster.members.remove(leader);
         cluster.members[0].put_eventually("after", "x").await;
     }
     let request = pb::MemberListRequest { linearizable: true };
     let listed = cluster.members[0].cluster().member_list(request).await;
     assert_eq!(listed.unwrap().into_inner().members.len(), 3);
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_answers_what_learners_answer() {
+async fn a_learner_has_etcds_restrictions() {
     let mut cluster = Cluster::start(1, &[]).await;
     cluster.members[0].put("k", "v").await.unwrap();
-    let at = cluster.add_member();
+    let index = cluster.add_member();
     let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![cluster.members[at].peer_url()],
+        peer_ur_ls: vec![cluster.members[index].peer_url()],
         is_learner: true,
     };
     let mut leader = cluster.members[0].cluster();
     let added = leader.member_add(request.clone()).await.unwrap();
     let id = added.into_inner().member.unwrap().id;
-    // The same URL alone would be the same id within the second.
+    // With exactly the same URLs, a member added in the same second would get the same id.
     let mut twice = request;
     twice.peer_ur_ls.push("http://127.0.0.1:1".to_owned());
     let refused = leader.member_add(twice).await.unwrap_err();
@@ -85,7 +85,7 @@ async fn a_learner_answers_what_learners_answer() {
         Code::FailedPrecondition,
         "etcdserver: too many learner members in cluster"
     ));
-    // Not started, it has nothing of the log.
+    // The learner has not started, so it is not in sync.
     let promote = pb::MemberPromoteRequest { id };
     let refused = leader.member_promote(promote).await.unwrap_err();
     assert!(is(
@@ -93,8 +93,8 @@ async fn a_learner_answers_what_learners_answer() {
         Code::FailedPrecondition,
         "etcdserver: can only promote a learner member which is in sync with leader"
     ));
-    cluster.run(at, "existing");
-    let learner = &cluster.members[at];
+    cluster.run(index, "existing");
+    let learner = &cluster.members[index];
     eventually("the learner", || async {
         learner.get_serializable("k").await.ok().flatten()
     })
@@ -112,7 +112,7 @@ async fn a_learner_answers_what_learners_answer() {
     ] {
         assert!(is(&refused, Code::FailedPrecondition, text), "{refused:?}");
     }
-    // Other URLs make no voter of it.
+    // Updating a learner's URLs does not promote it.
     let update = pb::MemberUpdateRequest {
         id,
         peer_ur_ls: vec![learner.peer_url(), "http://127.0.0.1:1".to_owned()],
@@ -127,7 +127,7 @@ async fn a_learner_answers_what_learners_answer() {
     assert!(is(&refused, Code::NotFound, "etcdserver: member not found"));
 }
 
-/// In etcd's order: its URL is changed first, and it is started there later.
+/// etcd's procedure updates the peer URL first and restarts the member at that URL later.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_url_is_changed_answers_the_others_until_it_moves() {
     let cluster = Cluster::start(3, &[]).await;
@@ -140,7 +140,7 @@ async fn a_leader_whose_url_is_changed_answers_the_others_until_it_moves() {
         ..Default::default()
     };
     let lease = leases.lease_grant(grant).await.unwrap().into_inner().id;
-    // The first one was a mistake.
+    // Update twice, as an operator would after a typo.
     for _ in 0..2 {
         let update = pb::MemberUpdateRequest {
             id,
@@ -152,34 +152,34 @@ async fn a_leader_whose_url_is_changed_answers_the_others_until_it_moves() {
     assert_eq!(follower.get("k").await.unwrap().as_deref(), Some("v"));
     let keep_alive = pb::LeaseKeepAliveRequest { id: lease };
     let keep_alive = futures::stream::iter([keep_alive]);
-    let answers = leases.lease_keep_alive(keep_alive).await;
-    let mut answers = answers.unwrap().into_inner();
-    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 600);
+    let responses = leases.lease_keep_alive(keep_alive).await;
+    let mut responses = responses.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 600);
     assert_eq!(cluster.leader().await, leader);
 }
 
-/// Added as a voter, it counts once it runs: until then the one there is goes on alone.
+/// A member added as a voter counts towards the quorum only once it runs.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_does_not_run_yet_stops_nobody() {
+async fn a_voter_that_has_not_started_does_not_block_writes() {
     let mut cluster = Cluster::start(1, &[]).await;
-    let at = cluster.add_member();
+    let index = cluster.add_member();
     let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![cluster.members[at].peer_url()],
+        peer_ur_ls: vec![cluster.members[index].peer_url()],
         is_learner: false,
     };
     let mut client = cluster.members[0].cluster();
     let added = client.member_add(request).await.unwrap().into_inner();
     assert!(added.members.iter().all(|member| !member.is_learner));
     cluster.members[0].put("k", "v").await.unwrap();
-    cluster.run(at, "existing");
+    cluster.run(index, "existing");
     cluster.ready().await;
-    // Now there are two, and each is needed.
-    cluster.members[at].put("k", "w").await.unwrap();
-    let status = cluster.members[at].status().await.unwrap();
+    // Both members now vote.
+    cluster.members[index].put("k", "w").await.unwrap();
+    let status = cluster.members[index].status().await.unwrap();
     assert!(!status.is_learner);
 }
 
-/// Under a steady load nobody ever has all of the log.
+/// Under steady load a follower never has the whole log, so promotion must not require that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_joins_under_load_gets_its_vote() {
     let mut cluster = Cluster::start(1, &[]).await;
@@ -193,22 +193,22 @@ async fn a_voter_that_joins_under_load_gets_its_vote() {
                 ..Default::default()
             };
             loop {
-                // Between one voter and two some may time out.
+                // Writes may time out during the change from one voter to two.
                 let _ = writer.put(request.clone()).await;
             }
         });
     }
-    let at = cluster.add_member();
+    let index = cluster.add_member();
     let request = pb::MemberAddRequest {
-        peer_ur_ls: vec![cluster.members[at].peer_url()],
+        peer_ur_ls: vec![cluster.members[index].peer_url()],
         is_learner: false,
     };
     let mut client = cluster.members[0].cluster();
     client.member_add(request).await.unwrap();
-    cluster.run(at, "existing");
-    cluster.members[0].logged("Promote").await;
+    cluster.run(index, "existing");
+    cluster.members[0].wait_for_log("Promote").await;
     writers.shutdown().await;
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,10 +220,10 @@ async fn a_removed_member_stays_out() {
     let own = cluster.members[leader].id().await;
     let other = cluster.members[3 - leader - gone].id().await;
     let known = async |member: &Member| {
-        let told = member.metrics().await;
+        let metrics = member.metrics().await;
         [own, other, id].map(|id| {
             let series = format!("known_peers{{Local=\"{own:x}\",Remote=\"{id:x}\"}} 1");
-            told.contains(&series)
+            metrics.contains(&series)
         })
     };
     assert_eq!(known(&cluster.members[leader]).await, [true, true, true]);
@@ -234,15 +234,15 @@ async fn a_removed_member_stays_out() {
     let refused = client.member_remove(request).await.unwrap_err();
     assert!(is(&refused, Code::NotFound, "etcdserver: member not found"));
     let text = "the member has been permanently removed from the cluster";
-    assert!(cluster.members[gone].ended().await.success());
+    assert!(cluster.members[gone].wait_exit().await.success());
     assert!(cluster.members[gone].log().contains(text));
     cluster.run(gone, "existing");
-    assert!(cluster.members[gone].ended().await.success());
+    assert!(cluster.members[gone].wait_exit().await.success());
     assert!(cluster.members[gone].log().contains(text));
-    // Not with an empty disk either: nobody has its URL any more.
+    // An empty disk does not help: no member has this peer URL.
     cluster.members[gone].lose_data();
     cluster.run(gone, "existing");
-    assert!(!cluster.members[gone].ended().await.success());
+    assert!(!cluster.members[gone].wait_exit().await.success());
     assert!(cluster.members[gone].log().contains("add it with"));
 }
 
@@ -253,7 +253,7 @@ async fn a_member_that_lost_its_data_does_not_come_back_under_its_id() {
     cluster.members[2].lose_data();
     for state in ["new", "existing"] {
         cluster.run(2, state);
-        assert!(!cluster.members[2].ended().await.success());
+        assert!(!cluster.members[2].wait_exit().await.success());
         let log = cluster.members[2].log();
         assert!(log.contains("has already been bootstrapped"), "{log}");
     }
@@ -267,17 +267,17 @@ async fn a_member_of_another_cluster_is_refused_on_both_sides() {
     cluster.set_token("another");
     cluster.run(2, "new");
     cluster.members[2]
-        .logged("request cluster ID mismatch")
+        .wait_for_log("request cluster ID mismatch")
         .await;
     eventually("a refusal", || async {
-        let told = "request cluster ID mismatch";
+        let text = "request cluster ID mismatch";
         let others = &cluster.members[..2];
         others
             .iter()
-            .any(|member| member.log().contains(told))
+            .any(|member| member.log().contains(text))
             .then_some(())
     })
     .await;
-    // The one that was killed may have led: a write passed on to it is of unknown fate.
+    // Retry: the killed member may have been the leader, and a write forwarded to it fails.
     cluster.members[0].put_eventually("k", "v").await;
 }

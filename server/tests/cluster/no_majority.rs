@@ -1,4 +1,4 @@
-//! What a member without a majority answers: etcd's words, codes and patience.
+//! Checks that a member without a quorum returns etcd's error codes and texts.
 
 use ballast_api::etcdserverpb as pb;
 use futures::StreamExt;
@@ -9,18 +9,18 @@ use crate::harness::{Cluster, eventually, is};
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
-async fn leave_the_first_alone(cluster: &mut Cluster) {
+async fn kill_all_but_the_first(cluster: &mut Cluster) {
     cluster.members[1].kill();
     cluster.members[2].kill();
-    eventually("that nobody leads", || async {
+    eventually("the member reports no leader", || async {
         (cluster.members[0].status().await.ok()?.leader == 0).then_some(())
     })
     .await;
 }
 
 #[track_caller]
-fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
-    let status = answer.unwrap_err();
+fn refused<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, text: &str) {
+    let status = response.unwrap_err();
     assert!(is(&status, code, text), "{status}");
 }
 
@@ -45,7 +45,7 @@ async fn each_call_ends_as_it_does_in_etcd() {
     let mut kept = lease.lease_keep_alive(request).await.unwrap().into_inner();
     assert_eq!(kept.message().await.unwrap().unwrap().ttl, 600);
 
-    leave_the_first_alone(&mut cluster).await;
+    kill_all_but_the_first(&mut cluster).await;
     let listed = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
     assert_eq!(
         listed.unwrap().into_inner().leases,
@@ -72,11 +72,11 @@ async fn each_call_ends_as_it_does_in_etcd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_of_members_waits_for_a_leader_as_long_as_its_client_does() {
     let mut cluster = Cluster::start(3, &["--strict-reconfig-check=false"]).await;
-    leave_the_first_alone(&mut cluster).await;
+    kill_all_but_the_first(&mut cluster).await;
     let endpoint = tonic::transport::Endpoint::from_shared(cluster.members[0].client_url());
     let mut patient = ClusterClient::new(endpoint.unwrap().connect().await.unwrap());
     let added = tokio::spawn(async move { patient.member_add(a_learner()).await });
-    // Takes all the time that other requests are given.
+    // This put outlasts the timeout that applies to ordinary requests.
     cluster.members[0].put("k", "v").await.unwrap_err();
     cluster.run(1, "new");
     assert_eq!(added.await.unwrap().unwrap().into_inner().members.len(), 4);

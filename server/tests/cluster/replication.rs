@@ -1,4 +1,4 @@
-//! Every member answers, and all have the same.
+//! Replication: every member serves requests, and all members converge on the same data.
 
 use ballast_api::etcdserverpb as pb;
 use futures::StreamExt;
@@ -9,12 +9,13 @@ use crate::harness::{Cluster, eventually};
 use crate::ports::free_port;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_of_three_founders_answers_and_they_agree() {
+async fn each_of_three_members_serves_and_they_agree() {
     let cluster = Cluster::start(3, &[]).await;
-    for (at, member) in cluster.members.iter().enumerate() {
-        let key = format!("k{at}");
+    for (index, member) in cluster.members.iter().enumerate() {
+        let key = format!("k{index}");
         member.put(&key, "v").await.unwrap();
-        // What was answered here is here, and everywhere for whoever asks the leader first.
+        // The write is visible at once to a serializable read on this member, and to a linearizable
+        // read on any member.
         assert_eq!(
             member.get_serializable(&key).await.unwrap().as_deref(),
             Some("v")
@@ -23,12 +24,12 @@ async fn each_of_three_founders_answers_and_they_agree() {
             assert_eq!(other.get(&key).await.unwrap().as_deref(), Some("v"));
         }
     }
-    cluster.agree().await;
-    // Everybody knows the same leader, and the members by name.
+    cluster.wait_for_equal_hashes().await;
+    // All members report the same leader and the same member names.
     let leader = cluster.leader().await;
     let leader = cluster.members[leader].id().await;
     for member in &cluster.members {
-        eventually("the leader's name", || async {
+        eventually("the member reports the leader", || async {
             (member.status().await.ok()?.leader == leader).then_some(())
         })
         .await;
@@ -60,17 +61,17 @@ async fn a_lease_is_kept_alive_through_any_member() {
     follower.kv().put(put).await.unwrap();
     for member in &cluster.members {
         let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
-        let answers = member.lease().lease_keep_alive(once).await.unwrap();
-        let answer = answers.into_inner().next().await.unwrap().unwrap();
-        assert_eq!((answer.id, answer.ttl), (7, 100));
+        let responses = member.lease().lease_keep_alive(once).await.unwrap();
+        let response = responses.into_inner().next().await.unwrap().unwrap();
+        assert_eq!((response.id, response.ttl), (7, 100));
         let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
-        let told = member.lease().lease_time_to_live(request).await.unwrap();
-        let told = told.into_inner();
-        assert!(told.ttl > 90, "{told:?}");
-        assert_eq!(told.keys, ["leased"]);
+        let response = member.lease().lease_time_to_live(request).await.unwrap();
+        let response = response.into_inner();
+        assert!(response.ttl > 90, "{response:?}");
+        assert_eq!(response.keys, ["leased"]);
         let unknown = pb::LeaseTimeToLiveRequest { id: 8, keys: false };
-        let told = member.lease().lease_time_to_live(unknown).await.unwrap();
-        assert_eq!(told.into_inner().ttl, -1);
+        let response = member.lease().lease_time_to_live(unknown).await.unwrap();
+        assert_eq!(response.into_inner().ttl, -1);
     }
     follower
         .lease()
@@ -99,18 +100,20 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
             .await
             .unwrap();
     }
-    // While it is away nothing is read for it, however often it is tried.
+    // The leader does not build a snapshot for a member that is down.
     let leading = &cluster.members[leader];
-    leading.logged("no snapshot for a member").await;
+    leading.wait_for_log("no snapshot for a member").await;
     assert!(!leading.log().contains("sending merged snapshot"));
     cluster.run(behind, "new");
-    cluster.members[behind].logged("installed a snapshot").await;
+    cluster.members[behind]
+        .wait_for_log("installed a snapshot")
+        .await;
     cluster.ready().await;
     let member = &cluster.members[behind];
     assert_eq!(member.get("k49").await.unwrap().as_deref(), Some("499"));
-    // It goes on from there, as a follower whose answers count and across a restart.
+    // After the snapshot the member replicates normally, also across a restart.
     member.put("after", "y").await.unwrap();
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     cluster.members[behind].kill();
     cluster.members[other].put("later", "z").await.unwrap();
     cluster.run(behind, "new");
@@ -123,21 +126,21 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
             .as_deref(),
         Some("z")
     );
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     cluster.stop(behind).await;
-    let (code, said) = cluster.members[behind].check();
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.members[behind].check();
+    assert_eq!(code, Some(0), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_only_serializable_reads_are_answered() {
     let mut cluster = Cluster::start(3, &[]).await;
     cluster.members[0].put("k", "v").await.unwrap();
-    cluster.agree().await;
+    cluster.wait_for_equal_hashes().await;
     cluster.members[1].kill();
     cluster.members[2].kill();
     let alone = &cluster.members[0];
-    eventually("that nobody leads", || async {
+    eventually("the member reports no leader", || async {
         (alone.status().await.ok()?.leader == 0).then_some(())
     })
     .await;
@@ -158,12 +161,12 @@ async fn without_a_majority_only_serializable_reads_are_answered() {
     cluster.run(1, "new");
     cluster.members[0].put_eventually("k", "x").await;
     cluster.members[0].signal(Signal::TERM);
-    assert!(!cluster.members[0].ended().await.success());
+    assert!(!cluster.members[0].wait_exit().await.success());
 }
 
-/// Also with TLS, and by a member that joins.
+/// Also covers TLS, and a member that joins later.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_meet_at_socket_files() {
+async fn peers_connect_over_unix_sockets() {
     for flags in [&[][..], &["--peer-auto-tls"]] {
         let mut cluster = Cluster::start_on_sockets(3, flags).await;
         for writer in &cluster.members {
@@ -176,24 +179,26 @@ async fn members_meet_at_socket_files() {
         let grown = cluster.grow().await;
         let urls = cluster.members[grown].peer_url();
         assert!(urls.starts_with("unix"), "{urls}");
-        // Its file outlives the one that is killed, and is no obstacle.
+        // The socket file that a killed member leaves behind does not block its restart.
         let leader = cluster.leader().await;
         cluster.members[leader].kill();
         cluster.run(leader, "existing");
         cluster.ready().await;
-        cluster.agree().await;
+        cluster.wait_for_equal_hashes().await;
     }
 }
 
-/// Whoever looks after a member asks it when there is no leader, above all.
+/// Operators need these endpoints most when there is no leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_and_health_are_told_while_there_is_no_leader() {
+async fn metrics_and_health_are_served_without_a_leader() {
     let metrics = format!("http://127.0.0.1:{}", free_port());
     let flag = format!("--listen-metrics-urls={metrics}");
     let mut cluster = Cluster::prepare(3, &[&flag]);
     cluster.run(0, "new");
-    cluster.members[0].logged("serving peer traffic").await;
-    cluster.members[0].logged(&metrics).await;
+    cluster.members[0]
+        .wait_for_log("serving peer traffic")
+        .await;
+    cluster.members[0].wait_for_log(&metrics).await;
     let (status, _) = get(&format!("{metrics}/livez")).await;
     assert_eq!(status, 200);
     let (status, text) = get(&format!("{metrics}/readyz")).await;

@@ -1,4 +1,4 @@
-//! Builds of two releases in one cluster, one member changed at a time, up and down again.
+//! Rolling upgrades and downgrades: two releases in one cluster, changed one member at a time.
 
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::{etcdserverpb as pb, membershippb};
@@ -9,22 +9,26 @@ use tonic::{Code, Status};
 
 use crate::harness::{Cluster, Member, eventually, introduced};
 
-async fn ask(member: &Member, action: DowngradeAction, version: &str) -> Result<String, Status> {
+async fn downgrade(
+    member: &Member,
+    action: DowngradeAction,
+    version: &str,
+) -> Result<String, Status> {
     let request = pb::DowngradeRequest {
         action: action as i32,
         version: version.to_owned(),
     };
-    let answer = member.maintenance().downgrade(request).await?;
-    Ok(answer.into_inner().version)
+    let response = member.maintenance().downgrade(request).await?;
+    Ok(response.into_inner().version)
 }
 
-/// That of the cluster, as a member knows it.
+/// The cluster version that a member reports.
 async fn version(member: &Member) -> String {
     let status = eventually("status", || async { member.status().await.ok() }).await;
     status.storage_version
 }
 
-async fn until_version(cluster: &Cluster, expected: &str) {
+async fn wait_for_version(cluster: &Cluster, expected: &str) {
     for member in &cluster.members {
         eventually(expected, || async {
             (version(member).await == expected).then_some(())
@@ -33,60 +37,62 @@ async fn until_version(cluster: &Cluster, expected: &str) {
     }
 }
 
-/// The metric says that this, without the patch, is the cluster's version, and no other.
-async fn version_is_measured(member: &Member, expected: &str) {
+/// Asserts that `etcd_cluster_version` reports only this major and minor version.
+async fn assert_version_metric(member: &Member, expected: &str) {
     let metrics = member.metrics().await;
     let line = |line: &&str| line.starts_with("etcd_cluster_version{") && line.ends_with(" 1");
-    let told: Vec<&str> = metrics.lines().filter(line).collect();
+    let reported: Vec<&str> = metrics.lines().filter(line).collect();
     let expected = format!("etcd_cluster_version{{cluster_version=\"{expected}\"}} 1");
-    assert_eq!(told, [expected]);
+    assert_eq!(reported, [expected]);
 }
 
-/// Another build takes a member's place, and the cluster serves.
-async fn change(cluster: &mut Cluster, at: usize, pretended: Option<&str>) {
-    cluster.stop(at).await;
-    cluster.pretend(pretended);
-    cluster.run(at, "new");
-    cluster.members[at]
-        .logged("ready to serve client requests")
+/// Restarts a member as another version, and checks that the cluster serves.
+async fn restart_as(cluster: &mut Cluster, index: usize, version: Option<&str>) {
+    cluster.stop(index).await;
+    cluster.set_version(version);
+    cluster.run(index, "new");
+    cluster.members[index]
+        .wait_for_log("ready to serve client requests")
         .await;
-    let writer = &cluster.members[at];
-    writer.put_eventually(&format!("k{at}"), &writer.name).await;
-    cluster.agree().await;
+    let writer = &cluster.members[index];
+    writer
+        .put_eventually(&format!("k{index}"), &writer.name)
+        .await;
+    cluster.wait_for_equal_hashes().await;
 }
 
 #[tokio::test]
 async fn releases_are_changed_one_member_at_a_time() {
     let mut cluster = Cluster::prepare(3, &["--downgrade-check-time=1s"]);
-    cluster.pretend(Some("3.6.9"));
-    for at in 0..3 {
-        cluster.run(at, "new");
+    cluster.set_version(Some("3.6.9"));
+    for index in 0..3 {
+        cluster.run(index, "new");
     }
     cluster.ready().await;
-    until_version(&cluster, "3.6.0").await;
+    wait_for_version(&cluster, "3.6.0").await;
 
-    // Up: the oldest decides.
-    change(&mut cluster, 0, None).await;
-    change(&mut cluster, 1, None).await;
+    // Upgrade: the oldest member determines the cluster version.
+    restart_as(&mut cluster, 0, None).await;
+    restart_as(&mut cluster, 1, None).await;
     assert_eq!(version(&cluster.members[0]).await, "3.6.0");
-    change(&mut cluster, 2, None).await;
-    until_version(&cluster, "3.7.0").await;
-    version_is_measured(&cluster.members[0], "3.7").await;
+    restart_as(&mut cluster, 2, None).await;
+    wait_for_version(&cluster, "3.7.0").await;
+    assert_version_metric(&cluster.members[0], "3.7").await;
 
-    // The older one does not come back by itself.
+    // The older release refuses to start unless a downgrade is enabled.
     cluster.stop(0).await;
-    cluster.pretend(Some("3.6.9"));
+    cluster.set_version(Some("3.6.9"));
     cluster.run(0, "new");
-    assert_eq!(cluster.members[0].ended().await.code(), Some(1));
+    assert_eq!(cluster.members[0].wait_exit().await.code(), Some(1));
     let why = "server version is lower than determined cluster version";
-    cluster.members[0].logged(why).await;
-    cluster.pretend(None);
+    cluster.members[0].wait_for_log(why).await;
+    cluster.set_version(None);
     cluster.run(0, "new");
     cluster.ready().await;
 
-    // Down, when it is asked for.
-    let asked = &cluster.members[1];
-    let valid = ask(asked, DowngradeAction::Validate, "3.6").await;
+    // Downgrade.
+    let member = &cluster.members[1];
+    let valid = downgrade(member, DowngradeAction::Validate, "3.6").await;
     assert_eq!(valid.unwrap(), "3.7");
     for (target, code, text) in [
         (
@@ -105,7 +111,7 @@ async fn releases_are_changed_one_member_at_a_time() {
             "etcdserver: wrong downgrade target version format",
         ),
     ] {
-        let refusal = ask(asked, DowngradeAction::Validate, target)
+        let refusal = downgrade(member, DowngradeAction::Validate, target)
             .await
             .unwrap_err();
         assert_eq!(
@@ -114,12 +120,17 @@ async fn releases_are_changed_one_member_at_a_time() {
             "{target}"
         );
     }
-    ask(asked, DowngradeAction::Enable, "3.6.0").await.unwrap();
-    let told = asked.status().await.unwrap().downgrade_info.unwrap();
-    assert!(told.enabled && told.target_version == "3.6.0", "{told:?}");
-    until_version(&cluster, "3.6.0").await;
-    let asked = &cluster.members[1];
-    let refusal = ask(asked, DowngradeAction::Enable, "3.5")
+    downgrade(member, DowngradeAction::Enable, "3.6.0")
+        .await
+        .unwrap();
+    let reported = member.status().await.unwrap().downgrade_info.unwrap();
+    assert!(
+        reported.enabled && reported.target_version == "3.6.0",
+        "{reported:?}"
+    );
+    wait_for_version(&cluster, "3.6.0").await;
+    let member = &cluster.members[1];
+    let refusal = downgrade(member, DowngradeAction::Enable, "3.5")
         .await
         .unwrap_err();
     let expected = "etcdserver: cluster has a downgrade job in progress";
@@ -127,31 +138,35 @@ async fn releases_are_changed_one_member_at_a_time() {
         (refusal.code(), refusal.message()),
         (Code::FailedPrecondition, expected)
     );
-    // Given up, it goes up again.
-    ask(asked, DowngradeAction::Cancel, "").await.unwrap();
-    until_version(&cluster, "3.7.0").await;
+    // Cancelling the downgrade raises the version again.
+    downgrade(member, DowngradeAction::Cancel, "")
+        .await
+        .unwrap();
+    wait_for_version(&cluster, "3.7.0").await;
 
-    // Done, it ends by itself.
-    let asked = &cluster.members[1];
-    ask(asked, DowngradeAction::Enable, "3.6").await.unwrap();
-    until_version(&cluster, "3.6.0").await;
-    for at in [2, 1, 0] {
-        change(&mut cluster, at, Some("3.6.9")).await;
+    // The downgrade ends by itself once all members run the older release.
+    let member = &cluster.members[1];
+    downgrade(member, DowngradeAction::Enable, "3.6")
+        .await
+        .unwrap();
+    wait_for_version(&cluster, "3.6.0").await;
+    for index in [2, 1, 0] {
+        restart_as(&mut cluster, index, Some("3.6.9")).await;
     }
     eventually("the end of the downgrade", || async {
         let status = cluster.members[0].status().await.ok()?;
         (!status.downgrade_info?.enabled).then_some(())
     })
     .await;
-    until_version(&cluster, "3.6.0").await;
-    version_is_measured(&cluster.members[0], "3.6").await;
+    wait_for_version(&cluster, "3.6.0").await;
+    assert_version_metric(&cluster.members[0], "3.6").await;
 }
 
-/// Somebody who knows better, and is believed: what it raised the cluster to, this release does not speak.
+/// The test acts as a newer peer and raises the cluster version above the member's own.
 #[tokio::test]
-async fn a_member_stops_when_the_cluster_outgrows_it() {
+async fn a_member_stops_when_the_cluster_version_exceeds_its_own() {
     let mut cluster = Cluster::start(1, &[]).await;
-    until_version(&cluster, "3.7.0").await;
+    wait_for_version(&cluster, "3.7.0").await;
     let member = &mut cluster.members[0];
     let header = member.status().await.unwrap().header.unwrap();
     let raised = pb::InternalRaftRequest {
@@ -171,22 +186,22 @@ async fn a_member_stops_when_the_cluster_outgrows_it() {
     let batch = peerpb::Proposals {
         proposals: vec![proposal],
     };
-    // Open until the member is gone.
+    // Keep the stream open until the member exits.
     let batches = futures::stream::iter([batch]).chain(futures::stream::pending());
     let request = introduced(batches, 0xabc, &header);
     let mut peer = member.peer();
     let proposing = tokio::spawn(async move { peer.propose(request).await.map(drop) });
     let why = "server version is lower than determined cluster version";
-    assert_eq!(member.ended().await.code(), Some(1));
-    member.logged(why).await;
+    assert_eq!(member.wait_exit().await.code(), Some(1));
+    member.wait_for_log(why).await;
     proposing.abort();
-    // Nor does it go on as if nothing had been.
+    // A restart fails for the same reason.
     cluster.run(0, "new");
-    assert_eq!(cluster.members[0].ended().await.code(), Some(1));
-    cluster.members[0].logged(why).await;
-    // A release that speaks it does.
-    cluster.pretend(Some("3.8.0"));
+    assert_eq!(cluster.members[0].wait_exit().await.code(), Some(1));
+    cluster.members[0].wait_for_log(why).await;
+    // A release of that version starts.
+    cluster.set_version(Some("3.8.0"));
     cluster.run(0, "new");
     cluster.ready().await;
-    until_version(&cluster, "3.8.0").await;
+    wait_for_version(&cluster, "3.8.0").await;
 }

@@ -1,4 +1,4 @@
-//! Members that speak to each other over TLS.
+//! A cluster with TLS between its peers.
 
 use crate::authority::Authority;
 use crate::harness::Cluster;
@@ -24,8 +24,8 @@ async fn three_members_speak_over_tls() {
                 assert_eq!(read.as_ref(), Some(&writer.name));
             }
         }
-        // One that joins asks who it is over TLS too.
+        // A joining member also fetches the member list over TLS.
         cluster.grow().await;
-        cluster.agree().await;
+        cluster.wait_for_equal_hashes().await;
     }
 }

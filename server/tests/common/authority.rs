@@ -1,4 +1,6 @@
-//! An authority made for a test, and the certificates it issues, as files in a folder of its own: NAME.crt and NAME.key, and ca.crt.
+//! A certificate authority for one test.
+//!
+//! It writes `ca.crt`, and `NAME.crt` and `NAME.key` for each certificate, to a temporary folder.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +18,7 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let dir = tempfile::tempdir().unwrap();
-        // Unlike any other's.
+        // The folder's path gives each authority a unique name.
         let name = dir.path().to_string_lossy();
         params
             .distinguished_name
@@ -26,12 +28,12 @@ impl Authority {
         Self { dir, issuer }
     }
 
-    /// The folder is the file without a name.
+    /// The path of a file in the authority's folder; the folder itself for an empty name.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// For a host of this common name, good for both sides.
+    /// Issues a certificate that is valid for both client and server authentication.
     pub(crate) fn issue(&self, name: &str, common_name: &str, hosts: &[&str]) {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();

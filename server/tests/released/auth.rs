@@ -1,4 +1,4 @@
-//! Data that asks for authentication is never served without it, unless a flag says so.
+//! Data with authentication enabled is served without it only under `--unsafe-ignore-auth`.
 
 use crate::fixture::Fixture;
 use crate::member::{Member, restore};
@@ -10,7 +10,7 @@ async fn data_with_authentication_enabled_opens_only_on_request() {
     let fixture = Fixture::unpack("auth-enabled");
     let refusal = ["authentication enabled", IGNORE];
     Member::spawn(&fixture.path("m0"), &[])
-        .fails_saying(&refusal)
+        .assert_fails_with(&refusal)
         .await;
     let member = Member::start(&fixture.path("m0"), &[IGNORE]).await;
     fixture.assert_served_by(&member).await;
@@ -21,7 +21,7 @@ async fn data_with_authentication_enabled_opens_only_on_request() {
     member.save(&snapshot);
     assert!(restore(&snapshot, &fixture.path("kept"), &[]).contains("--disable-auth"));
     Member::spawn(&fixture.path("kept"), &[])
-        .fails_saying(&refusal)
+        .assert_fails_with(&refusal)
         .await;
     restore(&snapshot, &fixture.path("off"), &["--disable-auth"]);
     fixture
@@ -34,7 +34,7 @@ async fn a_log_with_an_auth_command_opens_only_on_request() {
     let fixture = Fixture::unpack("auth-command");
     fixture.rewind();
     Member::spawn(&fixture.path("m0"), &[])
-        .fails_saying(&["auth command", IGNORE])
+        .assert_fails_with(&["auth command", IGNORE])
         .await;
     let member = Member::start(&fixture.path("m0"), &[IGNORE]).await;
     fixture.assert_served_by(&member).await;

@@ -42,7 +42,7 @@ impl Fixture {
         fixture
     }
 
-    /// Holds `snapshot.db`.
+    /// A fixture that holds only `snapshot.db`.
     pub(crate) fn snapshot() -> Self {
         let fixture = Self::empty("snapshot");
         let file = fs::File::create(fixture.path("snapshot.db")).unwrap();
@@ -106,7 +106,7 @@ async fn all_keys(member: &Member, revision: i64) -> pb::RangeResponse {
     member.kv().range(request).await.unwrap().into_inner()
 }
 
-/// Of the records as `etcdctl -w json | jq -c .kvs` prints them.
+/// Hashes the records as `etcdctl -w json | jq -c .kvs` prints them.
 fn sha256(kvs: &[mvccpb::KeyValue]) -> String {
     let json = |kv: &mvccpb::KeyValue| {
         let mut text = format!(

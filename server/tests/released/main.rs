@@ -1,4 +1,4 @@
-//! Data across releases: what a released version wrote opens whole, and what a newer one wrote is refused.
+//! Checks that data of released versions opens intact, and that data of newer ones is refused.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

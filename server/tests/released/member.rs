@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 
 use crate::ports::free_port;
 
-pub(crate) const DEADLINE: Duration = Duration::from_mins(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// A server's process, killed when dropped.
 pub(crate) struct Member {
@@ -65,7 +65,7 @@ impl Member {
     }
 
     /// Expects the process to fail by itself, with these words in its log.
-    pub(crate) async fn fails_saying(mut self, words: &[&str]) {
+    pub(crate) async fn assert_fails_with(mut self, words: &[&str]) {
         let status = eventually("the member ends", || self.child.try_wait().unwrap()).await;
         let log = self.log();
         assert_eq!(status.code(), Some(1), "{log}");
@@ -169,5 +169,5 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, probing).await.expect(what)
+    tokio::time::timeout(TIMEOUT, probing).await.expect(what)
 }

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use prost::encoding::{self, DecodeContext};
 
 use crate::fixture::{Fixture, checksums};
-use crate::member::{DEADLINE, Member, ballast};
+use crate::member::{Member, TIMEOUT, ballast};
 
 const NEWER: &str = "a newer release wrote it";
 const KIND_REQUEST: u8 = 1;
@@ -25,7 +25,7 @@ fn field(number: u32, content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Makes this entry the last of the log, directly behind `after`.
+/// Truncates the log after `after` and appends this entry.
 fn write_entry(dir: &Path, after: LogPosition, kind: u8, payload: Vec<u8>) {
     let identity = wal::inspect(dir).unwrap().unwrap().identity;
     let wal = Wal::open(WalOptions::new(dir, identity)).unwrap();
@@ -33,7 +33,7 @@ fn write_entry(dir: &Path, after: LogPosition, kind: u8, payload: Vec<u8>) {
         index: after.index + 1,
         ..after
     };
-    // A failure shows at the close.
+    // `close` reports any failure.
     wal.truncate_after(after.index, Box::new(drop));
     wal.append(
         vec![WalEntry {
@@ -46,7 +46,8 @@ fn write_entry(dir: &Path, after: LogPosition, kind: u8, payload: Vec<u8>) {
     wal.close().unwrap();
 }
 
-/// The numbers of the commands of `InternalRaftRequest`, read from its definition so that a new one is tested too.
+/// The numbers of the commands of `InternalRaftRequest`, read from its definition so that a new one
+/// is tested too.
 fn command_numbers() -> BTreeSet<u32> {
     let proto = include_str!("../../api/proto/raft_internal.proto");
     let (_, message) = proto.split_once("message InternalRaftRequest {").unwrap();
@@ -73,19 +74,20 @@ fn field_numbers_in_log(dir: &Path) -> BTreeSet<u32> {
     numbers
 }
 
-/// A command counts as applied when it is in the log that `opens` replays. A release that applies a further one adds a log with it.
+/// A command counts as applied if it is in the log that `opens` replays. A release that adds a
+/// command must add a fixture that contains it.
 #[tokio::test]
 async fn every_field_of_a_request_is_applied_or_refused() {
     let fixture = Fixture::unpack("commands");
     let log = fixture.path("m0/member/wal");
     let last = wal::inspect(&log).unwrap().unwrap().last;
     let refused = &command_numbers() - &field_numbers_in_log(&log);
-    // `range`, and those of auth.
+    // `range` and the auth commands.
     assert_eq!(refused.len(), 18, "{refused:?}");
     for number in refused {
         write_entry(&log, last, KIND_REQUEST, field(number, &[]));
         Member::spawn(&fixture.path("m0"), &[])
-            .fails_saying(&["command", NEWER])
+            .assert_fails_with(&["command", NEWER])
             .await;
     }
 }
@@ -105,7 +107,7 @@ async fn a_newer_entry_in_the_log_is_refused_before_any_file_changes() {
         let before = checksums(&dir);
         let place = format!("log entry {}", last.index + 1);
         Member::spawn(&dir, &[])
-            .fails_saying(&[".wal", &place, NEWER])
+            .assert_fails_with(&[".wal", &place, NEWER])
             .await;
         let check = ballast().arg("check").arg(&dir).output().unwrap();
         assert!(
@@ -148,7 +150,7 @@ async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
         }];
         let request = from_peer(&member, peerpb::Proposals { proposals }).await;
         let mut refusals = member.peer().propose(request).await.unwrap().into_inner();
-        let refusal = tokio::time::timeout(DEADLINE, refusals.next())
+        let refusal = tokio::time::timeout(TIMEOUT, refusals.next())
             .await
             .expect("a refusal");
         assert_eq!(
@@ -159,7 +161,7 @@ async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
     fixture.assert_served_by(&member).await;
 }
 
-/// If it stayed up, it would serve its old data without authentication.
+/// If the member stayed up, it would serve its old data without authentication.
 #[tokio::test]
 async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
     let fixture = Fixture::unpack("closed");
@@ -182,5 +184,5 @@ async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
         ..Default::default()
     };
     let _open = member.peer().append(from_peer(&member, append).await).await;
-    member.fails_saying(&[NEWER]).await;
+    member.assert_fails_with(&[NEWER]).await;
 }

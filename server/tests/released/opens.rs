@@ -1,4 +1,4 @@
-//! Released data opens with the same contents under both engines, and keeps them when it is rewritten in today's format.
+//! Released data opens intact under both engines, and survives a rewrite in the current format.
 
 use ballast_api::etcdserverpb as pb;
 use pb::cluster_client::ClusterClient;
@@ -12,7 +12,7 @@ const ENGINES: [&str; 2] = ["redb", "sled"];
 /// The members of `three` have these peer ports in their data.
 const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
 
-/// Compares as found, after a defragmentation into `engine`, and after a crash behind that.
+/// Checks the contents as unpacked, after a defragmentation into `engine`, and after a crash.
 async fn assert_opens(fixture: &Fixture, engine: &str) {
     let (dir, flags) = (fixture.path("m0"), ["--storage-engine", engine]);
     run(&["check"], &dir);
@@ -87,8 +87,8 @@ async fn a_log_with_every_command_replays_to_the_same_state() {
     assert_eq!(list.unwrap().into_inner().members.len(), 1);
 }
 
-/// The test holds the fixed ports from start to end and forwards them to the members' free ones. A second run of the test waits for
-/// its turn, and no member ever dials another program.
+/// The test holds the fixed ports from start to end and forwards them to the members' free ones. A
+/// second run of the test waits for its turn, and no member ever dials another program.
 #[tokio::test]
 async fn three_members_find_each_other_again() {
     let mut held = Vec::new();

@@ -1,4 +1,4 @@
-//! What a restore leaves behind of the old cluster.
+//! Checks which alarms of the old cluster survive a snapshot restore.
 
 use ballast_api::etcdserverpb as pb;
 

@@ -1,4 +1,4 @@
-//! P27: configuration, as public bug reports told of it: etcd-io/etcd#10747, #19704, #17443.
+//! Public bug reports about configuration (P27): etcd-io/etcd#10747, #19704, #17443.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
@@ -32,7 +32,7 @@ async fn over_unix(path: &Path) -> Channel {
 }
 
 #[tokio::test]
-async fn p27_a_file_holds_alone_and_says_so() {
+async fn p27_a_config_file_overrides_flags_and_variables_and_logs_that() {
     let dir = tempfile::tempdir().unwrap();
     let (port, peer_port) = (free_port(), free_port());
     let (by_file, by_flag) = (dir.path().join("file"), dir.path().join("flag"));
@@ -138,10 +138,10 @@ async fn p27_a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
 }
 
 #[test]
-fn p27_a_path_in_a_url_and_other_bad_values_end_with_two_and_are_named() {
+fn p27_invalid_configuration_exits_with_an_error_that_names_it() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("c.yaml");
-    let ended = |args: &[&str], env: &[(&str, &str)], text: &str| {
+    let run = |args: &[&str], env: &[(&str, &str)], text: &str| {
         fs::write(&file, text).unwrap();
         let output = ballast()
             .args(args)
@@ -235,9 +235,9 @@ fn p27_a_path_in_a_url_and_other_bad_values_end_with_two_and_are_named() {
         ),
         (&["serve"], &[], "", 1, "\\\"serve\\\" is not a valid flag"),
     ] {
-        let (got, told) = ended(args, env, text);
-        assert_eq!(got, Some(code), "{args:?} {env:?} {text}: {told}");
-        assert!(told.contains(why), "{args:?} {env:?} {text}: {told}");
+        let (got, stderr) = run(args, env, text);
+        assert_eq!(got, Some(code), "{args:?} {env:?} {text}: {stderr}");
+        assert!(stderr.contains(why), "{args:?} {env:?} {text}: {stderr}");
     }
 }
 
@@ -253,7 +253,7 @@ async fn a_member_with_data_starts_whatever_the_initial_cluster_says() {
 }
 
 #[test]
-fn founders_that_share_a_url_are_refused_and_leave_no_directory() {
+fn initial_members_that_share_a_url_are_refused_and_leave_no_directory() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("http://127.0.0.1:{}", free_port());
     let output = member(dir.path(), &url)
@@ -279,7 +279,7 @@ fn member(dir: &Path, peer_url: &str) -> Command {
 }
 
 #[tokio::test]
-async fn a_member_joins_by_its_entry_in_the_list_and_tells_each_url_once() {
+async fn a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_once() {
     let first = Server::start_with(&["--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}"]);
     let url = format!("http://127.0.0.1:{}", free_port());
     let mut cluster = first.cluster().await;

@@ -8,19 +8,19 @@ use crate::http::http_get;
 
 async fn hash(server: &Server, revision: i64) -> Result<pb::HashKvResponse, tonic::Status> {
     let mut maintenance = server.maintenance().await;
-    let answer = maintenance.hash_kv(pb::HashKvRequest { revision }).await;
-    answer.map(tonic::Response::into_inner)
+    let response = maintenance.hash_kv(pb::HashKvRequest { revision }).await;
+    response.map(tonic::Response::into_inner)
 }
 
-/// P14 with three members that are not joined: etcd-io/etcd PR#14457, #18337. The same history on each, one of them killed in the
-/// middle of it. The compaction leaves its hash, made with the compact revision before; a restart has forgotten it, so that hashes
-/// are compared where their compact revisions are equal, as etcd's members do.
+/// P14: etcd-io/etcd PR#14457, #18337. Three separate servers get the same history, and one is
+/// killed halfway. A compaction caches its hash, computed with the previous compact revision, and a
+/// restart drops that cache. So, as in etcd, hashes are compared only at equal compact revisions.
 #[tokio::test]
 async fn p14_hashes_agree_around_a_compacted_delete() {
     const KEYS: i64 = 50;
     let mut servers: Vec<Server> = (0..3).map(|_| Server::start()).collect();
     let head = 1 + 2 * KEYS;
-    // A delete in the middle of them.
+    // The revision of a delete in the middle of the deletes.
     let compacted = 1 + KEYS + KEYS / 2;
     for (at, server) in servers.iter_mut().enumerate() {
         let mut kv = server.kv().await;
@@ -83,14 +83,14 @@ async fn p14_hashes_agree_around_a_compacted_delete() {
     assert!(heads.iter().all(|hash| *hash == heads[0]), "{heads:?}");
 }
 
-fn body(path: &str) -> String {
+fn healthy_body(path: &str) -> String {
     match path {
         "/health" => r#"{"health":"true","reason":""}"#.to_owned(),
         _ => "ok\n".to_owned(),
     }
 }
 
-/// P19, what of it holds without users: etcd-io/etcd#13144. Users and roles come with a later release.
+/// P19, the part that needs no users: etcd-io/etcd#13144.
 #[tokio::test]
 async fn p19_health_asks_for_no_credentials() {
     let mut server = Server::start();
@@ -98,9 +98,13 @@ async fn p19_health_asks_for_no_credentials() {
         if restarted {
             server.restart();
         }
-        // And it is healthy as soon as it says that it serves.
+        // No retry: the server is healthy as soon as it logs that it is ready.
         for path in ["/health", "/livez", "/readyz"] {
-            assert_eq!(http_get(&server, path).await, (200, body(path)), "{path}");
+            assert_eq!(
+                http_get(&server, path).await,
+                (200, healthy_body(path)),
+                "{path}"
+            );
         }
     }
 }

@@ -1,5 +1,7 @@
-//! Public bug reports about watching, over the wire. What needs a member without a leader, or a client that does not read, stands
-//! in `rpc::watch::tests` and in `e2e/tests/cases.rs`.
+//! Public bug reports about watches.
+//!
+//! Cases that need a member without a leader, or a client that does not read, are in
+//! `rpc::watch::tests` and `e2e/tests/cases.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use prost::Message;
 
-use crate::harness::{Server, Watching, put};
+use crate::harness::{Server, WatchStream, put};
 
 fn watch(
     key: &'static str,
@@ -41,15 +43,15 @@ async fn p04_the_edges_of_the_key_space_are_watched_too() {
     for key in keys {
         kv.put(put(key, "v")).await.unwrap();
     }
-    let mut all = Watching::open(&server).await;
+    let mut all = WatchStream::open(&server).await;
     all.create(watch("", "\0", 1)).await;
     let events = all.next().await.events;
-    let told: Vec<_> = events
+    let received: Vec<_> = events
         .iter()
         .map(|event| event.kv.as_ref().unwrap().key.clone())
         .collect();
-    assert_eq!(told, keys);
-    let mut smallest = Watching::open(&server).await;
+    assert_eq!(received, keys);
+    let mut smallest = WatchStream::open(&server).await;
     smallest.create(watch("", "", 1)).await;
     let events = smallest.next().await.events;
     assert_eq!(events.len(), 1);
@@ -58,7 +60,7 @@ async fn p04_the_edges_of_the_key_space_are_watched_too() {
 
 /// P07: etcd-io/etcd#18089.
 #[tokio::test]
-async fn p07_a_delete_at_the_compacted_revision_is_told() {
+async fn p07_a_delete_at_the_compacted_revision_is_delivered() {
     let mut server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("w/a", "1")).await.unwrap();
@@ -74,9 +76,9 @@ async fn p07_a_delete_at_the_compacted_revision_is_told() {
         if restarted {
             server.restart();
         }
-        let mut watching = Watching::open(&server).await;
-        watching.create(watch("w/", "w0", revision)).await;
-        let events = watching.next().await.events;
+        let mut stream = WatchStream::open(&server).await;
+        stream.create(watch("w/", "w0", revision)).await;
+        let events = stream.next().await.events;
         assert_eq!(events.len(), 1, "restarted: {restarted}");
         assert_eq!(events[0].r#type(), EventType::Delete);
         let record = events[0].kv.as_ref().unwrap();
@@ -93,8 +95,8 @@ async fn p09_progress_agrees_with_the_events_around_it() {
     const WRITES: i64 = 300;
     let server = Server::start();
     let mut kv = server.kv().await;
-    let mut watching = Watching::open(&server).await;
-    watching.create(watch("pr/", "pr0", 0)).await;
+    let mut stream = WatchStream::open(&server).await;
+    stream.create(watch("pr/", "pr0", 0)).await;
     let writer = tokio::spawn(async move {
         for i in 0..WRITES {
             kv.put(put(format!("pr/{}", i % 7), i.to_string()))
@@ -102,26 +104,29 @@ async fn p09_progress_agrees_with_the_events_around_it() {
                 .unwrap();
         }
     });
-    let (mut seen, mut told, mut answers) = (1, 1, 0);
+    let (mut seen, mut progress, mut notifications) = (1, 1, 0);
     let mut tick = tokio::time::interval(Duration::from_millis(5));
-    while seen < WRITES + 1 || answers == 0 {
+    while seen < WRITES + 1 || notifications == 0 {
         let response = tokio::select! {
             _ = tick.tick() => {
-                watching.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+                stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
                 continue;
             }
-            response = watching.next() => response,
+            response = stream.next() => response,
         };
         let header = response.header.unwrap().revision;
         if response.events.is_empty() {
             assert_eq!(response.watch_id, -1);
-            assert!(header >= seen, "told {header} after an event of {seen}");
-            told = told.max(header);
-            answers += 1;
+            assert!(header >= seen, "progress {header} after an event at {seen}");
+            progress = progress.max(header);
+            notifications += 1;
         }
         for event in response.events {
             let revision = event.kv.unwrap().mod_revision;
-            assert!(revision > told, "an event of {revision} after told {told}");
+            assert!(
+                revision > progress,
+                "an event at {revision} after progress {progress}"
+            );
             assert_eq!(revision, seen + 1, "no event is left out");
             seen = revision;
         }
@@ -131,7 +136,7 @@ async fn p09_progress_agrees_with_the_events_around_it() {
 
 /// P10: etcd-io/etcd#19441, #9294.
 #[tokio::test]
-async fn p10_a_large_history_comes_whole_or_in_pieces_for_those_who_ask() {
+async fn p10_a_large_history_is_fragmented_only_on_request() {
     const PIECE_BYTES_MAX: usize = 1_572_864 + 512 * 1024;
     let server = Server::start();
     let mut kv = server.kv().await;
@@ -148,15 +153,18 @@ async fn p10_a_large_history_comes_whole_or_in_pieces_for_those_who_ask() {
         };
         kv.txn(request).await.unwrap();
     }
-    let mut small = Watching::open_limited(&server, 4 << 20).await;
+    let mut small = WatchStream::open_limited(&server, 4 << 20).await;
     small.create(watch("f/", "f0", 2)).await;
-    assert!(small.try_next().await.is_err(), "it takes no 4.8 MB");
-    let mut large = Watching::open(&server).await;
+    assert!(
+        small.try_next().await.is_err(),
+        "4.8 MB exceed the client's limit"
+    );
+    let mut large = WatchStream::open(&server).await;
     large.create(watch("f/", "f0", 2)).await;
     let whole = large.next().await;
     assert_eq!((whole.events.len(), whole.fragment), (48, false));
     assert!(whole.encoded_len() > 4_800_000);
-    let mut pieces = Watching::open_limited(&server, 4 << 20).await;
+    let mut pieces = WatchStream::open_limited(&server, 4 << 20).await;
     let fragments = pb::WatchCreateRequest {
         fragment: true,
         ..watch("f/", "f0", 2)
@@ -173,51 +181,51 @@ async fn p10_a_large_history_comes_whole_or_in_pieces_for_those_who_ask() {
             break;
         }
     }
-    assert_eq!(count, 3, "as few pieces as may be");
+    assert_eq!(count, 3, "as few fragments as possible");
     assert_eq!(seen.len(), 48);
     assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 48);
-    let told: Vec<_> = whole
+    let received: Vec<_> = whole
         .events
         .into_iter()
         .map(|event| event.kv.unwrap().key)
         .collect();
-    assert_eq!(seen, told);
+    assert_eq!(seen, received);
 }
 
-/// P11, the one member's part: etcd-io/etcd#10743. Without a leader: `p11_streams_that_require_a_leader`.
+/// P11 on one member: etcd-io/etcd#10743. `p11_streams_that_require_a_leader` covers the rest.
 #[tokio::test]
-async fn p11_watch_ids_are_told_and_not_given_twice() {
+async fn p11_watch_ids_are_returned_and_unique() {
     let server = Server::start();
-    let mut watching = Watching::open(&server).await;
-    let of = |watch_id| pb::WatchCreateRequest {
+    let mut stream = WatchStream::open(&server).await;
+    let with_id = |watch_id| pb::WatchCreateRequest {
         watch_id,
         ..watch("jk/1", "", 0)
     };
-    assert_eq!(watching.create(of(0)).await.watch_id, 0);
-    assert_eq!(watching.create(of(7)).await.watch_id, 7);
-    let refused = watching.create(of(7)).await;
+    assert_eq!(stream.create(with_id(0)).await.watch_id, 0);
+    assert_eq!(stream.create(with_id(7)).await.watch_id, 7);
+    let refused = stream.create(with_id(7)).await;
     assert_eq!((refused.watch_id, refused.canceled), (-1, true));
     assert_eq!(
         refused.cancel_reason,
         "mvcc: duplicate watch ID provided on the WatchStream"
     );
-    assert_eq!(watching.create(of(0)).await.watch_id, 1);
+    assert_eq!(stream.create(with_id(0)).await.watch_id, 1);
     let mut kv = server.kv().await;
     kv.put(put("jk/1", "v")).await.unwrap();
-    let mut told = BTreeSet::new();
-    while told.len() < 3 {
-        told.insert(watching.next().await.watch_id);
+    let mut received = BTreeSet::new();
+    while received.len() < 3 {
+        received.insert(stream.next().await.watch_id);
     }
-    assert_eq!(told, BTreeSet::from([0, 1, 7]));
+    assert_eq!(received, BTreeSet::from([0, 1, 7]));
 }
 
 /// P12: k3s-io/kine PR#747, k3s-io/kine#215, etcd-io/etcd#11370.
 #[tokio::test]
-async fn p12_a_watch_begins_at_the_compacted_revision_or_is_told_why_not() {
+async fn p12_a_watch_starts_at_the_compacted_revision_and_is_cancelled_below_it() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.compact(compact(1)).await.unwrap();
-    let mut fresh = Watching::open(&server).await;
+    let mut fresh = WatchStream::open(&server).await;
     fresh.create(watch("kb/1", "", 1)).await;
     for i in 0..6 {
         kv.put(put("kb/1", i.to_string())).await.unwrap();
@@ -227,7 +235,7 @@ async fn p12_a_watch_begins_at_the_compacted_revision_or_is_told_why_not() {
     let (compacted, head) = (4, 7);
     kv.compact(compact(compacted)).await.unwrap();
 
-    let mut late = Watching::open(&server).await;
+    let mut late = WatchStream::open(&server).await;
     late.create(watch("kb/1", "", compacted - 1)).await;
     let gone = late.next().await;
     assert!(gone.canceled && gone.events.is_empty(), "{gone:?}");
@@ -236,7 +244,7 @@ async fn p12_a_watch_begins_at_the_compacted_revision_or_is_told_why_not() {
         (compacted, "")
     );
 
-    let mut at = Watching::open(&server).await;
+    let mut at = WatchStream::open(&server).await;
     at.create(watch("kb/1", "", compacted)).await;
     let events = at.next().await.events;
     let revisions: Vec<i64> = events
@@ -245,7 +253,7 @@ async fn p12_a_watch_begins_at_the_compacted_revision_or_is_told_why_not() {
         .collect();
     assert_eq!(revisions, (compacted..=head).collect::<Vec<_>>());
 
-    let mut future = Watching::open(&server).await;
+    let mut future = WatchStream::open(&server).await;
     future.create(watch("kb/1", "", head + 5)).await;
     for i in 0..6 {
         kv.put(put("kb/1", i.to_string())).await.unwrap();
@@ -256,20 +264,24 @@ async fn p12_a_watch_begins_at_the_compacted_revision_or_is_told_why_not() {
 
 /// `--watch-progress-notify-interval`.
 #[tokio::test]
-async fn a_quiet_watcher_that_asked_is_told_progress_as_often_as_the_flag_says() {
+async fn an_idle_watcher_gets_progress_notifications_at_the_configured_interval() {
     let server = Server::start_with(&["--watch-progress-notify-interval", "200ms"]);
-    // Before the server starts its timer: this thread may get the answer late.
+    // Read the clock before the server starts its timer: this thread may get the response late.
     let begin = tokio::time::Instant::now();
-    let mut watching = Watching::open(&server).await;
+    let mut stream = WatchStream::open(&server).await;
     let notified = pb::WatchCreateRequest {
         progress_notify: true,
         ..watch("n", "", 0)
     };
-    let id = watching.create(notified).await.watch_id;
+    let id = stream.create(notified).await.watch_id;
     for _ in 0..3 {
-        let told = watching.next().await;
-        assert_eq!((told.watch_id, told.events.len()), (id, 0), "{told:?}");
-        assert_eq!(told.header.unwrap().revision, 1);
+        let received = stream.next().await;
+        assert_eq!(
+            (received.watch_id, received.events.len()),
+            (id, 0),
+            "{received:?}"
+        );
+        assert_eq!(received.header.unwrap().revision, 1);
     }
     assert!(begin.elapsed() >= Duration::from_millis(600));
 }

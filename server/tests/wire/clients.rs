@@ -1,5 +1,6 @@
-//! What gRPC clients may do because grpc-go lets them: gzip, large metadata, deadlines, either address family.
-//! What needs frames written by hand is in `connection.rs`.
+//! Client behaviour that grpc-go accepts: gzip, large metadata, deadlines, IPv4 and IPv6.
+//!
+//! Tests that write raw HTTP/2 frames are in `connection.rs`.
 
 use ballast_api::etcdserverpb as pb;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -22,7 +23,7 @@ macro_rules! gzip {
     };
 }
 
-/// How the server ends a call with this header whose client sends nothing further and never gives up.
+/// Opens a call with the given header, sends no message, and returns the status that ends it.
 async fn silent_call(server: &Server, path: &str, name: &str, value: &[u8]) -> Result<(), Status> {
     let client = Client::builder(TokioExecutor::new())
         .http2_only(true)
@@ -31,8 +32,8 @@ async fn silent_call(server: &Server, path: &str, name: &str, value: &[u8]) -> R
     let request = http::Request::post(server.url() + path)
         .header("content-type", "application/grpc")
         .header(name, value);
-    let answer = client.request(request.body(StreamBody::new(body)).unwrap());
-    let (head, body) = answer.await.unwrap().into_parts();
+    let response = client.request(request.body(StreamBody::new(body)).unwrap());
+    let (head, body) = response.await.unwrap().into_parts();
     if let Some(status) = Status::from_header_map(&head.headers) {
         return Err(status);
     }
@@ -47,9 +48,9 @@ async fn answers_are_compressed_when_the_request_was_and_only_then() {
     // Large enough to need a share of the budget for responses.
     let value = vec![b'v'; 1_400_000];
     kv.put(put("k", value.clone())).await.unwrap();
-    let answer = kv.range(get("k")).await.unwrap();
-    assert_eq!(answer.metadata().get("grpc-encoding").unwrap(), "gzip");
-    assert!(answer.into_inner().kvs[0].value == value);
+    let response = kv.range(get("k")).await.unwrap();
+    assert_eq!(response.metadata().get("grpc-encoding").unwrap(), "gzip");
+    assert!(response.into_inner().kvs[0].value == value);
     refused(
         kv.range(get("")).await,
         Code::InvalidArgument,
@@ -61,8 +62,8 @@ async fn answers_are_compressed_when_the_request_was_and_only_then() {
         "grpc: received message after decompression larger than max 2097152",
     );
     let mut accepting = server.kv().await.accept_compressed(Gzip);
-    let answer = accepting.range(get("k")).await.unwrap();
-    assert!(answer.metadata().get("grpc-encoding").is_none());
+    let response = accepting.range(get("k")).await.unwrap();
+    assert!(response.metadata().get("grpc-encoding").is_none());
 }
 
 #[tokio::test]
@@ -86,13 +87,13 @@ async fn streams_take_gzip() {
         .await
         .unwrap();
     let requests = stream::iter([1, 2].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let answers = leases
+    let responses = leases
         .lease_keep_alive(requests)
         .await
         .unwrap()
         .into_inner();
-    let ttls: Vec<_> = answers
-        .map_ok(|answer| answer.ttl)
+    let ttls: Vec<_> = responses
+        .map_ok(|response| response.ttl)
         .try_collect()
         .await
         .unwrap();
@@ -134,14 +135,15 @@ async fn metadata_may_take_sixteen_mebibytes() {
         request
             .metadata_mut()
             .insert("client-api-version", "a".repeat(bytes).parse().unwrap());
-        let answer = server.kv().await.range(request).await;
-        assert_eq!(answer.is_ok(), served, "{bytes}: {answer:?}");
+        let response = server.kv().await.range(request).await;
+        assert_eq!(response.is_ok(), served, "{bytes}: {response:?}");
     }
     let (_, metrics) = crate::http::http_get(&server, "/metrics").await;
     assert!(metrics.len() < 1 << 20, "the value became a label");
 }
 
-/// Shown on the listener for metrics, so that no store is open to the network. All listeners are opened by the same code.
+/// Uses the metrics listener, so that no store is open to the network. All listeners are opened by
+/// the same code.
 #[tokio::test]
 async fn a_wildcard_address_is_reached_by_both_families() {
     let (mut hosts, mut listens) = (vec!["127.0.0.1"], vec![&["0.0.0.0"][..], &["[::]"]]);

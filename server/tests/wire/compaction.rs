@@ -1,4 +1,4 @@
-//! What compaction leaves, and what a restart makes of it.
+//! Reads and watches at the compacted revision, before and after a restart.
 
 use ballast_api::etcdserverpb as pb;
 use pb::watch_client::WatchClient;
@@ -36,8 +36,8 @@ async fn p12_the_compacted_revision_itself_is_still_readable() {
     kv.compact(compact(4)).await.unwrap();
     for round in ["running", "restarted"] {
         refused(kv.range(at(3)).await, Code::OutOfRange, COMPACTED);
-        let answer = kv.range(at(4)).await.unwrap().into_inner();
-        assert_eq!(answer.kvs[0].value.as_ref(), b"2", "{round}");
+        let response = kv.range(at(4)).await.unwrap().into_inner();
+        assert_eq!(response.kvs[0].value.as_ref(), b"2", "{round}");
         refused(kv.range(at(head + 5)).await, Code::OutOfRange, FUTURE);
         refused(kv.compact(compact(4)).await, Code::OutOfRange, COMPACTED);
         refused(
@@ -70,18 +70,18 @@ async fn p13_the_head_is_readable_after_its_delete_was_compacted() {
             server.restart();
             kv = server.kv().await;
         }
-        let answer = kv.range(get("hd/1")).await.unwrap().into_inner();
+        let response = kv.range(get("hd/1")).await.unwrap().into_inner();
         assert_eq!(
-            (answer.count, answer.header.unwrap().revision),
+            (response.count, response.header.unwrap().revision),
             (0, 3),
             "restart: {restart}"
         );
     }
 }
 
-/// Kubernetes takes an update without the record it replaced as the sign that it watches from too far back.
+/// Kubernetes takes an update without `prev_kv` as the sign that its watch started too far back.
 #[tokio::test]
-async fn the_event_at_the_compacted_revision_comes_without_what_it_replaced() {
+async fn the_event_at_the_compacted_revision_has_no_prev_kv() {
     let server = Server::start();
     let mut kv = server.kv().await;
     for value in ["1", "2", "3"] {
@@ -99,10 +99,10 @@ async fn the_event_at_the_compacted_revision_comes_without_what_it_replaced() {
     let requests =
         tokio_stream::StreamExt::chain(tokio_stream::once(create), futures::stream::pending());
     let mut watch = WatchClient::new(server.channel().await);
-    let mut answers = watch.watch(requests).await.unwrap().into_inner();
+    let mut responses = watch.watch(requests).await.unwrap().into_inner();
     let mut events = Vec::new();
     while events.len() < 2 {
-        events.extend(answers.message().await.unwrap().unwrap().events);
+        events.extend(responses.message().await.unwrap().unwrap().events);
     }
     let prevs: Vec<Option<String>> = events
         .iter()

@@ -1,4 +1,4 @@
-//! Flags about connections, seen by a client that speaks HTTP/2 by hand: no library lets its user do what these ask for.
+//! Connection limits and keepalive, tested with raw HTTP/2 frames that no client library sends.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tonic::transport::Channel;
 
 use crate::authority::Authority;
-use crate::harness::{DEADLINE, Running, Server, eventually, free_port, put, spawn_ready};
+use crate::harness::{Running, Server, TIMEOUT, eventually, free_port, put, spawn_ready};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -35,7 +35,7 @@ struct Connection<S = TcpStream>(S);
 
 fn connect(server: &Server) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 
@@ -93,7 +93,7 @@ impl<S: Read + Write> Connection<S> {
         match self.0.read_exact(&mut head) {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                panic!("nothing came for {DEADLINE:?}")
+                panic!("no frame received within {TIMEOUT:?}")
             }
             Err(_) => return None,
         }
@@ -124,23 +124,23 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 /// `--max-concurrent-streams`.
 #[test]
-fn a_client_is_told_how_many_streams_it_may_open() {
+fn the_server_advertises_its_stream_limit() {
     for (args, expected) in [(&[][..], u32::MAX), (&["--max-concurrent-streams", "3"], 3)] {
         let server = Server::start_with(args);
         let mut connection = Connection::open(&server);
         let settings = connection
             .find(|frame| frame.kind == SETTINGS && frame.flags & ACK == 0)
             .unwrap();
-        let told = settings
+        let limit = settings
             .payload
             .chunks(6)
             .find(|setting| setting[..2] == MAX_CONCURRENT_STREAMS.to_be_bytes())
             .map(|setting| u32_at(setting, 2));
-        assert_eq!(told.unwrap_or(u32::MAX), expected, "{args:?}");
+        assert_eq!(limit.unwrap_or(u32::MAX), expected, "{args:?}");
     }
 }
 
-/// `--grpc-keepalive-min-time`; without a call open, two hours are the least whatever the flag says.
+/// `--grpc-keepalive-min-time`: without an open call the minimum is two hours, whatever the flag.
 #[test]
 fn a_flood_of_pings_is_ended_with_enhance_your_calm() {
     let server = Server::start();
@@ -154,25 +154,26 @@ fn a_flood_of_pings_is_ended_with_enhance_your_calm() {
     assert_eq!(&last.payload[8..], b"too_many_pings");
     assert!(
         connection.find(|frame| frame.kind == DATA).is_none(),
-        "and it ends"
+        "the connection is closed"
     );
-    // A client of its own is not disturbed.
+    // Other connections are not affected.
     let mut other = Connection::open(&server);
     other.send(PING, 0, &[2; 8]);
-    let answer = other
+    let response = other
         .find(|frame| frame.kind == PING && frame.flags & ACK != 0)
         .unwrap();
-    assert_eq!(answer.payload, [2; 8]);
+    assert_eq!(response.payload, [2; 8]);
 }
 
-/// The flag itself: with a call open, pings may come as often as it says and not more often.
+/// With a call open, `--grpc-keepalive-min-time` is the minimum interval between pings.
 #[test]
 fn with_a_call_open_the_flag_says_how_often_a_client_may_ping() {
-    for (min_time, calm) in [("1h", false), ("1ns", true)] {
+    for (min_time, tolerated) in [("1h", false), ("1ns", true)] {
         let server = Server::start_with(&["--grpc-keepalive-min-time", min_time]);
         let mut connection = Connection::open(&server);
         connection.begin_call(1, "localhost", "/etcdserverpb.Watch/Watch");
-        // The answer's HEADERS forgive the first ping, two more are borne, the fourth is one too many.
+        // The response's HEADERS excuse the first ping, two more are tolerated, and the fourth
+        // closes the connection.
         connection.find(|frame| frame.kind == HEADERS).unwrap();
         for i in 0..8 {
             let mark = [i; 8];
@@ -187,12 +188,12 @@ fn with_a_call_open_the_flag_says_how_often_a_client_may_ping() {
         let last = connection
             .find(|frame| frame.kind == GOAWAY || (frame.kind == PING && frame.payload == [7; 8]))
             .unwrap();
-        assert_eq!(last.kind == PING, calm, "{min_time}");
+        assert_eq!(last.kind == PING, tolerated, "{min_time}");
     }
 }
 
 #[test]
-fn pings_are_free_on_a_tls_port_that_is_shared_with_http() {
+fn pings_are_unlimited_on_a_tls_port_that_is_shared_with_http() {
     let authority = Authority::new();
     authority.issue("server", "server", &["127.0.0.1"]);
     let mut roots = rustls::RootCertStore::empty();
@@ -248,7 +249,7 @@ fn a_call_is_served_whatever_its_authority() {
     ];
     for (stream, authority) in (1..).step_by(4).zip(authorities) {
         connection.begin_call(stream, authority, "/etcdserverpb.Maintenance/Status");
-        // The same six fields, by their places in the table.
+        // The same six fields, by their indexes in the dynamic table.
         connection.send_on(
             stream + 2,
             HEADERS,
@@ -257,15 +258,16 @@ fn a_call_is_served_whatever_its_authority() {
         );
         for stream in [stream, stream + 2] {
             connection.send_on(stream, DATA, END_STREAM, &[0; 5]);
-            let answer = connection.find(|frame| matches!(frame.kind, DATA | RST_STREAM | GOAWAY));
-            assert_eq!(answer.unwrap().kind, DATA, "{authority:?}");
+            let response =
+                connection.find(|frame| matches!(frame.kind, DATA | RST_STREAM | GOAWAY));
+            assert_eq!(response.unwrap().kind, DATA, "{authority:?}");
         }
     }
 }
 
 /// `--grpc-keepalive-interval` and `--grpc-keepalive-timeout`.
 #[test]
-fn a_client_that_answers_no_ping_is_left() {
+fn a_client_that_answers_no_ping_is_disconnected() {
     let flags = [
         "--grpc-keepalive-interval=1s",
         "--grpc-keepalive-timeout=3s",
@@ -277,20 +279,23 @@ fn a_client_that_answers_no_ping_is_left() {
             .find(|frame| frame.kind == PING && frame.flags & ACK == 0)
             .is_some()
     );
-    assert!(silent.find(|frame| frame.kind == DATA).is_none(), "it ends");
-    let mut polite = Connection::open(&server);
-    // For longer than the silent one was borne.
+    assert!(
+        silent.find(|frame| frame.kind == DATA).is_none(),
+        "the connection is closed"
+    );
+    let mut responsive = Connection::open(&server);
+    // Five pings take longer than the silent client was tolerated.
     for _ in 0..5 {
-        let ping = polite
+        let ping = responsive
             .find(|frame| frame.kind == PING && frame.flags & ACK == 0)
             .unwrap();
-        polite.send(PING, ACK, &ping.payload);
+        responsive.send(PING, ACK, &ping.payload);
     }
 }
 
-/// Clients took every file there was, and the next segment of the log found none: the member stopped.
+/// If clients could take every file descriptor, the member would stop at its next log segment.
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_leave_the_files_that_the_member_needs() {
+async fn clients_cannot_exhaust_the_members_file_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_port();
     let start = |limit: u32| {
@@ -310,16 +315,19 @@ async fn clients_leave_the_files_that_the_member_needs() {
         command
     };
     let refused = start(150).output().unwrap();
-    let told = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success());
-    assert!(told.contains("the limit of open files is 150"), "{told}");
+    assert!(
+        stderr.contains("the limit of open files is 150"),
+        "{stderr}"
+    );
 
     let (server, log) = spawn_ready(start(200));
     let _server = Running(server);
     let channel = Channel::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
     let mut early = KvClient::new(channel.connect().await.unwrap());
     early.put(put("k", "v")).await.unwrap();
-    let crowd: Vec<TcpStream> = (0..300)
+    let idle_clients: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap())
         .collect();
     eventually("a word of it", || async {
@@ -327,12 +335,12 @@ async fn clients_leave_the_files_that_the_member_needs() {
         log.contains("further ones wait").then_some(())
     })
     .await;
-    // More than a segment of the log, so that it needs new files.
+    // More than one log segment, so that the member has to open new files.
     for _ in 0..80 {
         let value = vec![7; 1 << 20];
         early.put(put("k", value)).await.unwrap();
     }
-    drop(crowd);
+    drop(idle_clients);
     let mut late = KvClient::new(channel.connect().await.unwrap());
     late.put(put("k", "w")).await.unwrap();
 }

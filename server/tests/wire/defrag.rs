@@ -1,4 +1,4 @@
-//! Defragmentation without anyone asking: by the rule, and before the quota would be reached.
+//! Automatic defragmentation: by the `--auto-defrag` rule, and before the quota is reached.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,11 +14,11 @@ const MIB: i64 = 1 << 20;
 
 async fn status(server: &Server) -> pb::StatusResponse {
     let mut maintenance = server.maintenance().await;
-    let told = maintenance.status(pb::StatusRequest {}).await.unwrap();
-    told.into_inner()
+    let reported = maintenance.status(pb::StatusRequest {}).await.unwrap();
+    reported.into_inner()
 }
 
-/// Writes `count` values of 100 KB; gives the revision afterwards.
+/// Writes `count` values of 100 KB and returns the last revision.
 async fn fill(server: &Server, name: &str, count: usize) -> i64 {
     let mut kv = server.kv().await;
     let mut revision = 0;
@@ -33,8 +33,8 @@ async fn delete(server: &Server, name: &str) {
     delete_up_to(server, &format!("{name}/"), &format!("{name}0")).await;
 }
 
-/// All of what `fill` wrote but the last values: they lie at the end of the file, which keeps the engine from cutting off
-/// what is free there.
+/// Deletes all but the last five values that `fill` wrote. They lie at the end of the file, which
+/// keeps the engine from truncating it.
 async fn delete_but_five(server: &Server, name: &str, count: usize) {
     let end = format!("{name}/{:04}", count - 5);
     delete_up_to(server, &format!("{name}/"), &end).await;
@@ -119,12 +119,13 @@ async fn a_large_empty_database_shrinks_by_itself_while_it_is_used() {
     }
 }
 
-/// The quota is reached by what compaction gave up: the put waits for the space, and there is no alarm.
+/// If only free pages push the file to the quota, a put waits for a defragmentation and no alarm is
+/// raised.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_returns_space_rather_than_raise_nospace() {
     let mut server =
         Server::start_with(&["--quota-backend-bytes", "16777216", "--auto-defrag", "off"]);
-    // All but a fifteenth of the quota, of which nearly all is given up.
+    // Fill all but a fifteenth of the quota, then free nearly all of it.
     fill(&server, "first", 154).await;
     delete_but_five(&server, "first", 154).await;
     compact(&server).await;
@@ -139,10 +140,10 @@ async fn a_member_returns_space_rather_than_raise_nospace() {
         delete(&server, &name).await;
         compact(&server).await;
     }
-    let told = status(&server).await;
+    let reported = status(&server).await;
     assert!(
-        told.errors.is_empty() && told.db_size < 16 * MIB,
-        "{told:?}"
+        reported.errors.is_empty() && reported.db_size < 16 * MIB,
+        "{reported:?}"
     );
     eventually("a run is counted", || async {
         let (_, metrics) = http_get(&server, "/metrics").await;
@@ -154,9 +155,8 @@ async fn a_member_returns_space_rather_than_raise_nospace() {
     fill(&server, "after", 10).await;
 }
 
-/// What lives does not fit: the alarm, after a restart too, until it is disarmed.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_fit_raises_the_alarm_which_outlives_a_restart() {
+async fn live_data_above_the_quota_raises_an_alarm_that_survives_restarts() {
     let mut server = Server::start_with(&["--quota-backend-bytes", "4194304"]);
     let mut kv = server.kv().await;
     let mut written = 0;
@@ -168,7 +168,7 @@ async fn what_does_not_fit_raises_the_alarm_which_outlives_a_restart() {
             Ok(_) => written += 1,
             Err(status) => break status,
         }
-        assert!(written < 100, "the quota never held");
+        assert!(written < 100, "the quota was not enforced");
     };
     assert_eq!(
         (refusal.code(), refusal.message()),
@@ -177,7 +177,7 @@ async fn what_does_not_fit_raises_the_alarm_which_outlives_a_restart() {
     let errors = status(&server).await.errors;
     let member = status(&server).await.header.unwrap().member_id;
     assert_eq!(errors, [format!("memberID:{member} alarm:NOSPACE")]);
-    // Room alone changes nothing.
+    // Freeing space does not clear the alarm.
     delete(&server, "live").await;
     compact(&server).await;
     let mut maintenance = server.maintenance().await;
@@ -192,9 +192,12 @@ async fn what_does_not_fit_raises_the_alarm_which_outlives_a_restart() {
             Code::ResourceExhausted,
             NO_SPACE,
         );
-        let told = status(&server).await.errors;
+        let reported = status(&server).await.errors;
         // A member that was just started may not have a leader yet.
-        let alarms: Vec<&String> = told.iter().filter(|text| text.contains("alarm")).collect();
+        let alarms: Vec<&String> = reported
+            .iter()
+            .filter(|text| text.contains("alarm"))
+            .collect();
         assert_eq!(alarms, [&errors[0]], "{round}");
         match round {
             "running" => server.restart(),
@@ -212,14 +215,14 @@ async fn what_does_not_fit_raises_the_alarm_which_outlives_a_restart() {
     server.kv().await.put(put("a", "v")).await.unwrap();
 }
 
-/// etcd answers all of them, one after the other.
+/// etcd also answers every request, but runs them one after the other.
 #[tokio::test(flavor = "multi_thread")]
-async fn defragmentations_asked_for_at_once_all_answer() {
+async fn concurrent_defragment_requests_all_succeed() {
     let server = Server::start();
     fill(&server, "fill", 50).await;
     delete(&server, "fill").await;
     compact(&server).await;
-    let asked: Vec<_> = (0..8)
+    let requests: Vec<_> = (0..8)
         .map(|_| {
             let channel = server.channel();
             async move {
@@ -229,15 +232,15 @@ async fn defragmentations_asked_for_at_once_all_answer() {
             }
         })
         .collect();
-    for answer in futures::future::join_all(asked).await {
-        assert_eq!(answer.unwrap().into_inner().header, None);
+    for response in futures::future::join_all(requests).await {
+        assert_eq!(response.unwrap().into_inner().header, None);
     }
     let (_, metrics) = http_get(&server, "/metrics").await;
     let runs = metric(
         &metrics,
         r#"ballast_defragmentations_total{cause="asked",outcome="done"}"#,
     );
-    // Those that came while one ran shared the next.
+    // Requests that arrive during a run share the next run.
     assert!((1..8).contains(&runs), "{runs} runs");
     assert!(status(&server).await.db_size < 2 * MIB);
 }

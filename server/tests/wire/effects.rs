@@ -1,5 +1,6 @@
-//! Flags that mean what they say, each against a running server. Those about connections: `connection.rs`; about the log's
-//! segments: `e2e/tests/cases.rs`.
+//! Checks that each flag has its effect on a running server.
+//!
+//! Flags about connections are in `connection.rs`, about log segments in `e2e/tests/cases.rs`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -12,35 +13,35 @@ use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::harness::{
-    DEADLINE, Running, Server, ballast, eventually, free_port, get, prefix, put, refused,
+    Running, Server, TIMEOUT, ballast, eventually, free_port, get, prefix, put, refused,
     spawn_ready,
 };
 use crate::http::http_get;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// Status line and headers, and the body, of a request written by hand.
-fn ask(port: u16, request: &str) -> (String, String) {
+/// Sends a raw HTTP request. Returns the response's head, in lower case, and its body.
+fn raw_request(port: u16, request: &str) -> (String, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    match answer.split_once("\r\n\r\n") {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) => (head.to_ascii_lowercase(), body.to_owned()),
-        None => (answer, String::new()),
+        None => (response, String::new()),
     }
 }
 
-fn ask_path(port: u16, path: &str) -> (String, String) {
-    ask(
+fn raw_get(port: u16, path: &str) -> (String, String) {
+    raw_request(
         port,
         &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"),
     )
 }
 
-fn status(answer: &(String, String)) -> &str {
-    answer.0.split(' ').nth(1).unwrap_or_default()
+fn status(response: &(String, String)) -> &str {
+    response.0.split(' ').nth(1).unwrap_or_default()
 }
 
 /// A gauge's or counter's value in a scrape.
@@ -78,9 +79,9 @@ async fn force_new_cluster_keeps_what_the_member_has() {
     for round in 0..2 {
         server.restart_with(&["--force-new-cluster"]);
         let mut kv = server.kv().await;
-        let answer = kv.range(prefix("f/")).await.unwrap().into_inner();
+        let response = kv.range(prefix("f/")).await.unwrap().into_inner();
         assert_eq!(
-            (answer.count, answer.header.as_ref().unwrap().revision),
+            (response.count, response.header.as_ref().unwrap().revision),
             (20 + round, 21 + round)
         );
         let after = server
@@ -161,8 +162,8 @@ async fn requests_are_as_large_as_the_flag_says() {
         Code::InvalidArgument,
         "etcdserver: request is too large",
     );
-    let told = kv.put(put("a", vec![0; 530_000])).await.unwrap_err();
-    assert!(told.message().ends_with(" vs. 525288)"), "{told:?}");
+    let error = kv.put(put("a", vec![0; 530_000])).await.unwrap_err();
+    assert!(error.message().ends_with(" vs. 525288)"), "{error:?}");
     let large = Server::start_with(&["--max-request-bytes", "20000000"]);
     let mut kv = large.kv().await;
     kv.put(put("a", vec![0; 12_000_000])).await.unwrap();
@@ -170,7 +171,7 @@ async fn requests_are_as_large_as_the_flag_says() {
 }
 
 #[tokio::test]
-async fn the_least_time_of_a_lease_follows_the_election() {
+async fn the_minimum_lease_ttl_follows_the_election_timeout() {
     let server = Server::start_with(&["--election-timeout", "3000", "--heartbeat-interval", "300"]);
     let mut leases = server.leases().await;
     let grant = pb::LeaseGrantRequest { ttl: 1, id: 0 };
@@ -193,13 +194,13 @@ async fn history_is_compacted_a_period_after_it_was_written() {
     eventually("the history is compacted", || {
         let (mut kv, old) = (reader.clone(), old.clone());
         async move {
-            let told = kv.range(old).await.err()?;
-            assert_eq!(told.message(), COMPACTED);
+            let error = kv.range(old).await.err()?;
+            assert_eq!(error.message(), COMPACTED);
             Some(())
         }
     })
     .await;
-    // The compactor looks ten times a period, and may be one look early.
+    // The compactor checks ten times per period, and may be one check early.
     let kept = begin.elapsed();
     assert!(kept >= Duration::from_millis(1800), "kept for {kept:?}");
     let head = pb::RangeRequest {
@@ -210,7 +211,7 @@ async fn history_is_compacted_a_period_after_it_was_written() {
 }
 
 #[tokio::test]
-async fn compaction_goes_in_steps_of_the_size_and_with_the_pauses_asked_for() {
+async fn compaction_uses_the_configured_batch_limit_and_sleep_interval() {
     const REVISIONS: i64 = 200;
     let server = Server::start_with(&[
         "--compaction-batch-limit",
@@ -228,7 +229,7 @@ async fn compaction_goes_in_steps_of_the_size_and_with_the_pauses_asked_for() {
         physical: true,
     };
     kv.compact(request).await.unwrap();
-    // Twenty steps, a pause between each two.
+    // Twenty batches have nineteen pauses between them.
     let took = begin.elapsed();
     assert!(took >= Duration::from_millis(19 * 60), "it took {took:?}");
 }
@@ -250,22 +251,22 @@ async fn two_servers_share_a_port_when_both_ask_for_it() {
     let _second = Running(spawn_ready(command("second", &share)).0);
     let alone = command("third", &[]).output().unwrap();
     assert_eq!(alone.status.code(), Some(1));
-    let told = String::from_utf8_lossy(&alone.stderr).into_owned();
-    assert!(told.contains("Address already in use"), "{told}");
+    let error = String::from_utf8_lossy(&alone.stderr).into_owned();
+    assert!(error.contains("Address already in use"), "{error}");
 }
 
 /// Waits for a server whose log is not on its standard error.
-async fn serves(port: u16) {
-    eventually("it serves", || async move {
+async fn wait_serving(port: u16) {
+    eventually("the port accepts connections", || async move {
         let stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await;
         stream.ok().map(drop)
     })
     .await;
     // The port is bound long before it is served.
-    assert_eq!(status(&ask_path(port, "/version")), "200");
+    assert_eq!(status(&raw_get(port, "/version")), "200");
 }
 
-/// The program, listening to clients on `port`.
+/// A command for a server that listens for clients on `port`.
 fn ballast_at(port: u16) -> Command {
     let url = format!("http://127.0.0.1:{port}");
     let mut command = ballast();
@@ -283,7 +284,7 @@ fn ballast_at(port: u16) -> Command {
     command
 }
 
-fn to_file(dir: &Path, port: u16, outputs: &str) -> Command {
+fn logging_to(dir: &Path, port: u16, outputs: &str) -> Command {
     let mut command = ballast_at(port);
     command
         .arg("--data-dir")
@@ -294,19 +295,19 @@ fn to_file(dir: &Path, port: u16, outputs: &str) -> Command {
 }
 
 #[tokio::test]
-async fn log_lines_go_to_the_files_named_and_full_ones_are_set_aside() {
+async fn log_lines_go_to_the_named_files_and_full_files_are_rotated() {
     let dir = tempfile::tempdir().unwrap();
     let (a, b) = (dir.path().join("a.log"), dir.path().join("b.log"));
     let port = free_port();
     let outputs = format!("{},{}", a.display(), b.display());
-    let running = Running(to_file(dir.path(), port, &outputs).spawn().unwrap());
-    serves(port).await;
-    eventually("both files say that it serves", || async {
-        let said = |path: &Path| {
+    let running = Running(logging_to(dir.path(), port, &outputs).spawn().unwrap());
+    wait_serving(port).await;
+    eventually("both files have the ready line", || async {
+        let is_ready = |path: &Path| {
             let text = fs::read_to_string(path).unwrap();
             text.contains("\"msg\":\"ready to serve client requests\"")
         };
-        (said(&a) && said(&b)).then_some(())
+        (is_ready(&a) && is_ready(&b)).then_some(())
     })
     .await;
     drop(running);
@@ -314,19 +315,19 @@ async fn log_lines_go_to_the_files_named_and_full_ones_are_set_aside() {
     let full = dir.path().join("full.log");
     fs::write(&full, vec![b'x'; 1 << 20]).unwrap();
     let port = free_port();
-    let mut command = to_file(dir.path(), port, full.to_str().unwrap());
+    let mut command = logging_to(dir.path(), port, full.to_str().unwrap());
     command.args([
         "--enable-log-rotation",
         "--log-rotation-config-json",
         r#"{"maxsize": 1}"#,
     ]);
     let _running = Running(command.spawn().unwrap());
-    serves(port).await;
-    let aside = fs::read_dir(dir.path()).unwrap().filter(|entry| {
+    wait_serving(port).await;
+    let rotated = fs::read_dir(dir.path()).unwrap().filter(|entry| {
         let name = entry.as_ref().unwrap().file_name();
         name.to_string_lossy().starts_with("full-")
     });
-    assert_eq!(aside.count(), 1);
+    assert_eq!(rotated.count(), 1);
     assert!(fs::metadata(&full).unwrap().len() < 1 << 20);
 }
 
@@ -338,7 +339,7 @@ async fn each_listener_has_its_own_endpoints() {
         &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"),
     ]);
     server.kv().await.put(put("a", "v")).await.unwrap();
-    let here = |port: u16, path: &str| status(&ask_path(port, path)).to_owned();
+    let status_at = |port: u16, path: &str| status(&raw_get(port, path)).to_owned();
     for (path, client, http_only, metrics_only, peer) in [
         ("/health", "415", "200", "200", "404"),
         ("/metrics", "415", "200", "200", "404"),
@@ -347,10 +348,10 @@ async fn each_listener_has_its_own_endpoints() {
         ("/members", "415", "404", "404", "200"),
     ] {
         let found = (
-            here(server.port, path),
-            here(http, path),
-            here(metrics, path),
-            here(server.peer_port, path),
+            status_at(server.port, path),
+            status_at(http, path),
+            status_at(metrics, path),
+            status_at(server.peer_port, path),
         );
         let expected = (
             client.to_owned(),
@@ -360,7 +361,7 @@ async fn each_listener_has_its_own_endpoints() {
         );
         assert_eq!(found, expected, "{path}");
     }
-    let (head, body) = ask_path(server.peer_port, "/members");
+    let (head, body) = raw_get(server.peer_port, "/members");
     assert!(
         head.contains("x-etcd-cluster-id: cdf818194e3a8c32"),
         "{head}"
@@ -378,9 +379,9 @@ async fn each_listener_has_its_own_endpoints() {
 }
 
 #[test]
-fn pages_and_names_are_let_in_as_the_flags_say() {
-    let ask_as = |port: u16, method: &str, host: &str, origin: &str| {
-        ask(
+fn cors_origins_and_the_host_whitelist_are_enforced() {
+    let request_from = |port: u16, method: &str, host: &str, origin: &str| {
+        raw_request(
             port,
             &format!(
                 "{method} /version HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: close\r\n\r\n"
@@ -388,12 +389,12 @@ fn pages_and_names_are_let_in_as_the_flags_say() {
         )
     };
     let open = Server::start();
-    let answer = ask_as(open.port, "GET", "evil.example", "http://page.example");
-    assert_eq!(status(&answer), "200");
+    let response = request_from(open.port, "GET", "evil.example", "http://page.example");
+    assert_eq!(status(&response), "200");
     assert!(
-        answer.0.contains("access-control-allow-origin: *"),
+        response.0.contains("access-control-allow-origin: *"),
         "{}",
-        answer.0
+        response.0
     );
     let closed = Server::start_with(&[
         "--cors=http://page.example",
@@ -405,20 +406,20 @@ fn pages_and_names_are_let_in_as_the_flags_say() {
         ("[::1]:2379", "200"),
         ("evil.example", "421"),
     ] {
-        let answer = ask_as(closed.port, "GET", host, "http://page.example");
-        assert_eq!(status(&answer), code, "{host}");
-        let told = answer
+        let response = request_from(closed.port, "GET", host, "http://page.example");
+        assert_eq!(status(&response), code, "{host}");
+        let allowed = response
             .0
             .contains("access-control-allow-origin: http://page.example");
-        assert_eq!(told, code == "200", "{host}: {}", answer.0);
+        assert_eq!(allowed, code == "200", "{host}: {}", response.0);
     }
-    let stranger = ask_as(closed.port, "GET", "good.example", "http://other.example");
+    let other_origin = request_from(closed.port, "GET", "good.example", "http://other.example");
     assert!(
-        !stranger.0.contains("access-control-allow-origin"),
+        !other_origin.0.contains("access-control-allow-origin"),
         "{}",
-        stranger.0
+        other_origin.0
     );
-    let preflight = ask_as(
+    let preflight = request_from(
         closed.port,
         "OPTIONS",
         "good.example",
@@ -435,10 +436,10 @@ fn pages_and_names_are_let_in_as_the_flags_say() {
 }
 
 #[tokio::test]
-async fn a_start_defragments_when_that_frees_as_much_as_asked() {
+async fn a_start_defragments_only_above_the_bootstrap_threshold() {
     let mut server = Server::start();
     let mut kv = server.kv().await;
-    // What stays lies between what goes, or the engine gives the end of its file back by itself.
+    // Interleave the keys that stay with those that go, or the engine truncates its file by itself.
     for i in 0..40 {
         let key = format!("{}/{i:02}", if i % 8 == 7 { "k" } else { "b" });
         kv.put(put(key, vec![7; 1_000_000])).await.unwrap();
@@ -459,8 +460,8 @@ async fn a_start_defragments_when_that_frees_as_much_as_asked() {
     for (threshold, shrinks) in [("500", false), ("5", true)] {
         server.restart_with(&["--bootstrap-defrag-threshold-megabytes", threshold]);
         let mut maintenance = server.maintenance().await;
-        let told = maintenance.status(pb::StatusRequest {}).await.unwrap();
-        let size = told.into_inner().db_size;
+        let error = maintenance.status(pb::StatusRequest {}).await.unwrap();
+        let size = error.into_inner().db_size;
         assert_eq!(size < 12_000_000, shrinks, "{threshold}: {size}");
         let mut kv = server.kv().await;
         let counted = pb::RangeRequest {
@@ -476,9 +477,9 @@ async fn memory_is_locked_or_the_start_refused() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_port();
     let log = dir.path().join("log");
-    let mut command = to_file(dir.path(), port, log.to_str().unwrap());
+    let mut command = logging_to(dir.path(), port, log.to_str().unwrap());
     let mut running = Running(command.arg("--memory-mlock").spawn().unwrap());
-    // Whether it may depends on who runs the test.
+    // Whether locking is permitted depends on the user that runs the test.
     let served = eventually("it serves or has ended", || {
         let ended = running.0.try_wait().unwrap();
         async move {
@@ -493,10 +494,10 @@ async fn memory_is_locked_or_the_start_refused() {
     })
     .await;
     if !served {
-        let told = fs::read_to_string(log).unwrap();
+        let error = fs::read_to_string(log).unwrap();
         assert!(
-            told.contains("--memory-mlock: cannot lock memory"),
-            "{told}"
+            error.contains("--memory-mlock: cannot lock memory"),
+            "{error}"
         );
         return;
     }

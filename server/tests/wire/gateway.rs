@@ -1,4 +1,6 @@
-//! The JSON gateway: streams, limits, and which clients it lets in. `e2e/tests/wire_gateway.rs` compares its answers with etcd's.
+//! The JSON gateway: streams, limits and access control.
+//!
+//! `e2e/tests/wire_gateway.rs` compares its responses with etcd's.
 
 use base64::prelude::*;
 use futures::{SinkExt, StreamExt};
@@ -37,7 +39,7 @@ async fn open(
         .unwrap()
 }
 
-/// The status, and the objects of the body.
+/// Returns the HTTP status and the JSON objects of the body.
 async fn post(server: &Server, path: &str, body: &str) -> (u16, Vec<Value>) {
     let (head, body) = open(server.port, path, &[], body).await.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
@@ -74,8 +76,8 @@ async fn one_client_takes_a_leader_key_and_keeps_its_lease() {
         "success": [{"request_put": {"key": "aw==", "lease": id}}],
     });
     for succeeded in [Some(&json!(true)), None] {
-        let (status, answer) = post(&server, "kv/txn", &take.to_string()).await;
-        assert_eq!((status, answer[0].get("succeeded")), (200, succeeded));
+        let (status, response) = post(&server, "kv/txn", &take.to_string()).await;
+        assert_eq!((status, response[0].get("succeeded")), (200, succeeded));
     }
     let (_, kept) = post(&server, "lease/keepalive", &json!({"ID": id}).to_string()).await;
     assert_eq!(kept[0]["result"]["TTL"], "600");
@@ -186,10 +188,10 @@ async fn bad_json_is_refused_with_its_cause_and_changes_nothing() {
         ("{\"key\":\"aw==\",\n\"lease\":true}", "at line 2"),
         (&deep, "recursion limit"),
     ] {
-        let (status, answer) = post(&server, "kv/put", body).await;
+        let (status, response) = post(&server, "kv/put", body).await;
         assert!(
-            status == 400 && answer[0]["message"].as_str().unwrap().contains(cause),
-            "{answer:?}"
+            status == 400 && response[0]["message"].as_str().unwrap().contains(cause),
+            "{response:?}"
         );
     }
     assert_eq!(
@@ -199,7 +201,7 @@ async fn bad_json_is_refused_with_its_cause_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn the_gateway_is_only_on_client_urls_and_for_allowed_hosts_and_pages() {
+async fn the_gateway_is_only_on_client_urls_and_for_allowed_hosts_and_origins() {
     let (http, metrics) = (free_port(), free_port());
     let mut server = Server::start_with(&[
         &format!("--listen-client-http-urls=http://127.0.0.1:{http}"),
@@ -227,7 +229,7 @@ async fn the_gateway_is_only_on_client_urls_and_for_allowed_hosts_and_pages() {
 }
 
 #[tokio::test]
-async fn a_plain_url_for_http_does_not_lead_around_client_certificates() {
+async fn a_plain_http_url_does_not_bypass_client_certificates() {
     let authority = Authority::new();
     authority.issue("server", "server", &["127.0.0.1"]);
     let http = free_port();

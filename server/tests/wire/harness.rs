@@ -20,7 +20,7 @@ pub(crate) use crate::ports::free_port;
 
 const READY: &str = "ready to serve client requests";
 /// Ends a test that hangs. No test shows anything by it, so it is long enough for a busy machine.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server under test.
 pub(crate) struct Server {
@@ -193,18 +193,18 @@ pub(crate) fn spawn_ready(mut command: Command) -> (Child, Log) {
     let log = Log::default();
     let kept = Arc::clone(&log);
     let lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    let (told, ready) = mpsc::channel();
+    let (response, ready) = mpsc::channel();
     // Reads to the end, or the server would block on a full pipe.
     std::thread::spawn(move || {
         for line in lines.map_while(Result::ok) {
             let ready = line.contains(READY);
             kept.lock().unwrap().push(line);
             if ready {
-                let _ = told.send(());
+                let _ = response.send(());
             }
         }
     });
-    if ready.recv_timeout(DEADLINE).is_err() {
+    if ready.recv_timeout(TIMEOUT).is_err() {
         drop(Running(child));
         panic!(
             "the server did not get ready:\n{}",
@@ -215,12 +215,12 @@ pub(crate) fn spawn_ready(mut command: Command) -> (Child, Log) {
 }
 
 /// One watch stream of a client that takes messages of any size.
-pub(crate) struct Watching {
+pub(crate) struct WatchStream {
     requests: tokio::sync::mpsc::UnboundedSender<pb::WatchRequest>,
-    answers: tonic::Streaming<pb::WatchResponse>,
+    responses: tonic::Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
+impl WatchStream {
     pub(crate) async fn open(server: &Server) -> Self {
         Self::open_limited(server, usize::MAX).await
     }
@@ -231,11 +231,14 @@ impl Watching {
         let sent = tokio_stream::wrappers::UnboundedReceiverStream::new(sent);
         let mut client = WatchClient::new(server.channel().await);
         client = client.max_decoding_message_size(bytes_max);
-        let answers = client.watch(sent).await.unwrap().into_inner();
-        Self { requests, answers }
+        let responses = client.watch(sent).await.unwrap().into_inner();
+        Self {
+            requests,
+            responses,
+        }
     }
 
-    pub(crate) fn ask(&self, request: RequestUnion) {
+    pub(crate) fn send(&self, request: RequestUnion) {
         let request_union = Some(request);
         self.requests
             .send(pb::WatchRequest { request_union })
@@ -244,10 +247,10 @@ impl Watching {
 
     /// Asks for a watcher and gives what is told of it first.
     pub(crate) async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
-        self.ask(RequestUnion::CreateRequest(request));
-        let told = self.next().await;
-        assert!(told.created, "{told:?}");
-        told
+        self.send(RequestUnion::CreateRequest(request));
+        let response = self.next().await;
+        assert!(response.created, "{response:?}");
+        response
     }
 
     pub(crate) async fn next(&mut self) -> pb::WatchResponse {
@@ -255,16 +258,16 @@ impl Watching {
     }
 
     pub(crate) async fn try_next(&mut self) -> Result<pb::WatchResponse, Status> {
-        let told = tokio::time::timeout(DEADLINE, self.answers.message()).await;
-        let told = told.expect("an answer in time")?;
-        Ok(told.expect("the stream goes on"))
+        let response = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
+        let response = response.expect("an answer in time")?;
+        Ok(response.expect("the stream goes on"))
     }
 }
 
 /// Expects a refusal with exactly this code and text.
 #[track_caller]
-pub(crate) fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
-    let status = answer.unwrap_err();
+pub(crate) fn refused<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, text: &str) {
+    let status = response.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, text));
 }
 
@@ -275,14 +278,14 @@ where
 {
     let asking = async {
         loop {
-            if let Some(answer) = ask().await {
-                return answer;
+            if let Some(response) = ask().await {
+                return response;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let answer = tokio::time::timeout(DEADLINE, asking).await;
-    answer.unwrap_or_else(|_| panic!("never came true: {what}"))
+    let response = tokio::time::timeout(TIMEOUT, asking).await;
+    response.unwrap_or_else(|_| panic!("never came true: {what}"))
 }
 
 pub(crate) fn put(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> pb::PutRequest {

@@ -6,7 +6,7 @@ use hyper_util::rt::TokioExecutor;
 use crate::get;
 use crate::harness::{Running, Server, ballast, eventually, free_port, put};
 
-/// Status and body.
+/// Returns the status and the body.
 pub(crate) async fn http_get(server: &Server, path: &str) -> (u16, String) {
     get::get(&format!("{}{path}", server.url())).await
 }
@@ -29,8 +29,8 @@ async fn health_and_version_read_as_etcds() {
         ("/debug/requests", 404, "404 page not found\n"),
         ("/nothing", 404, "404 page not found\n"),
     ] {
-        let answer = http_get(&server, path).await;
-        assert_eq!((answer.0, answer.1.as_str()), (status, body), "{path}");
+        let response = http_get(&server, path).await;
+        assert_eq!((response.0, response.1.as_str()), (status, body), "{path}");
     }
     let (_, readyz) = http_get(&server, "/readyz?verbose&exclude=non_learner").await;
     assert!(
@@ -77,8 +77,8 @@ async fn metrics_answer_any_method_and_health_only_get() {
             let request = http::Request::builder()
                 .method(method)
                 .uri(server.url() + path);
-            let answer = client.request(request.body(String::new()).unwrap()).await;
-            assert_eq!(answer.unwrap().status(), status, "{method} {path}");
+            let response = client.request(request.body(String::new()).unwrap()).await;
+            assert_eq!(response.unwrap().status(), status, "{method} {path}");
         }
     }
 }
@@ -120,7 +120,7 @@ async fn before_the_first_leader_the_storage_version_is_unknown() {
     let _running = Running(command.spawn().unwrap());
     let url = format!("{peer}/version");
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
-    eventually("it answers peers", || async {
+    eventually("the peer port responds", || async {
         client.get(url.parse().unwrap()).await.ok()
     })
     .await;

@@ -3,10 +3,10 @@
 use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::harness::{DEADLINE, Server, get, keys, prefix, put, refused};
+use crate::harness::{Server, TIMEOUT, get, keys, prefix, put, refused};
 
 #[tokio::test]
-async fn what_is_put_is_read_with_etcds_numbers() {
+async fn puts_and_deletes_get_etcds_revisions_and_versions() {
     let server = Server::start();
     let mut kv = server.kv().await;
     let header = kv
@@ -19,9 +19,9 @@ async fn what_is_put_is_read_with_etcds_numbers() {
     assert_eq!(header.revision, 2);
     assert!(header.raft_term > 0 && header.cluster_id != 0 && header.member_id != 0);
     kv.put(put("a", "2")).await.unwrap();
-    let answer = kv.range(get("a")).await.unwrap().into_inner();
-    let record = &answer.kvs[0];
-    assert_eq!(answer.header.unwrap().revision, 3);
+    let response = kv.range(get("a")).await.unwrap().into_inner();
+    let record = &response.kvs[0];
+    assert_eq!(response.header.unwrap().revision, 3);
     assert_eq!(
         (
             record.create_revision,
@@ -35,9 +35,9 @@ async fn what_is_put_is_read_with_etcds_numbers() {
         revision: 2,
         ..get("a")
     };
-    let answer = kv.range(old).await.unwrap().into_inner();
-    assert_eq!(answer.kvs[0].value.as_ref(), b"1");
-    assert_eq!(answer.header.unwrap().revision, 3);
+    let response = kv.range(old).await.unwrap().into_inner();
+    assert_eq!(response.kvs[0].value.as_ref(), b"1");
+    assert_eq!(response.header.unwrap().revision, 3);
     let deleted = kv
         .delete_range(pb::DeleteRangeRequest {
             key: "a".into(),
@@ -67,28 +67,34 @@ async fn p03_count_ignores_revision_filters_and_limit() {
     let mut kv = server.kv().await;
     let mut revisions = Vec::new();
     for key in ["c/1", "c/2", "c/3"] {
-        let answer = kv.put(put(key, "v")).await.unwrap().into_inner();
-        revisions.push(answer.header.unwrap().revision);
+        let response = kv.put(put(key, "v")).await.unwrap().into_inner();
+        revisions.push(response.header.unwrap().revision);
     }
     let last = pb::RangeRequest {
         min_mod_revision: revisions[2],
         ..prefix("c/")
     };
-    let answer = kv.range(last.clone()).await.unwrap().into_inner();
-    assert_eq!((answer.kvs.len(), answer.count, answer.more), (1, 3, false));
+    let response = kv.range(last.clone()).await.unwrap().into_inner();
+    assert_eq!(
+        (response.kvs.len(), response.count, response.more),
+        (1, 3, false)
+    );
     let limited = pb::RangeRequest {
         min_mod_revision: revisions[1],
         limit: 1,
         ..prefix("c/")
     };
-    let answer = kv.range(limited).await.unwrap().into_inner();
-    assert_eq!((answer.kvs.len(), answer.count, answer.more), (1, 3, true));
+    let response = kv.range(limited).await.unwrap().into_inner();
+    assert_eq!(
+        (response.kvs.len(), response.count, response.more),
+        (1, 3, true)
+    );
     let counted = pb::RangeRequest {
         count_only: true,
         ..last
     };
-    let answer = kv.range(counted).await.unwrap().into_inner();
-    assert_eq!((answer.kvs.len(), answer.count), (0, 3));
+    let response = kv.range(counted).await.unwrap().into_inner();
+    assert_eq!((response.kvs.len(), response.count), (0, 3));
 }
 
 /// P04: etcd-io/etcd#9833, #4697.
@@ -121,8 +127,8 @@ async fn p04_the_edges_of_the_key_space_are_ranges_too() {
         (b"\xff", b"\0", 0),
         (b"q", b"p", 0),
     ] {
-        let answer = kv.range(range(key, end)).await.unwrap().into_inner();
-        assert_eq!(answer.kvs.len(), expected, "{key:?} to {end:?}");
+        let response = kv.range(range(key, end)).await.unwrap().into_inner();
+        assert_eq!(response.kvs.len(), expected, "{key:?} to {end:?}");
     }
     refused(kv.put(put("", "v")).await, Code::InvalidArgument, empty);
     refused(
@@ -139,7 +145,7 @@ async fn p04_the_edges_of_the_key_space_are_ranges_too() {
 
 /// P05: etcd-io/etcd PR#7968, #10749.
 #[tokio::test]
-async fn p05_too_large_has_two_answers_and_the_channel_lives_on() {
+async fn p05_oversized_requests_get_etcds_two_errors_and_the_connection_survives() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("a", vec![b'x'; 1_400_000])).await.unwrap();
@@ -156,12 +162,12 @@ async fn p05_too_large_has_two_answers_and_the_channel_lives_on() {
             && text.ends_with(" vs. 2097152)"),
         "{text}"
     );
-    let answer = kv.range(get("a")).await.unwrap().into_inner();
-    assert_eq!(answer.kvs[0].value.len(), 1_400_000);
+    let response = kv.range(get("a")).await.unwrap().into_inner();
+    assert_eq!(response.kvs[0].value.len(), 1_400_000);
 }
 
 #[tokio::test]
-async fn what_ignore_keeps_must_exist() {
+async fn ignore_value_requires_an_existing_key_and_no_value() {
     let server = Server::start();
     let mut kv = server.kv().await;
     let keep_value = pb::PutRequest {
@@ -174,7 +180,7 @@ async fn what_ignore_keeps_must_exist() {
         "etcdserver: key not found",
     );
     kv.put(put("k", "kept")).await.unwrap();
-    let answer = kv
+    let response = kv
         .put(pb::PutRequest {
             prev_kv: true,
             ..keep_value
@@ -182,10 +188,10 @@ async fn what_ignore_keeps_must_exist() {
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(answer.prev_kv.unwrap().mod_revision, 2);
-    let answer = kv.range(get("k")).await.unwrap().into_inner();
+    assert_eq!(response.prev_kv.unwrap().mod_revision, 2);
+    let response = kv.range(get("k")).await.unwrap().into_inner();
     assert_eq!(
-        (answer.kvs[0].value.as_ref(), answer.kvs[0].version),
+        (response.kvs[0].value.as_ref(), response.kvs[0].version),
         (b"kept".as_ref(), 2)
     );
     let both = pb::PutRequest {
@@ -225,10 +231,7 @@ async fn a_streamed_range_is_the_range_in_parts() {
         let mut found = pb::RangeResponse::default();
         while let Some(part) = parts.message().await.unwrap() {
             let part = part.range_response.unwrap();
-            assert!(
-                found.header.is_none(),
-                "the header stands in the last part alone"
-            );
+            assert!(found.header.is_none(), "only the last part has a header");
             found.header = part.header;
             found.more = part.more;
             found.count = part.count;
@@ -249,9 +252,10 @@ async fn a_streamed_range_is_the_range_in_parts() {
     );
 }
 
-/// Each held a thread of those that hash, take snapshots and shake hands.
+/// An unread stream must not hold a thread of the pool that also runs hashes, snapshots and TLS
+/// handshakes.
 #[tokio::test(flavor = "multi_thread")]
-async fn streamed_ranges_that_nobody_reads_hold_up_nobody_else() {
+async fn unread_range_streams_do_not_block_other_clients() {
     let server = Server::start();
     let mut kv = server.kv().await;
     for i in 0..300 {
@@ -265,13 +269,13 @@ async fn streamed_ranges_that_nobody_reads_hold_up_nobody_else() {
     }
     let mut other = server.maintenance().await;
     let hash = other.hash_kv(pb::HashKvRequest { revision: 0 });
-    let hash = tokio::time::timeout(DEADLINE, hash).await;
-    hash.expect("it waits for a thread").unwrap();
+    let hash = tokio::time::timeout(TIMEOUT, hash).await;
+    hash.expect("the hash gets a thread").unwrap();
     drop(unread);
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_kill_and_stop() {
+async fn acknowledged_writes_survive_kill_and_stop() {
     let mut server = Server::start();
     let mut kv = server.kv().await;
     for i in 0..100 {
@@ -279,11 +283,17 @@ async fn what_was_acknowledged_survives_kill_and_stop() {
     }
     server.kill_and_restart();
     let mut kv = server.kv().await;
-    let answer = kv.range(prefix("d/")).await.unwrap().into_inner();
-    assert_eq!((answer.count, answer.header.unwrap().revision), (100, 101));
+    let response = kv.range(prefix("d/")).await.unwrap().into_inner();
+    assert_eq!(
+        (response.count, response.header.unwrap().revision),
+        (100, 101)
+    );
     kv.put(put("d/last", "v")).await.unwrap();
     server.restart();
     let mut kv = server.kv().await;
-    let answer = kv.range(prefix("d/")).await.unwrap().into_inner();
-    assert_eq!((answer.count, answer.header.unwrap().revision), (101, 102));
+    let response = kv.range(prefix("d/")).await.unwrap().into_inner();
+    assert_eq!(
+        (response.count, response.header.unwrap().revision),
+        (101, 102)
+    );
 }

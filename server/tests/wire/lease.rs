@@ -15,17 +15,17 @@ fn grant(ttl: i64, id: i64) -> pb::LeaseGrantRequest {
 
 /// P17: etcd-io/etcd#9374, #14857, #19261, PR#5197.
 #[tokio::test]
-async fn p17_odd_times_and_unknown_leases_have_etcds_answers() {
+async fn p17_extreme_ttls_and_unknown_leases_get_etcds_responses() {
     let server = Server::start();
     let mut leases = server.leases().await;
     for ttl in [1, 0, -5] {
-        let answer = leases
+        let response = leases
             .lease_grant(grant(ttl, 0))
             .await
             .unwrap()
             .into_inner();
-        assert_eq!(answer.ttl, 2, "asked for {ttl}");
-        assert!(answer.id > 0);
+        assert_eq!(response.ttl, 2, "asked for {ttl}");
+        assert!(response.id > 0);
     }
     leases.lease_grant(grant(9_000_000_000, 0)).await.unwrap();
     for ttl in [9_000_000_001, 86_400_000_000_000] {
@@ -41,7 +41,7 @@ async fn p17_odd_times_and_unknown_leases_have_etcds_answers() {
         Code::FailedPrecondition,
         "etcdserver: lease already exists",
     );
-    let mut answers = leases
+    let mut responses = leases
         .lease_keep_alive(futures::stream::iter([
             pb::LeaseKeepAliveRequest { id: 777 },
             pb::LeaseKeepAliveRequest { id: 42 },
@@ -49,11 +49,11 @@ async fn p17_odd_times_and_unknown_leases_have_etcds_answers() {
         .await
         .unwrap()
         .into_inner();
-    let unknown = answers.message().await.unwrap().unwrap();
+    let unknown = responses.message().await.unwrap().unwrap();
     assert_eq!((unknown.id, unknown.ttl), (777, 0));
-    let renewed = answers.message().await.unwrap().unwrap();
+    let renewed = responses.message().await.unwrap().unwrap();
     assert_eq!((renewed.id, renewed.ttl), (42, 100));
-    let told = leases
+    let response = leases
         .lease_time_to_live(pb::LeaseTimeToLiveRequest {
             id: 777,
             keys: false,
@@ -61,7 +61,7 @@ async fn p17_odd_times_and_unknown_leases_have_etcds_answers() {
         .await
         .unwrap()
         .into_inner();
-    assert_eq!((told.id, told.ttl), (777, -1));
+    assert_eq!((response.id, response.ttl), (777, -1));
     refused(
         leases
             .lease_revoke(pb::LeaseRevokeRequest { id: 777 })
@@ -100,15 +100,15 @@ async fn p18_a_restart_knows_which_lease_owns_a_key() {
     server.restart();
     let mut leases = server.leases().await;
     let mut kv = server.kv().await;
-    let told = leases
+    let response = leases
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 1, keys: true })
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(told.keys, ["la/z"]);
+    assert_eq!(response.keys, ["la/z"]);
     assert!(
-        told.granted_ttl == 600 && told.ttl <= 600 && told.ttl > 500,
-        "{told:?}"
+        response.granted_ttl == 600 && response.ttl <= 600 && response.ttl > 500,
+        "{response:?}"
     );
     let before = kv
         .range(get("la/x"))
@@ -118,34 +118,38 @@ async fn p18_a_restart_knows_which_lease_owns_a_key() {
         .header
         .unwrap()
         .revision;
-    for (lease, left) in [(1, vec!["la/x", "la/y"]), (2, vec!["la/x"])] {
-        let answer = leases
+    for (lease, remaining) in [(1, vec!["la/x", "la/y"]), (2, vec!["la/x"])] {
+        let response = leases
             .lease_revoke(pb::LeaseRevokeRequest { id: lease })
             .await
             .unwrap()
             .into_inner();
         assert_eq!(
-            answer.header.unwrap().revision,
+            response.header.unwrap().revision,
             before + lease,
             "each revocation is one revision"
         );
-        let answer = kv
+        let response = kv
             .range(crate::harness::prefix("la/"))
             .await
             .unwrap()
             .into_inner();
-        assert_eq!(crate::harness::keys(&answer), left, "after lease {lease}");
+        assert_eq!(
+            crate::harness::keys(&response),
+            remaining,
+            "after lease {lease}"
+        );
     }
 }
 
 #[tokio::test]
-async fn an_expired_lease_takes_its_keys_and_a_kept_one_does_not() {
+async fn an_expired_lease_deletes_its_keys_and_a_renewed_one_does_not() {
     const TTL: i64 = 5;
-    // A busy disk must not use up a lease between its grant and its key.
+    // Without fsync a busy disk cannot make a lease expire before its key is written.
     let server = Server::start_with(&["--unsafe-no-fsync"]);
     let mut leases = server.leases().await;
     let mut kv = server.kv().await;
-    // The kept one is the older, so without its renewals it would end first.
+    // The renewed lease is the older one, so without renewals it would expire first.
     for (key, lease) in [("kept", 2), ("gone", 1)] {
         leases.lease_grant(grant(TTL, lease)).await.unwrap();
         let request = pb::PutRequest {
@@ -154,16 +158,20 @@ async fn an_expired_lease_takes_its_keys_and_a_kept_one_does_not() {
         };
         kv.put(request).await.unwrap();
     }
-    let keeping = {
+    let keep_alive = {
         let mut leases = leases.clone();
         tokio::spawn(async move {
-            let beats = futures::stream::unfold((), |()| async {
+            let renewals = futures::stream::unfold((), |()| async {
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 Some((pb::LeaseKeepAliveRequest { id: 2 }, ()))
             });
-            let mut answers = leases.lease_keep_alive(beats).await.unwrap().into_inner();
-            while let Some(answer) = answers.message().await.unwrap() {
-                assert_eq!(answer.ttl, TTL);
+            let mut responses = leases
+                .lease_keep_alive(renewals)
+                .await
+                .unwrap()
+                .into_inner();
+            while let Some(response) = responses.message().await.unwrap() {
+                assert_eq!(response.ttl, TTL);
             }
         })
     };
@@ -171,39 +179,40 @@ async fn an_expired_lease_takes_its_keys_and_a_kept_one_does_not() {
     eventually("the first lease's key is gone", || {
         let mut kv = reader.clone();
         async move {
-            let answer = kv.range(get("gone")).await.unwrap().into_inner();
-            (answer.count == 0).then_some(())
+            let response = kv.range(get("gone")).await.unwrap().into_inner();
+            (response.count == 0).then_some(())
         }
     })
     .await;
-    let answer = kv.range(get("kept")).await.unwrap().into_inner();
-    assert_eq!(answer.count, 1);
-    let left = leases
+    let response = kv.range(get("kept")).await.unwrap().into_inner();
+    assert_eq!(response.count, 1);
+    let remaining = leases
         .lease_leases(pb::LeaseLeasesRequest {})
         .await
         .unwrap()
         .into_inner();
-    assert_eq!(left.leases, [pb::LeaseStatus { id: 2 }]);
-    assert!(!keeping.is_finished(), "{:?}", keeping.await);
-    keeping.abort();
+    assert_eq!(remaining.leases, [pb::LeaseStatus { id: 2 }]);
+    assert!(!keep_alive.is_finished(), "{:?}", keep_alive.await);
+    keep_alive.abort();
 }
 
-async fn left(server: &Server, id: i64) -> i64 {
+async fn remaining(server: &Server, id: i64) -> i64 {
     let request = pb::LeaseTimeToLiveRequest { id, keys: false };
     let mut leases = server.leases().await;
-    let told = leases
+    let response = leases
         .lease_time_to_live(request)
         .await
         .unwrap()
         .into_inner();
-    told.ttl
+    response.ttl
 }
 
-/// Kills and restarts the server. Returns what is left of lease 1, and the whole seconds that the restart and the question took.
-async fn left_after_crash(server: &mut Server) -> (i64, i64) {
+/// Kills and restarts the server. Returns the remaining TTL of lease 1, and how many whole seconds
+/// the restart and the query took.
+async fn remaining_after_crash(server: &mut Server) -> (i64, i64) {
     let begin = Instant::now();
     server.kill_and_restart();
-    (left(server, 1).await, begin.elapsed().as_secs() as i64)
+    (remaining(server, 1).await, begin.elapsed().as_secs() as i64)
 }
 
 async fn applied_index(server: &Server) -> u64 {
@@ -219,44 +228,44 @@ async fn applied_index(server: &Server) -> u64 {
 #[tokio::test]
 async fn a_restart_does_not_reset_a_long_lease() {
     let interval = "--lease-checkpoint-interval=1s";
-    let mut noted = Server::start_with(&[interval]);
+    let mut checkpointed = Server::start_with(&[interval]);
     let mut as_etcd = Server::start_with(&[interval, "--feature-gates=LeaseCheckpoint=false"]);
     let granted = Instant::now();
-    for server in [&noted, &as_etcd] {
+    for server in [&checkpointed, &as_etcd] {
         let mut leases = server.leases().await;
         leases.lease_grant(grant(600, 1)).await.unwrap();
     }
-    for server in [&noted, &as_etcd] {
-        eventually("five seconds are gone", || async {
-            (left(server, 1).await <= 595).then_some(())
+    for server in [&checkpointed, &as_etcd] {
+        eventually("five seconds have passed", || async {
+            (remaining(server, 1).await <= 595).then_some(())
         })
         .await;
     }
-    // Nothing else writes. The first of two further entries may have been under way already.
-    let index = applied_index(&noted).await;
-    eventually("a checkpoint has noted that", || async {
-        (applied_index(&noted).await >= index + 2).then_some(())
+    // Only checkpoints write. The first of the next two entries may already have been in flight.
+    let index = applied_index(&checkpointed).await;
+    eventually("the remaining TTL is checkpointed", || async {
+        (applied_index(&checkpointed).await >= index + 2).then_some(())
     })
     .await;
-    // A new leader gives an election's time on top.
-    let (after, _) = left_after_crash(&mut noted).await;
+    // A new leader extends every lease by one election timeout.
+    let (after, _) = remaining_after_crash(&mut checkpointed).await;
     let least = 598 - granted.elapsed().as_secs() as i64;
     assert!((least..=598).contains(&after), "{after}");
-    let (after, took) = left_after_crash(&mut as_etcd).await;
+    let (after, took) = remaining_after_crash(&mut as_etcd).await;
     assert!(after + took >= 599, "{after} after {took} s");
 
-    // A renewal takes back what was noted, on the disk too.
+    // A renewal clears the checkpoint, also on disk.
     let renewal = Instant::now();
-    let mut answers = noted
+    let mut responses = checkpointed
         .leases()
         .await
         .lease_keep_alive(futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]))
         .await
         .unwrap()
         .into_inner();
-    let renewed = answers.message().await.unwrap().unwrap();
+    let renewed = responses.message().await.unwrap().unwrap();
     assert_eq!((renewed.id, renewed.ttl), (1, 600));
-    let (after, _) = left_after_crash(&mut noted).await;
+    let (after, _) = remaining_after_crash(&mut checkpointed).await;
     let took = renewal.elapsed().as_secs() as i64;
     assert!(after + took >= 598, "{after} after {took} s");
 }
@@ -274,12 +283,12 @@ async fn a_revocation_is_one_revision_and_deletes_in_order_of_keys() {
         };
         kv.put(request).await.unwrap();
     }
-    let told = leases
+    let response = leases
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 1, keys: true })
         .await
         .unwrap()
         .into_inner();
-    let mut keys = told.keys;
+    let mut keys = response.keys;
     keys.sort();
     assert_eq!(keys, ["r/a", "r/b", "r/c"]);
     let revoked = leases
@@ -304,9 +313,9 @@ async fn a_revocation_is_one_revision_and_deletes_in_order_of_keys() {
         .unwrap()
         .into_inner();
     let seen = loop {
-        let answer = events.message().await.unwrap().unwrap();
-        if !answer.events.is_empty() {
-            break answer.events;
+        let response = events.message().await.unwrap().unwrap();
+        if !response.events.is_empty() {
+            break response.events;
         }
     };
     let seen: Vec<_> = seen

@@ -1,5 +1,6 @@
-//! The real binary asked over the wire by a plain gRPC client. Case numbers (P01...) are those of public bug reports, whose
-//! sources stand beside each test.
+//! Tests one member, run as the real binary, through its network interface.
+//!
+//! Case numbers (P01...) refer to public bug reports, which are cited above each test.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! Status, hashes, members and the answers of a cluster of one.
+//! Status, hashes, alarms and the member list of a single member.
 
 use ballast_api::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
@@ -11,31 +11,33 @@ async fn status_has_every_field() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("a", "v")).await.unwrap();
-    // The version of the cluster is decided at about the time of the first request, by an entry of its own.
-    let told = eventually("the storage version", || async {
+    // The cluster version is set by a log entry of its own, shortly after the member is ready.
+    let response = eventually("the storage version", || async {
         let mut maintenance = server.maintenance().await;
-        let told = maintenance.status(pb::StatusRequest {}).await;
-        let told = told.unwrap().into_inner();
-        (!told.storage_version.is_empty()).then_some(told)
+        let response = maintenance.status(pb::StatusRequest {}).await;
+        let response = response.unwrap().into_inner();
+        (!response.storage_version.is_empty()).then_some(response)
     })
     .await;
-    let header = told.header.unwrap();
-    assert_eq!(told.version, "3.7.3");
-    assert_eq!(told.storage_version, "3.7.0");
-    assert_eq!(told.leader, header.member_id);
+    let header = response.header.unwrap();
+    assert_eq!(response.version, "3.7.3");
+    assert_eq!(response.storage_version, "3.7.0");
+    assert_eq!(response.leader, header.member_id);
     assert_eq!(header.revision, 2);
     assert!(
-        told.db_size > 0 && told.db_size_in_use > 0 && told.db_size_in_use <= told.db_size,
-        "{told:?}"
+        response.db_size > 0
+            && response.db_size_in_use > 0
+            && response.db_size_in_use <= response.db_size,
+        "{response:?}"
     );
     assert!(
-        told.raft_index > 0 && told.raft_applied_index > 0 && told.raft_term > 0,
-        "{told:?}"
+        response.raft_index > 0 && response.raft_applied_index > 0 && response.raft_term > 0,
+        "{response:?}"
     );
-    assert_eq!(told.db_size_quota, 2 * 1024 * 1024 * 1024);
+    assert_eq!(response.db_size_quota, 2 * 1024 * 1024 * 1024);
     assert!(
-        !told.is_learner && told.errors.is_empty() && told.downgrade_info.is_some(),
-        "{told:?}"
+        !response.is_learner && response.errors.is_empty() && response.downgrade_info.is_some(),
+        "{response:?}"
     );
 }
 
@@ -108,12 +110,12 @@ async fn equal_histories_have_equal_hashes_across_a_restart() {
 async fn a_store_without_users_says_so() {
     let server = Server::start();
     let mut auth = AuthClient::new(server.channel().await);
-    let told = auth
+    let response = auth
         .auth_status(pb::AuthStatusRequest {})
         .await
         .unwrap()
         .into_inner();
-    assert!(!told.enabled);
+    assert!(!response.enabled);
     refused(
         auth.authenticate(pb::AuthenticateRequest::default()).await,
         Code::FailedPrecondition,
@@ -131,13 +133,13 @@ async fn a_store_without_users_says_so() {
 
 async fn hash(server: &Server) -> (u32, i64) {
     let mut maintenance = server.maintenance().await;
-    let told = maintenance.hash(pb::HashRequest {}).await.unwrap();
-    let told = told.into_inner();
-    (told.hash, told.header.unwrap().revision)
+    let response = maintenance.hash(pb::HashRequest {}).await.unwrap();
+    let response = response.into_inner();
+    (response.hash, response.header.unwrap().revision)
 }
 
 #[tokio::test]
-async fn the_hash_of_everything_changes_with_what_is_stored_and_only_then() {
+async fn the_backend_hash_changes_only_with_the_stored_data() {
     let mut server = Server::start();
     let mut kv = server.kv().await;
     let mut seen = vec![hash(&server).await];
@@ -186,12 +188,12 @@ async fn alarms_are_kept_by_member_and_kind() {
     let mut maintenance = server.maintenance().await;
     let (none, no_space, corrupt) = (0, 1, 2);
     for (action, member_id, alarm, expected) in [
-        // A kind is needed to raise one; what is not raised cannot be disarmed.
+        // An alarm needs a type, and only a raised alarm can be disarmed.
         (Activate, 7, none, vec![]),
         (Deactivate, 7, no_space, vec![]),
         (Activate, 7, no_space, vec![(7, no_space)]),
         (Activate, 7, no_space, vec![(7, no_space)]),
-        // A member nobody knows, and a kind nobody knows.
+        // An unknown member, and an unknown type.
         (Activate, 99, no_space, vec![(99, no_space)]),
         (Activate, 7, 9, vec![(7, 9)]),
         (Activate, 8, corrupt, vec![(8, corrupt)]),
@@ -209,23 +211,27 @@ async fn alarms_are_kept_by_member_and_kind() {
             member_id,
             alarm,
         };
-        let told = maintenance.alarm(request).await.unwrap().into_inner();
-        let alarms: Vec<_> = told.alarms.iter().map(|a| (a.member_id, a.alarm)).collect();
+        let response = maintenance.alarm(request).await.unwrap().into_inner();
+        let alarms: Vec<_> = response
+            .alarms
+            .iter()
+            .map(|a| (a.member_id, a.alarm))
+            .collect();
         assert_eq!(alarms, expected, "{request:?}");
-        assert!(told.header.is_some_and(|header| header.revision == 1));
+        assert!(response.header.is_some_and(|header| header.revision == 1));
     }
     server.restart();
     let maintenance = server.maintenance().await;
     let errors = eventually("there is a leader", || {
         let mut maintenance = maintenance.clone();
         async move {
-            let told = maintenance.status(pb::StatusRequest {}).await.unwrap();
-            let told = told.into_inner();
-            if told.leader == 0 {
-                assert_eq!(told.errors[0], "etcdserver: no leader");
+            let response = maintenance.status(pb::StatusRequest {}).await.unwrap();
+            let response = response.into_inner();
+            if response.leader == 0 {
+                assert_eq!(response.errors[0], "etcdserver: no leader");
                 return None;
             }
-            Some(told.errors)
+            Some(response.errors)
         }
     })
     .await;
@@ -235,7 +241,7 @@ async fn alarms_are_kept_by_member_and_kind() {
         "memberID:7 alarm:9",
     ];
     assert_eq!(errors, expected);
-    // One member's alarm is all members'.
+    // An alarm of any member applies to the whole cluster.
     refused(
         server.kv().await.put(put("a", "v")).await,
         Code::ResourceExhausted,
@@ -244,23 +250,24 @@ async fn alarms_are_kept_by_member_and_kind() {
 }
 
 #[tokio::test]
-async fn the_leader_hands_over_to_itself_and_a_negative_quota_is_told_as_given() {
+async fn the_leader_can_move_to_itself_and_a_negative_quota_is_reported_as_given() {
     let server = Server::start_with(&["--quota-backend-bytes", "-7"]);
     let mut maintenance = server.maintenance().await;
-    let told = maintenance.status(pb::StatusRequest {}).await.unwrap();
-    let told = told.into_inner();
-    assert_eq!(told.db_size_quota, -7);
+    let response = maintenance.status(pb::StatusRequest {}).await.unwrap();
+    let response = response.into_inner();
+    assert_eq!(response.db_size_quota, -7);
     let request = pb::MoveLeaderRequest {
-        target_id: told.leader,
+        target_id: response.leader,
     };
     // etcd answers without a header.
     let moved = maintenance.move_leader(request).await.unwrap();
     assert_eq!(moved.into_inner(), pb::MoveLeaderResponse::default());
 }
 
-/// A snapshot's reader holds compactions up; when it goes away, they go on, and the disk is free of what it held.
+/// An open snapshot stream delays compaction. When its client goes away, the compaction finishes
+/// and the space can be freed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_left_halfway_holds_nothing_up() {
+async fn an_abandoned_snapshot_stream_does_not_block_compaction() {
     let server = Server::start();
     let mut kv = server.kv().await;
     for i in 0..60 {
@@ -278,7 +285,8 @@ async fn a_snapshot_left_halfway_holds_nothing_up() {
         physical: true,
     };
     let mut compacting = tokio::spawn(async move { kv.compact(compaction).await });
-    // While it is read, writes, defragmentations and hashes go on, and the compaction waits.
+    // While the stream is open, writes, defragmentations and hashes proceed, and the compaction
+    // waits.
     let mut kv = server.kv().await;
     kv.put(put("other", "v")).await.unwrap();
     let mut other = server.maintenance().await;
@@ -295,6 +303,6 @@ async fn a_snapshot_left_halfway_holds_nothing_up() {
         .defragment(pb::DefragmentRequest {})
         .await
         .unwrap();
-    let told = maintenance.status(pb::StatusRequest {}).await.unwrap();
-    assert!(told.into_inner().db_size < 1_000_000);
+    let response = maintenance.status(pb::StatusRequest {}).await.unwrap();
+    assert!(response.into_inner().db_size < 1_000_000);
 }

@@ -1,4 +1,4 @@
-//! Memory: many large lists at once stay within the budget for them.
+//! Checks that concurrent large ranges stay within `--response-memory-bytes`.
 
 use ballast_api::etcdserverpb as pb;
 
@@ -9,7 +9,7 @@ const VALUES: usize = 24;
 const LISTS: usize = 16;
 const BUDGET: &str = "--response-memory-bytes=67108864";
 
-/// The most the process ever had resident, in MiB.
+/// The peak resident memory of the process, in MiB.
 fn peak_mib(server: &Server) -> u64 {
     let status =
         std::fs::read_to_string(format!("/proc/{}/status", server.pid().as_raw_nonzero())).unwrap();
@@ -36,8 +36,8 @@ async fn many_large_lists_at_once_are_bounded() {
         let mut kv = server.kv().await.max_decoding_message_size(usize::MAX);
         lists.push(tokio::spawn(async move {
             if n % 2 == 0 {
-                let answer = kv.range(prefix("large/")).await.unwrap().into_inner();
-                answer.kvs.len()
+                let response = kv.range(prefix("large/")).await.unwrap().into_inner();
+                response.kvs.len()
             } else {
                 let range = pb::request_op::Request::RequestRange(prefix("large/"));
                 let request = pb::TxnRequest {
@@ -46,8 +46,8 @@ async fn many_large_lists_at_once_are_bounded() {
                     }],
                     ..Default::default()
                 };
-                let answer = kv.txn(request).await.unwrap().into_inner();
-                match answer.responses[0].response.as_ref().unwrap() {
+                let response = kv.txn(request).await.unwrap().into_inner();
+                match response.responses[0].response.as_ref().unwrap() {
                     pb::response_op::Response::ResponseRange(range) => range.kvs.len(),
                     other => panic!("{other:?}"),
                 }
@@ -57,7 +57,8 @@ async fn many_large_lists_at_once_are_bounded() {
     for list in lists {
         assert_eq!(list.await.unwrap(), VALUES);
     }
-    // All at once they would take LISTS * 2 * 24 MiB = 768 MiB; the budget lets 64 MiB pass, and the allocator keeps some.
+    // Unlimited, the lists would take LISTS * 2 * 24 MiB = 768 MiB. The budget allows 64 MiB, and
+    // the allocator retains some more.
     let peak = peak_mib(&server);
     assert!(peak < before + 300, "from {before} to {peak} MiB");
 }

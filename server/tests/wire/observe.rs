@@ -1,4 +1,4 @@
-//! What a member tells of itself in its log, and how much.
+//! The member's log: slow requests, redaction of values, rate limits and the log level.
 
 use ballast_api::etcdserverpb as pb;
 use base64::Engine;
@@ -9,7 +9,7 @@ use hyper_util::rt::TokioExecutor;
 
 use crate::harness::{Server, eventually, free_port, get, put};
 
-/// A value as nobody else would write it.
+/// A value that cannot appear in the log by chance.
 const SECRET: &str = "Zk3-not-for-any-log-9Qx";
 
 fn op(request: pb::request_op::Request) -> pb::RequestOp {
@@ -18,8 +18,8 @@ fn op(request: pb::request_op::Request) -> pb::RequestOp {
     }
 }
 
-/// Everything that carries a value, or answers one.
-async fn everything_with_a_secret(server: &Server) {
+/// Sends every kind of request that carries or returns a value.
+async fn send_requests_with_secret(server: &Server) {
     let mut kv = server.kv().await;
     let mut leases = server.leases().await;
     for key in ["log/a", "log/b"] {
@@ -82,13 +82,13 @@ async fn everything_with_a_secret(server: &Server) {
 
 /// etcd: PR#9821 and the tests of its redaction.
 #[tokio::test]
-async fn slow_requests_and_applies_are_told_and_values_never() {
+async fn slow_requests_and_applies_are_logged_without_values() {
     let server = Server::start_with(&[
         "--log-level=debug",
         "--warning-unary-request-duration=1ns",
         "--warning-apply-duration=1ns",
     ]);
-    everything_with_a_secret(&server).await;
+    send_requests_with_secret(&server).await;
     let (_, metrics) = crate::http::http_get(&server, "/metrics").await;
     let slow = metrics
         .lines()
@@ -97,13 +97,13 @@ async fn slow_requests_and_applies_are_told_and_values_never() {
     assert!(slow.parse::<f64>().unwrap() >= 8.0, "{slow}");
     // The deletion came last.
     let last = r#"delete_range:<key:\"log/a\" prev_kv:true > "#;
-    let log = eventually("the last request is told", || async {
+    let log = eventually("the last request is logged", || async {
         let log = server.log();
-        let told = |message: &str| {
+        let logged = |message: &str| {
             log.lines()
                 .any(|line| line.contains(message) && line.contains(last.trim_end()))
         };
-        (told("request stats") && told("apply request took too long")).then_some(log)
+        (logged("request stats") && logged("apply request took too long")).then_some(log)
     })
     .await;
     let line = |message: &str, part: &str| {
@@ -152,10 +152,10 @@ async fn a_flood_of_slow_requests_does_not_flood_the_log() {
     }
     let seconds_begun = begin.elapsed().as_secs() as usize + 1;
     server.kill();
-    let told = server.whole_log().await.matches("request stats").count();
+    let logged = server.whole_log().await.matches("request stats").count();
     assert!(
-        (20..=20 * seconds_begun).contains(&told),
-        "{told} lines in {seconds_begun} s"
+        (20..=20 * seconds_begun).contains(&logged),
+        "{logged} lines in {seconds_begun} s"
     );
 }
 
@@ -166,14 +166,14 @@ async fn log_level(port: u16, set: Option<&str>) -> (u16, String) {
         .uri(format!("http://127.0.0.1:{port}/debug/log-level"))
         .body(Full::from(set.unwrap_or_default().to_owned()))
         .unwrap();
-    let answer = client.request(request).await.unwrap();
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    let response = client.request(request).await.unwrap();
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())
 }
 
 #[tokio::test]
-async fn the_level_of_the_log_is_set_while_it_runs() {
+async fn the_log_level_can_be_changed_at_run_time() {
     let port = free_port();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
     let server = Server::start_with(&[&metrics, "--warning-unary-request-duration=1ns"]);
@@ -183,23 +183,23 @@ async fn the_level_of_the_log_is_set_while_it_runs() {
         log_level(port, Some(r#"{"level":"error"}"#)).await,
         level("error")
     );
-    let told = || server.log().matches("request stats").count();
-    let before = told();
+    let logged = || server.log().matches("request stats").count();
+    let before = logged();
     let mut kv = server.kv().await;
     kv.range(get("a")).await.unwrap();
-    assert_eq!(told(), before, "warnings are below the level");
+    assert_eq!(logged(), before, "warnings are below the level");
     assert_eq!(
         log_level(port, Some(r#"{"level":"debug"}"#)).await,
         level("debug")
     );
-    eventually("a warning is told again", || async {
+    eventually("warnings are logged again", || async {
         kv.clone().range(get("a")).await.unwrap();
-        (told() > before).then_some(())
+        (logged() > before).then_some(())
     })
     .await;
     assert_eq!(log_level(port, Some("loud")).await.0, 400);
     assert_eq!(log_level(port, None).await, level("debug"));
-    // Nobody's business on the clients' port.
+    // The client port does not serve this endpoint.
     let (status, _) = crate::http::http_get(&server, "/debug/log-level").await;
     assert_eq!(status, 404);
 }

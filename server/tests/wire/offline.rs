@@ -1,4 +1,4 @@
-//! The commands that look at a member's data, or rewrite it, while no server runs.
+//! The offline commands, which inspect or rewrite the data of a stopped member.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ fn run(args: &[&str]) -> Output {
     ballast().args(args).output().unwrap()
 }
 
-/// Exit code and what was printed.
-fn told(args: &[&str]) -> (i32, String) {
+/// Returns the exit code, and standard output followed by standard error.
+fn code_and_output(args: &[&str]) -> (i32, String) {
     let output = run(args);
     let text = [output.stdout, output.stderr].concat();
     (
@@ -29,8 +29,8 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Keys with several versions, some of them deleted, some on a lease, a compaction in the middle.
-async fn work(server: &Server) {
+/// Writes keys with several versions, some deleted and some leased, and compacts halfway.
+async fn write_history(server: &Server) {
     let mut kv = server.kv().await;
     let lease = pb::LeaseGrantRequest { ttl: 1000, id: 77 };
     server.leases().await.lease_grant(lease).await.unwrap();
@@ -55,7 +55,7 @@ async fn work(server: &Server) {
     }
 }
 
-/// Every file below, with its bytes.
+/// Every file under `dir`, with its bytes.
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut out = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -84,7 +84,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-fn only(dir: &Path, ending: &str) -> PathBuf {
+fn only_file(dir: &Path, ending: &str) -> PathBuf {
     let mut found: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -94,7 +94,7 @@ fn only(dir: &Path, ending: &str) -> PathBuf {
     found.remove(0)
 }
 
-/// Changes a bit wherever these bytes stand: a database keeps old pages for a while.
+/// Flips a bit in every occurrence of `needle`, since the database may also hold stale copies.
 fn flip_all(path: &Path, needle: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
     let places: Vec<usize> = bytes
@@ -113,11 +113,14 @@ fn flip_all(path: &Path, needle: &[u8]) {
 #[tokio::test]
 async fn check_finds_nothing_in_a_sound_directory_and_changes_nothing() {
     let mut server = Server::start();
-    work(&server).await;
+    write_history(&server).await;
     let dir = server.data_dir();
-    let (code, said) = told(&["check", text(&dir)]);
+    let (code, printed) = code_and_output(&["check", text(&dir)]);
     assert_eq!(code, 1);
-    assert!(said.contains("is in use by another process"), "{said}");
+    assert!(
+        printed.contains("is in use by another process"),
+        "{printed}"
+    );
     for end in ["stopped", "killed"] {
         if end == "stopped" {
             server.stop();
@@ -130,10 +133,10 @@ async fn check_finds_nothing_in_a_sound_directory_and_changes_nothing() {
             server.kill();
         }
         let before = contents(&dir);
-        let (code, said) = told(&["check", text(&dir)]);
-        assert_eq!(code, 0, "{end}: {said}");
-        assert!(said.contains("no problems found"), "{end}: {said}");
-        assert!(said.contains("compacted at 100, "), "{end}: {said}");
+        let (code, printed) = code_and_output(&["check", text(&dir)]);
+        assert_eq!(code, 0, "{end}: {printed}");
+        assert!(printed.contains("no problems found"), "{end}: {printed}");
+        assert!(printed.contains("compacted at 100, "), "{end}: {printed}");
         assert!(contents(&dir) == before, "{end}: a file changed");
     }
 }
@@ -141,7 +144,7 @@ async fn check_finds_nothing_in_a_sound_directory_and_changes_nothing() {
 #[tokio::test]
 async fn check_names_what_is_damaged_and_where() {
     let mut server = Server::start();
-    work(&server).await;
+    write_history(&server).await;
     server.stop();
     let dir = tempfile::tempdir().unwrap();
     let copy = |name: &str| {
@@ -150,19 +153,19 @@ async fn check_names_what_is_damaged_and_where() {
         to
     };
     let sound = copy("sound");
-    assert_eq!(told(&["check", text(&sound)]).0, 0);
+    assert_eq!(code_and_output(&["check", text(&sound)]).0, 0);
     let member = |dir: &Path| dir.join("member");
 
     let log = copy("log");
-    let segment = only(&member(&log).join("wal"), ".wal");
+    let segment = only_file(&member(&log).join("wal"), ".wal");
     flip_all(&segment, b"value 150");
     let database = copy("database");
-    let file = only(&member(&database).join("db"), ".redb");
+    let file = only_file(&member(&database).join("db"), ".redb");
     flip_all(&file, b"value 150");
     let no_current = copy("no-current");
     fs::remove_file(member(&no_current).join("db/CURRENT")).unwrap();
     let no_segment = copy("no-segment");
-    fs::remove_file(only(&member(&no_segment).join("wal"), ".wal")).unwrap();
+    fs::remove_file(only_file(&member(&no_segment).join("wal"), ".wal")).unwrap();
     let other_log = copy("other-log");
     let mut other = Server::start_with(&["--initial-cluster-token", "other"]);
     other.stop();
@@ -189,13 +192,13 @@ async fn check_names_what_is_damaged_and_where() {
         (&old_log, ".redb", "and the log ends at"),
     ] {
         let before = contents(dir);
-        let (code, said) = told(&["check", text(dir)]);
-        assert_eq!(code, 1, "{}: {said}", dir.display());
-        let problem = said.lines().find(|line| line.starts_with("problem: "));
-        let problem = problem.unwrap_or_else(|| panic!("{}: {said}", dir.display()));
+        let (code, printed) = code_and_output(&["check", text(dir)]);
+        assert_eq!(code, 1, "{}: {printed}", dir.display());
+        let problem = printed.lines().find(|line| line.starts_with("problem: "));
+        let problem = problem.unwrap_or_else(|| panic!("{}: {printed}", dir.display()));
         assert!(
             problem.contains(place) && problem.contains(what),
-            "{}: {said}",
+            "{}: {printed}",
             dir.display()
         );
         assert!(contents(dir) == before, "{}: a file changed", dir.display());
@@ -203,23 +206,30 @@ async fn check_names_what_is_damaged_and_where() {
 }
 
 #[test]
-fn check_and_the_others_say_how_they_are_used() {
+fn offline_commands_print_usage_and_name_bad_arguments() {
     for command in ["check", "defrag", "snapshot"] {
-        let (code, said) = told(&[command, "--help"]);
-        assert_eq!(code, 0, "{said}");
-        assert!(said.contains("Usage: ballast"), "{said}");
-        let (code, said) = told(&[command, "--speed"]);
-        assert!(code == 2 || code == 128, "{command} {code}: {said}");
-        assert!(said.contains("--speed"), "{said}");
+        let (code, printed) = code_and_output(&[command, "--help"]);
+        assert_eq!(code, 0, "{printed}");
+        assert!(printed.contains("Usage: ballast"), "{printed}");
+        let (code, printed) = code_and_output(&[command, "--speed"]);
+        assert!(code == 2 || code == 128, "{command} {code}: {printed}");
+        assert!(printed.contains("--speed"), "{printed}");
     }
-    assert_eq!(told(&["wal"]).0, 2);
-    assert!(told(&["wal", "--help"]).1.contains("InternalRaftRequest"));
-    let (code, said) = told(&["check", "/nonexistent"]);
+    assert_eq!(code_and_output(&["wal"]).0, 2);
+    assert!(
+        code_and_output(&["wal", "--help"])
+            .1
+            .contains("InternalRaftRequest")
+    );
+    let (code, printed) = code_and_output(&["check", "/nonexistent"]);
     assert_eq!(code, 1);
-    assert!(said.contains("/nonexistent/member"), "{said}");
-    let (code, said) = told(&["defrag", "--data-dir", "/nonexistent"]);
+    assert!(printed.contains("/nonexistent/member"), "{printed}");
+    let (code, printed) = code_and_output(&["defrag", "--data-dir", "/nonexistent"]);
     assert_eq!(code, 1);
-    assert!(said.contains("Failed to defragment /nonexistent"), "{said}");
+    assert!(
+        printed.contains("Failed to defragment /nonexistent"),
+        "{printed}"
+    );
 }
 
 #[tokio::test]
@@ -229,7 +239,7 @@ async fn defrag_returns_the_space_of_a_member_that_does_not_run() {
     for i in 0..100 {
         kv.put(put("k", vec![i; 100_000])).await.unwrap();
     }
-    // Stays at the end of the file, which keeps the engine from cutting off what is free there.
+    // This value stays at the end of the file, which keeps the engine from truncating it.
     kv.put(put("last", vec![0; 500_000])).await.unwrap();
     let request = pb::CompactionRequest {
         revision: 101,
@@ -237,25 +247,25 @@ async fn defrag_returns_the_space_of_a_member_that_does_not_run() {
     };
     kv.compact(request).await.unwrap();
     let dir = server.data_dir();
-    let (code, said) = told(&["defrag", "--data-dir", text(&dir)]);
+    let (code, printed) = code_and_output(&["defrag", "--data-dir", text(&dir)]);
     assert_eq!(code, 1);
-    assert!(said.contains("is in use"), "{said}");
+    assert!(printed.contains("is in use"), "{printed}");
     server.stop();
-    let (code, said) = told(&["defrag", "--data-dir", text(&dir)]);
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = code_and_output(&["defrag", "--data-dir", text(&dir)]);
+    assert_eq!(code, 0, "{printed}");
     assert!(
-        said.contains(&format!("defragmented {}: ", dir.display())),
-        "{said}"
+        printed.contains(&format!("defragmented {}: ", dir.display())),
+        "{printed}"
     );
-    let sizes: Vec<u64> = said
+    let sizes: Vec<u64> = printed
         .lines()
         .find(|line| line.starts_with("defragmented "))
         .unwrap()
         .split_whitespace()
         .filter_map(|word| word.parse().ok())
         .collect();
-    assert!(sizes[0] > 9_000_000 && sizes[1] < 1_000_000, "{said}");
-    assert_eq!(told(&["check", text(&dir)]).0, 0);
+    assert!(sizes[0] > 9_000_000 && sizes[1] < 1_000_000, "{printed}");
+    assert_eq!(code_and_output(&["check", text(&dir)]).0, 0);
     server.start_again();
     let mut kv = server.kv().await;
     let found = kv
@@ -267,17 +277,17 @@ async fn defrag_returns_the_space_of_a_member_that_does_not_run() {
 }
 
 #[tokio::test]
-async fn snapshot_verify_accepts_what_is_whole_and_names_what_is_not() {
+async fn snapshot_verify_accepts_an_intact_file_and_names_damage() {
     let server = Server::start();
-    work(&server).await;
+    write_history(&server).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("s.db");
     let endpoint = format!("127.0.0.1:{}", server.port);
-    let saved = told(&["snapshot", "save", text(&file), "--endpoints", &endpoint]);
+    let saved = code_and_output(&["snapshot", "save", text(&file), "--endpoints", &endpoint]);
     assert_eq!(saved.0, 0, "{}", saved.1);
-    let (code, said) = told(&["snapshot", "verify", text(&file)]);
-    assert_eq!(code, 0, "{said}");
-    assert!(said.contains("is sound: revision "), "{said}");
+    let (code, printed) = code_and_output(&["snapshot", "verify", text(&file)]);
+    assert_eq!(code, 0, "{printed}");
+    assert!(printed.contains("is sound: revision "), "{printed}");
 
     let bytes = fs::read(&file).unwrap();
     let variant = |name: &str, bytes: &[u8]| {
@@ -298,12 +308,16 @@ async fn snapshot_verify_accepts_what_is_whole_and_names_what_is_not() {
         (&changed, "expected sha256 "),
         (&dir.path().join("absent.db"), "No such file"),
     ] {
-        let (code, said) = told(&["snapshot", "verify", text(path)]);
-        assert_eq!(code, 1, "{said}");
-        assert!(said.contains(what) && said.contains(text(path)), "{said}");
+        let (code, printed) = code_and_output(&["snapshot", "verify", text(path)]);
+        assert_eq!(code, 1, "{printed}");
+        assert!(
+            printed.contains(what) && printed.contains(text(path)),
+            "{printed}"
+        );
     }
-    let (code, said) = told(&["snapshot", "verify", text(&no_hash), "--skip-hash-check"]);
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) =
+        code_and_output(&["snapshot", "verify", text(&no_hash), "--skip-hash-check"]);
+    assert_eq!(code, 0, "{printed}");
 }
 
 /// The copy is taken while the member writes, file by file and in any order, `synced.mark` last.
@@ -329,8 +343,8 @@ async fn wal_dump_reads_a_copy_of_a_log_in_use() {
         let copy = dir.path().join(round.to_string());
         fs::create_dir_all(&copy).unwrap();
         fs::copy(
-            only(&wal, ".wal"),
-            copy.join(only(&wal, ".wal").file_name().unwrap()),
+            only_file(&wal, ".wal"),
+            copy.join(only_file(&wal, ".wal").file_name().unwrap()),
         )
         .unwrap();
         kv.put(put("between", "v")).await.unwrap();
@@ -358,7 +372,7 @@ async fn wal_dump_reads_a_copy_of_a_log_in_use() {
         }
         assert!(puts >= 50, "round {round}: {puts}");
     }
-    // While it runs, too.
+    // The live directory can be dumped too.
     assert!(
         run(&["wal", "dump", text(&server.data_dir())])
             .status

@@ -1,4 +1,4 @@
-//! The process: flags, refusals, signals.
+//! The server as a process: exit codes, refused starts and signals.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn bad_flags_end_with_two_and_are_named() {
+fn bad_flags_exit_with_code_2_and_are_named() {
     for args in [
         &["--nmae", "x"][..],
         &["--max-txn-ops=many"],
@@ -37,7 +37,7 @@ fn bad_flags_end_with_two_and_are_named() {
 }
 
 #[test]
-fn version_says_etcds_and_our_own() {
+fn version_prints_etcds_version_and_ballasts() {
     let output = run(&["--version"]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success());
@@ -46,7 +46,7 @@ fn version_says_etcds_and_our_own() {
 }
 
 #[test]
-fn a_directory_in_use_or_of_etcd_is_refused_with_a_sentence() {
+fn a_directory_in_use_or_of_etcd_is_refused_with_the_reason() {
     let server = Server::start();
     let url = format!("http://127.0.0.1:{}", free_port());
     let peer_url = format!("http://127.0.0.1:{}", free_port());
@@ -74,7 +74,7 @@ fn a_directory_in_use_or_of_etcd_is_refused_with_a_sentence() {
     );
     let etcd = tempfile::tempdir().unwrap();
     fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
-    // bbolt's first page begins so.
+    // The magic number on bbolt's first page.
     let mut page = [0; 20];
     page[16..].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
     fs::write(etcd.path().join("member/snap/db"), page).unwrap();
@@ -88,7 +88,7 @@ fn a_directory_in_use_or_of_etcd_is_refused_with_a_sentence() {
 }
 
 #[test]
-fn a_signal_ends_it_as_that_signal_and_the_data_is_private() {
+fn the_server_exits_by_sigterm_and_its_data_directory_is_private() {
     let mut server = Server::start();
     let mode = fs::metadata(server.data_dir())
         .unwrap()

@@ -1,4 +1,4 @@
-//! The quota and its alarm.
+//! The backend quota and the NOSPACE alarm.
 
 use ballast_api::etcdserverpb as pb;
 use pb::request_op::Request;
@@ -23,7 +23,7 @@ async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
             Ok(_) => written += 1,
             Err(status) => break status,
         }
-        assert!(written < 1000, "the quota never held");
+        assert!(written < 1000, "the quota was not enforced");
     };
     assert_eq!(
         (refusal.code(), refusal.message()),
@@ -95,13 +95,13 @@ async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
         .defragment(pb::DefragmentRequest {})
         .await
         .unwrap();
-    let told = maintenance
+    let response = maintenance
         .status(pb::StatusRequest {})
         .await
         .unwrap()
         .into_inner();
-    assert!(told.db_size < 16_777_216, "{told:?}");
-    assert_eq!(told.errors.len(), 1, "{told:?}");
+    assert!(response.db_size < 16_777_216, "{response:?}");
+    assert_eq!(response.errors.len(), 1, "{response:?}");
     refused(
         kv.put(put("a", "v")).await,
         Code::ResourceExhausted,

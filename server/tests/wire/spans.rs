@@ -1,4 +1,4 @@
-//! Spans, as a collector receives them.
+//! Distributed tracing: the spans that an OpenTelemetry collector receives.
 
 use std::sync::{Arc, Mutex};
 
@@ -96,7 +96,7 @@ async fn spans_have_the_callers_parent_and_no_values() {
         "--distributed-tracing-instance-id=one",
     ]);
     let mut kv = server.kv().await;
-    // Nobody asks for a span of this one: the sampling rate is 0.
+    // This request gets no span: it has no parent, and the sampling rate is 0.
     kv.range(get("untraced")).await.unwrap();
     kv.put(traced(put("span/a", SECRET))).await.unwrap();
     kv.range(traced(get("span/a"))).await.unwrap();
@@ -115,7 +115,7 @@ async fn spans_have_the_callers_parent_and_no_values() {
         .await
         .unwrap_err();
 
-    let spans = eventually("all spans have come", || async {
+    let spans = eventually("the collector has all spans", || async {
         let spans = collector.spans();
         (spans.len() >= 8).then_some(spans)
     })

@@ -1,4 +1,4 @@
-//! TLS towards clients and peers: who is let in, what is told to the others, and that everything works inside as it does without.
+//! TLS on client and peer ports: serving, client authentication, renewal and logged rejections.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::authority::Authority;
 use crate::harness::{Server, ballast, eventually, free_port, get, prefix, put};
 
-/// With certificates of a server and of a client.
+/// An authority that has issued a server and a client certificate.
 fn issued() -> Authority {
     let authority = Authority::new();
     authority.issue("server", "server", &["127.0.0.1"]);
@@ -29,7 +29,8 @@ fn issued() -> Authority {
 }
 
 impl Authority {
-    /// `--cert-file` and `--key-file` of the server, with `more`; `{ca}` stands for this authority's folder.
+    /// Starts a server with its certificate and the flags in `more`, in which `{ca}` stands for
+    /// this authority's folder.
     fn start(&self, more: &[&str]) -> Server {
         let own = ["--cert-file={ca}/server.crt", "--key-file={ca}/server.key"];
         let dir = self.file("").display().to_string();
@@ -42,14 +43,14 @@ impl Authority {
         Server::start_with(&args)
     }
 
-    /// A client that trusts this authority and shows the certificate of this name.
-    fn client(&self, shown: Option<&str>) -> Client {
-        self.client_with(shown, &[b"h2"], &[&TLS12, &TLS13])
+    /// A client that trusts this authority and presents the named certificate.
+    fn client(&self, certificate: Option<&str>) -> Client {
+        self.client_with(certificate, &[b"h2"], &[&TLS12, &TLS13])
     }
 
     fn client_with(
         &self,
-        shown: Option<&str>,
+        certificate: Option<&str>,
         protocols: &[&[u8]],
         versions: &[&'static SupportedProtocolVersion],
     ) -> Client {
@@ -61,7 +62,7 @@ impl Authority {
             .with_protocol_versions(versions)
             .unwrap()
             .with_root_certificates(roots);
-        let mut config = match shown {
+        let mut config = match certificate {
             None => builder.with_no_client_auth(),
             Some(name) => {
                 let chain = CertificateDer::pem_file_iter(self.file(&format!("{name}.crt")));
@@ -81,7 +82,7 @@ struct Client(TlsConnector);
 impl Client {
     async fn kv(&self, port: u16) -> Result<KvClient<Channel>, tonic::transport::Error> {
         let this = self.clone();
-        // The scheme is the connector's affair.
+        // The connector does the TLS handshake, so the endpoint's scheme stays `http`.
         let connector = tower::service_fn(move |_| {
             let this = this.clone();
             async move {
@@ -94,7 +95,7 @@ impl Client {
         Ok(KvClient::new(channel).max_decoding_message_size(usize::MAX))
     }
 
-    /// A connection that is good for something: under TLS 1.3 a refusal comes after the handshake.
+    /// Connects and writes a key: under TLS 1.3 a rejection arrives only after the handshake.
     async fn put(&self, port: u16) -> Result<(), String> {
         let mut kv = self.kv(port).await.map_err(|error| format!("{error:?}"))?;
         let done = kv.put(put("k", "v")).await;
@@ -109,7 +110,7 @@ impl Client {
         self.0.connect(name, stream).await
     }
 
-    /// Everything that answers an HTTP/1 request.
+    /// Sends an HTTP/1.1 GET and returns the raw response.
     async fn http<S>(&self, stream: S, path: &str, host: &str) -> std::io::Result<String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -117,9 +118,9 @@ impl Client {
         let mut stream = self.over(stream).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
     }
 
     async fn get(&self, port: u16, path: &str) -> std::io::Result<String> {
@@ -144,7 +145,7 @@ async fn grpc_and_http_are_served_on_one_port_over_tls() {
     let log = server.log();
     assert!(log.contains("serving client traffic securely"), "{log}");
     let mut kv = authority.client(None).kv(server.port).await.unwrap();
-    // More than what is gathered, or than a socket takes at once.
+    // More than the server coalesces into one write, and more than a socket buffer holds.
     for i in 0..8 {
         let value = vec![b'v'; 1_000_000];
         kv.put(put(format!("k{i}"), value)).await.unwrap();
@@ -153,18 +154,18 @@ async fn grpc_and_http_are_served_on_one_port_over_tls() {
     assert_eq!(read.kvs.len(), 8);
     for protocols in [&[][..], &[&b"http/1.1"[..]]] {
         let client = authority.client_with(None, protocols, &[&TLS13]);
-        // Over TLS a host is not checked against the list.
-        let answer = client.get(server.port, "/health").await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        // `--host-whitelist` does not apply over TLS.
+        let response = client.get(server.port, "/health").await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         assert!(
-            answer.ends_with(r#"{"health":"true","reason":""}"#),
-            "{answer}"
+            response.ends_with(r#"{"health":"true","reason":""}"#),
+            "{response}"
         );
     }
 }
 
 #[tokio::test]
-async fn with_an_authority_only_its_clients_are_let_in() {
+async fn client_cert_auth_accepts_only_certificates_of_the_trusted_ca() {
     let authority = issued();
     let server = authority.start(&https(&[
         "--trusted-ca-file={ca}/ca.crt",
@@ -176,20 +177,20 @@ async fn with_an_authority_only_its_clients_are_let_in() {
         .await
         .unwrap();
     for versions in [&TLS12, &TLS13] {
-        let nobody = authority.client_with(None, &[b"h2"], &[versions]);
-        nobody.put(server.port).await.unwrap_err();
+        let anonymous = authority.client_with(None, &[b"h2"], &[versions]);
+        anonymous.put(server.port).await.unwrap_err();
     }
-    let stranger = issued();
-    fs::copy(authority.file("ca.crt"), stranger.file("ca.crt")).unwrap();
-    stranger
+    let untrusted = issued();
+    fs::copy(authority.file("ca.crt"), untrusted.file("ca.crt")).unwrap();
+    untrusted
         .client(Some("client"))
         .put(server.port)
         .await
         .unwrap_err();
-    eventually("the log tells of the refusals", || async {
+    eventually("the rejections are logged", || async {
         let log = server.log();
-        let told = "rejected connection on client endpoint";
-        (log.matches(told).count() >= 3
+        let message = "rejected connection on client endpoint";
+        (log.matches(message).count() >= 3
             && log.contains("tls: client didn't provide a certificate")
             && log.contains("certificate signed by unknown authority")
             && log.contains("\"remote-addr\":\"127.0.0.1:"))
@@ -213,7 +214,7 @@ async fn a_renewed_certificate_is_served_without_a_restart() {
 }
 
 #[tokio::test]
-async fn one_port_can_be_asked_with_and_without_tls() {
+async fn one_port_serves_with_and_without_tls() {
     let authority = issued();
     let server = authority.start(&[
         "--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}",
@@ -234,12 +235,12 @@ async fn a_socket_file_can_have_tls() {
     let path = server.data_dir().with_file_name("s.sock");
     let stream = UnixStream::connect(&path).await.unwrap();
     let client = authority.client_with(None, &[], &[&TLS13]);
-    let answer = client.http(stream, "/health", "localhost").await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let response = client.http(stream, "/health", "localhost").await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
 #[tokio::test]
-async fn metrics_have_the_clients_certificate_and_peers_their_own() {
+async fn the_metrics_port_uses_client_tls_and_the_peer_port_peer_tls() {
     let authority = issued();
     authority.issue("peer", "peer", &["127.0.0.1"]);
     authority.issue("elsewhere", "elsewhere", &["10.0.0.1"]);
@@ -254,17 +255,17 @@ async fn metrics_have_the_clients_certificate_and_peers_their_own() {
         "--peer-client-cert-auth",
     ];
     let server = authority.start(&args);
-    let client = |shown| authority.client_with(shown, &[], &[&TLS12]);
-    let answer = client(None).get(metrics, "/metrics").await.unwrap();
-    assert!(answer.contains("etcd_server_has_leader 1"), "{answer}");
+    let client = |certificate| authority.client_with(certificate, &[], &[&TLS12]);
+    let response = client(None).get(metrics, "/metrics").await.unwrap();
+    assert!(response.contains("etcd_server_has_leader 1"), "{response}");
     let peer_port = server.peer_port;
-    let answer = client(Some("peer")).get(peer_port, "/version").await;
-    assert!(answer.unwrap().starts_with("HTTP/1.1 200"));
+    let response = client(Some("peer")).get(peer_port, "/version").await;
+    assert!(response.unwrap().starts_with("HTTP/1.1 200"));
     client(None).get(peer_port, "/version").await.unwrap_err();
-    // Its owner is at another address.
+    // This certificate is for another address.
     let stolen = client(Some("elsewhere")).get(peer_port, "/version").await;
-    assert!(!stolen.is_ok_and(|answer| answer.starts_with("HTTP/1.1 200")));
-    eventually("the log tells why", || async {
+    assert!(!stolen.is_ok_and(|response| response.starts_with("HTTP/1.1 200")));
+    eventually("the reason is logged", || async {
         let log = server.log();
         (log.contains("rejected connection on peer endpoint")
             && log.contains("x509: certificate is valid for 10.0.0.1, not 127.0.0.1"))
@@ -274,10 +275,10 @@ async fn metrics_have_the_clients_certificate_and_peers_their_own() {
     drop(server);
     let skips = [&args[..], &["--peer-skip-client-san-verification"]].concat();
     let server = authority.start(&skips);
-    let answer = client(Some("elsewhere"))
+    let response = client(Some("elsewhere"))
         .get(server.peer_port, "/version")
         .await;
-    assert!(answer.unwrap().starts_with("HTTP/1.1 200"));
+    assert!(response.unwrap().starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test]
@@ -291,7 +292,7 @@ async fn versions_and_suites_are_those_of_the_flags() {
     let server = authority.start(&https(&["--tls-max-version=TLS1.2"]));
     only_12.put(server.port).await.unwrap();
     only_13.put(server.port).await.unwrap_err();
-    // The certificate is an ECDSA one.
+    // The server's certificate is ECDSA, so this RSA suite cannot be negotiated.
     let server = authority.start(&https(&[
         "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
     ]));
@@ -300,11 +301,11 @@ async fn versions_and_suites_are_those_of_the_flags() {
 }
 
 #[tokio::test]
-async fn a_member_can_make_its_certificate_itself() {
+async fn auto_tls_creates_a_certificate_and_keeps_it() {
     let authority = issued();
     let mut server = Server::start_with(&https(&["--auto-tls"]));
     let made = server.data_dir().join("fixtures/client/cert.pem");
-    // The certificate vouches for itself.
+    // The certificate is self-signed.
     fs::copy(&made, authority.file("ca.crt")).unwrap();
     authority.client(None).put(server.port).await.unwrap();
     let before = fs::read(&made).unwrap();
@@ -314,7 +315,7 @@ async fn a_member_can_make_its_certificate_itself() {
 }
 
 #[test]
-fn a_bad_file_ends_the_start_and_is_named() {
+fn a_bad_certificate_file_fails_the_start_and_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let absent = dir.path().join("absent.crt");
     let run = |cert: &Path| {
@@ -331,10 +332,10 @@ fn a_bad_file_ends_the_start_and_is_named() {
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    let told = run(&absent);
+    let message = run(&absent);
     let expected = format!("--cert-file {}: No such file", absent.display());
-    assert!(told.contains(&expected), "{told}");
+    assert!(message.contains(&expected), "{message}");
     fs::write(&absent, "-----BEGIN nothing").unwrap();
-    let told = run(&absent);
-    assert!(told.contains("is damaged at certificate 1"), "{told}");
+    let message = run(&absent);
+    assert!(message.contains("is damaged at certificate 1"), "{message}");
 }

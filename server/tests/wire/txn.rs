@@ -1,4 +1,4 @@
-//! Transactions over the wire.
+//! Transactions: compares, atomicity, nesting and limits.
 
 use ballast_api::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -78,8 +78,8 @@ async fn p01_a_value_compare_on_a_missing_key_is_false() {
                 }],
                 ..Default::default()
             };
-            let answer = kv.txn(request.clone()).await.unwrap().into_inner();
-            assert_eq!(answer.succeeded, expected, "{request:?}");
+            let response = kv.txn(request.clone()).await.unwrap().into_inner();
+            assert_eq!(response.succeeded, expected, "{request:?}");
         }
     }
 }
@@ -104,8 +104,8 @@ async fn p02_a_write_that_names_an_unknown_lease_writes_nothing() {
         ..Default::default()
     };
     refused(kv.txn(txn).await, Code::NotFound, text);
-    let answer = kv.range(prefix("ls/")).await.unwrap().into_inner();
-    assert_eq!((answer.count, answer.header.unwrap().revision), (0, 1));
+    let response = kv.range(prefix("ls/")).await.unwrap().into_inner();
+    assert_eq!((response.count, response.header.unwrap().revision), (0, 1));
     kv.put(put("ls/2", "v")).await.unwrap();
 }
 
@@ -136,26 +136,27 @@ async fn the_writes_of_a_txn_share_a_revision_and_its_reads_see_them() {
         ],
         ..Default::default()
     };
-    let answer = kv.txn(txn).await.unwrap().into_inner();
-    assert_eq!(answer.header.as_ref().unwrap().revision, 3);
-    let Some(Response::ResponseRange(read)) = &answer.responses[1].response else {
-        panic!("{answer:?}");
+    let response = kv.txn(txn).await.unwrap().into_inner();
+    assert_eq!(response.header.as_ref().unwrap().revision, 3);
+    let Some(Response::ResponseRange(read)) = &response.responses[1].response else {
+        panic!("{response:?}");
     };
     assert_eq!(
         (read.kvs[0].value.as_ref(), read.kvs[0].mod_revision),
         (b"new".as_ref(), 3)
     );
-    let Some(Response::ResponseTxn(nested)) = &answer.responses[2].response else {
-        panic!("{answer:?}");
+    let Some(Response::ResponseTxn(nested)) = &response.responses[2].response else {
+        panic!("{response:?}");
     };
     assert!(nested.succeeded);
     let third = kv.range(get("t/3")).await.unwrap().into_inner();
     assert_eq!(third.kvs[0].mod_revision, 3);
 }
 
-/// An end of one zero byte covers the put's key, and passes for no overlap, in etcd too, which ends in the middle of it.
+/// A range end of one zero byte covers the put's key, yet passes the check for overlaps. It passes
+/// etcd's check too, and etcd then exits in the middle of the transaction.
 #[tokio::test]
-async fn a_put_that_needs_what_its_own_txn_deletes_refuses_all_of_it() {
+async fn a_txn_fails_whole_if_its_put_needs_a_key_that_it_deletes() {
     let server = Server::start();
     let mut kv = server.kv().await;
     for key in ["a", "z"] {
@@ -194,24 +195,24 @@ async fn a_put_that_needs_what_its_own_txn_deletes_refuses_all_of_it() {
 }
 
 #[tokio::test]
-async fn a_txn_has_its_bounds() {
+async fn an_invalid_txn_is_refused_and_writes_nothing() {
     let server = Server::start_with(&["--max-txn-ops", "2"]);
     let mut kv = server.kv().await;
-    let of = |keys: &[&'static str]| pb::TxnRequest {
+    let puts = |keys: &[&'static str]| pb::TxnRequest {
         success: keys.iter().map(|key| put_op(put(*key, "v"))).collect(),
         ..Default::default()
     };
     refused(
-        kv.txn(of(&["a", "b", "c"])).await,
+        kv.txn(puts(&["a", "b", "c"])).await,
         Code::InvalidArgument,
         "etcdserver: too many operations in txn request",
     );
     refused(
-        kv.txn(of(&["a", "a"])).await,
+        kv.txn(puts(&["a", "a"])).await,
         Code::InvalidArgument,
         "etcdserver: duplicate key given in txn request",
     );
-    kv.txn(of(&["a", "b"])).await.unwrap();
+    kv.txn(puts(&["a", "b"])).await.unwrap();
     let future = pb::TxnRequest {
         success: vec![
             put_op(put("a", "x")),
@@ -227,19 +228,19 @@ async fn a_txn_has_its_bounds() {
         Code::OutOfRange,
         "etcdserver: mvcc: required revision is a future revision",
     );
-    let answer = kv.range(get("a")).await.unwrap().into_inner();
-    assert_eq!(answer.kvs[0].value.as_ref(), b"v");
+    let response = kv.range(get("a")).await.unwrap().into_inner();
+    assert_eq!(response.kvs[0].value.as_ref(), b"v");
 }
 
 #[tokio::test]
-async fn what_only_reads_leaves_nothing_in_the_log() {
+async fn read_only_requests_add_no_log_entry() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("a", "v")).await.unwrap();
     let index = || async {
         let mut maintenance = server.maintenance().await;
-        let told = maintenance.status(pb::StatusRequest {}).await.unwrap();
-        told.into_inner().raft_index
+        let response = maintenance.status(pb::StatusRequest {}).await.unwrap();
+        response.into_inner().raft_index
     };
     let before = index().await;
     let reads = pb::TxnRequest {
@@ -261,9 +262,9 @@ async fn what_only_reads_leaves_nothing_in_the_log() {
                 range.serializable = serializable;
             }
         }
-        let answer = kv.txn(txn).await.unwrap().into_inner();
-        assert!(answer.succeeded);
-        assert_eq!(answer.header.unwrap().revision, 2);
+        let response = kv.txn(txn).await.unwrap().into_inner();
+        assert!(response.succeeded);
+        assert_eq!(response.header.unwrap().revision, 2);
         kv.range(pb::RangeRequest {
             serializable,
             ..get("a")
