@@ -32,4 +32,5 @@ pub mod storm;
 pub mod suites;
 pub mod tools;
 pub mod up;
-pub mod wait;
+
+pub use ballast_testkit::wait;

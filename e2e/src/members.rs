@@ -203,7 +203,7 @@ impl Members {
         let number = u8::try_from(self.all.len() + 1).context("too many members")?;
         let mut config = match &self.setup.lab {
             Some(lab) => lab.add_member(number)?,
-            None => MemberConfig::on_loopback(&format!("m{number}"))?,
+            None => MemberConfig::on_loopback(&format!("m{number}")),
         };
         if self.setup.hosts.is_some() {
             config.peer_host = Some(Hosts::name(number));
@@ -271,12 +271,9 @@ impl Members {
     }
 
     pub async fn status(&self, index: usize) -> Result<pb::StatusResponse> {
-        let mut maintenance = self.client(index)?.maintenance;
-        let call = maintenance.status(pb::StatusRequest {});
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
-        Ok(response
-            .context("the status request timed out")??
-            .into_inner())
+        let client = self.client(index)?;
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.status()).await;
+        Ok(response.context("the status request timed out")??)
     }
 
     /// The member's id.
@@ -324,11 +321,8 @@ impl Members {
 
     /// Waits until all present members run, agree on the leader and answer linearizable reads.
     pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<()> {
-        let end = wait::now() + timeout;
-        loop {
-            let Err(error) = self.healthy().await else {
-                return Ok(());
-            };
+        let mut retry = wait::Retry::new("a healthy cluster", timeout);
+        while retry.record(self.healthy().await).is_none() {
             for index in self.present() {
                 let server = &mut self.all[index].server;
                 if server.pid().is_ok()
@@ -340,16 +334,19 @@ impl Members {
                     );
                 }
             }
-            if wait::now() >= end {
-                let mut logs = String::new();
-                for index in self.present() {
-                    let tail = self.all[index].server.log_tail();
-                    logs.push_str(&format!("\n-- member {index}:\n{tail}"));
-                }
-                return Err(error.context(format!("not healthy within {timeout:?}{logs}")));
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            retry.sleep().await.with_context(|| self.log_tails())?;
         }
+        Ok(())
+    }
+
+    fn log_tails(&self) -> String {
+        let tail = |index: usize| {
+            format!(
+                "\n-- member {index}:\n{}",
+                self.all[index].server.log_tail()
+            )
+        };
+        self.present().into_iter().map(tail).collect()
     }
 
     async fn healthy(&self) -> Result<()> {
@@ -361,12 +358,8 @@ impl Members {
             if status.is_learner {
                 continue;
             }
-            let mut kv = self.client(index)?.kv;
-            let read = kv.range(pb::RangeRequest {
-                key: "health".into(),
-                ..pb::RangeRequest::default()
-            });
-            tokio::time::timeout(REQUEST_TIMEOUT, read)
+            let client = self.client(index)?;
+            tokio::time::timeout(REQUEST_TIMEOUT, client.check_health())
                 .await
                 .with_context(|| format!("member {index} does not answer a read"))?
                 .with_context(|| format!("member {index}"))?;

@@ -4,13 +4,14 @@
 //! another process that got the same id.
 //! Not here: servers that end with their test (`ballast_testkit::process`).
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use ballast_testkit::process::{log_tail, spawn_unmanaged};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde::{Deserialize, Serialize};
 
@@ -71,18 +72,12 @@ impl Program {
         fs::create_dir_all(&logs)?;
         fs::create_dir_all(&records)?;
         let log = logs.join(format!("{}.log", self.name));
-        let output = OpenOptions::new().create(true).append(true).open(&log)?;
         let mut command = self.command();
         command
             .envs(self.environment.iter().map(|(key, value)| (key, value)))
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
             // Ctrl-C at the terminal must reach only the harness.
             .process_group(0);
-        let child = command
-            .spawn()
-            .with_context(|| format!("starting {}", self.path.display()))?;
+        let child = spawn_unmanaged(&mut command, &log)?;
         let record = Record {
             name: self.name.clone(),
             pid: child.id(),
@@ -155,7 +150,7 @@ impl Process {
             "{} has exited; {}:\n{}",
             self.record.name,
             self.log.display(),
-            tail(&self.log)
+            log_tail(&self.log)
         )
     }
 
@@ -237,14 +232,6 @@ fn start_time(pid: u32) -> Option<u64> {
         return None;
     }
     fields.get(19)?.parse().ok()
-}
-
-/// The last lines of a log, for an error message.
-pub fn tail(log: &Path) -> String {
-    let text = fs::read(log).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
 #[cfg(test)]

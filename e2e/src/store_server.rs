@@ -4,38 +4,28 @@
 //! the tail of its log. Dropping the value kills the process and removes its directory.
 //! Not here: clusters of several members (`members.rs`).
 
-use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use ballast_api::CLUSTER_VERSION;
-use ballast_api::etcdserverpb::cluster_client::ClusterClient;
-use ballast_api::etcdserverpb::kv_client::KvClient;
-use ballast_api::etcdserverpb::lease_client::LeaseClient;
-use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_api::etcdserverpb::watch_client::WatchClient;
-use ballast_api::etcdserverpb::{RangeRequest, StatusRequest};
+pub use ballast_testkit::client::Client;
+pub use ballast_testkit::ports::free_port;
+use ballast_testkit::process::{ServerProcess, listen_flags, log_tail, read_log};
+use ballast_testkit::wait::Retry;
+use rustix::process::Signal;
 use tempfile::TempDir;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::netns::NetworkNamespace;
-use crate::{paths, tools, wait};
+use crate::{paths, tools};
 
 /// Long enough for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long a member may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-const VERSION_DEADLINE: Duration = Duration::from_secs(30);
-/// Below the range from which the kernel takes ports of outgoing connections, so that a member that
-/// restarts finds its port free.
-const PORTS: std::ops::Range<u16> = 15_000..32_000;
-/// Lists of a large keyspace come in one message.
-const MESSAGE_BYTES_MAX: usize = 1 << 30;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const NOT_RUNNING: &str = "the server is not running";
 
 /// A server binary, and its name in reports.
 #[derive(Clone, Debug)]
@@ -100,16 +90,16 @@ pub struct MemberConfig {
 
 impl MemberConfig {
     /// A single member on free loopback ports.
-    pub fn on_loopback(name: &str) -> Result<Self> {
-        Ok(Self {
+    pub fn on_loopback(name: &str) -> Self {
+        Self {
             name: name.to_owned(),
-            client: format!("127.0.0.1:{}", free_port()?),
-            peer: format!("127.0.0.1:{}", free_port()?),
+            client: format!("127.0.0.1:{}", free_port()),
+            peer: format!("127.0.0.1:{}", free_port()),
             peer_host: None,
             namespace: None,
             initial_cluster: None,
             joins: false,
-        })
+        }
     }
 
     /// The advertised peer URL.
@@ -137,7 +127,7 @@ pub struct StoreServer {
     folder: TempDir,
     data_dir: PathBuf,
     config: MemberConfig,
-    child: Option<Child>,
+    process: Option<ServerProcess>,
 }
 
 impl StoreServer {
@@ -151,7 +141,7 @@ impl StoreServer {
     /// Allocates ports and directories without starting, so that the caller can fill the data
     /// directory.
     pub fn prepare(program: &Program, flags: &[&str]) -> Result<Self> {
-        Self::prepare_at(program, flags, MemberConfig::on_loopback("default")?)
+        Self::prepare_at(program, flags, MemberConfig::on_loopback("default"))
     }
 
     /// Like [`Self::prepare`], with the caller's addresses.
@@ -167,7 +157,7 @@ impl StoreServer {
             data_dir: folder.path().join("data"),
             folder,
             config,
-            child: None,
+            process: None,
         })
     }
 
@@ -208,13 +198,10 @@ impl StoreServer {
 
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self) -> Result<()> {
-        if self.child.is_some() {
+        if self.process.is_some() {
             bail!("{} is already running", self.program.name);
         }
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_path())?;
+        let log = self.log_path();
         let client = format!("http://{}", self.endpoint());
         let (listen, peer) = (format!("http://{}", self.config.peer), self.peer_url());
         let state = if self.config.joins { "existing" } else { "new" };
@@ -224,23 +211,17 @@ impl StoreServer {
         command
             .arg(format!("--name={}", self.config.name))
             .arg(format!("--data-dir={}", self.data_dir().display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={listen}"))
+            .args(listen_flags(&client, &listen))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
             .arg(format!("--initial-cluster={initial}"))
             .arg(format!("--initial-cluster-state={state}"))
             .args(&self.flags)
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let child = match &self.config.namespace {
-            Some(namespace) => namespace.inside(|| command.spawn())?,
-            None => command.spawn(),
-        };
-        let child = child.with_context(|| format!("start {}", self.program.path.display()))?;
-        self.child = Some(child);
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+        let mut spawn = || ServerProcess::spawn_with_log(&mut command, &log);
+        self.process = Some(match &self.config.namespace {
+            Some(namespace) => namespace.inside(spawn)??,
+            None => spawn()?,
+        });
         Ok(())
     }
 
@@ -264,45 +245,29 @@ impl StoreServer {
 
     /// Waits until the member answers a linearizable read.
     pub async fn wait_ready(&mut self, timeout: Duration) -> Result<()> {
-        let end = wait::now() + timeout;
+        let name = self.program.name.clone();
+        let mut retry = Retry::new("a linearizable read", timeout).without_backoff();
         loop {
-            if let Some(status) = self.child.as_mut().context("not started")?.try_wait()? {
-                self.child = None;
+            if let Some(status) = self.ended()? {
                 bail!(
-                    "{} ended with {status} before it served:\n{}",
-                    self.program.name,
+                    "{name} exited with {status} before it served:\n{}",
                     self.log_tail()
                 );
             }
-            let why = match self.probe().await {
-                Ok(()) => return Ok(()),
-                Err(error) => error,
-            };
-            if wait::now() >= end {
-                bail!(
-                    "{} did not answer within {timeout:?} ({why:#}):\n{}",
-                    self.program.name,
-                    self.log_tail()
-                );
+            if retry.record(self.probe().await).is_some() {
+                return Ok(());
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            retry
+                .sleep()
+                .await
+                .with_context(|| format!("{name} is not ready:\n{}", self.log_tail()))?;
         }
     }
 
     async fn probe(&self) -> Result<()> {
-        let attempt = async {
-            let channel = self.connect_endpoint()?.connect().await?;
-            KvClient::new(channel)
-                .range(RangeRequest {
-                    key: "health".into(),
-                    ..RangeRequest::default()
-                })
-                .await?;
-            anyhow::Ok(())
-        };
-        tokio::time::timeout(Duration::from_secs(5), attempt)
-            .await
-            .context("no answer")?
+        let client = self.client()?;
+        let read = tokio::time::timeout(PROBE_TIMEOUT, client.check_health()).await;
+        Ok(read.context("the read timed out")??)
     }
 
     /// `host:port`, as etcdctl takes it.
@@ -333,138 +298,57 @@ impl StoreServer {
 
     /// The output of all starts of this member.
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.log_path()).unwrap_or_default()).into_owned()
+        read_log(&self.log_path())
     }
 
     pub fn log_tail(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(20)..].join("\n")
+        log_tail(&self.log_path())
     }
 
     pub fn pid(&self) -> Result<u32> {
-        Ok(self.child.as_ref().context("the server does not run")?.id())
+        Ok(self.process.as_ref().context(NOT_RUNNING)?.id())
     }
 
     /// The exit status, or `None` while the process runs.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
-        let child = self.child.as_mut().context("the server does not run")?;
-        let ended = child.try_wait()?;
-        if ended.is_some() {
-            self.child = None;
+        let status = self.process.as_mut().context(NOT_RUNNING)?.try_wait()?;
+        if status.is_some() {
+            self.process = None;
         }
-        Ok(ended)
+        Ok(status)
     }
 
     pub fn alive(&mut self) -> Result<bool> {
-        match &mut self.child {
-            Some(child) => Ok(child.try_wait()?.is_none()),
+        match &mut self.process {
+            Some(process) => Ok(process.try_wait()?.is_none()),
             None => Ok(false),
         }
     }
 
-    pub fn signal(&self, signal: rustix::process::Signal) -> Result<()> {
-        let child = self.child.as_ref().context("the server does not run")?;
-        let pid = rustix::process::Pid::from_child(child);
-        Ok(rustix::process::kill_process(pid, signal)?)
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        self.process.as_ref().context(NOT_RUNNING)?.signal(signal)
     }
 
     /// Sends SIGKILL, to simulate a crash.
     pub fn kill(&mut self) -> Result<()> {
-        let mut child = self.child.take().context("the server does not run")?;
-        child.kill()?;
-        child.wait()?;
-        Ok(())
+        self.process.take().context(NOT_RUNNING)?.kill()
     }
 
     /// Sends SIGTERM and waits for the exit.
     pub async fn stop(&mut self) -> Result<ExitStatus> {
-        let mut child = self.child.take().context("the server does not run")?;
-        let pid = rustix::process::Pid::from_child(&child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
-        let end = wait::now() + STOP_TIMEOUT;
-        loop {
-            if let Some(status) = child.try_wait()? {
-                return Ok(status);
-            }
-            if wait::now() >= end {
-                child.kill()?;
-                child.wait()?;
-                bail!(
-                    "{} did not end within {STOP_TIMEOUT:?} of SIGTERM:\n{}",
-                    self.program.name,
-                    self.log_tail()
-                );
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    fn connect_endpoint(&self) -> Result<Endpoint> {
-        connect_endpoint(&self.endpoint())
+        let mut process = self.process.take().context(NOT_RUNNING)?;
+        process.signal(Signal::TERM)?;
+        process.wait_exit(STOP_TIMEOUT).await
     }
 
     /// A channel that connects on first use and reconnects after a failure.
     pub fn channel(&self) -> Result<Channel> {
-        Ok(self.connect_endpoint()?.connect_lazy())
+        Ok(self.client()?.channel)
     }
 
     /// The services of the store over one connection.
     pub fn client(&self) -> Result<Client> {
         Client::at(&self.endpoint())
-    }
-}
-
-fn connect_endpoint(endpoint: &str) -> Result<Endpoint> {
-    Ok(Endpoint::from_shared(format!("http://{endpoint}"))?
-        .connect_timeout(Duration::from_secs(5))
-        .tcp_nodelay(true))
-}
-
-impl Drop for StoreServer {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-/// The services a suite asks.
-#[derive(Clone, Debug)]
-pub struct Client {
-    pub kv: KvClient<Channel>,
-    pub lease: LeaseClient<Channel>,
-    pub watch: WatchClient<Channel>,
-    pub maintenance: MaintenanceClient<Channel>,
-    pub cluster: ClusterClient<Channel>,
-    pub channel: Channel,
-}
-
-impl Client {
-    /// Of the store at `host:port`, over one connection that dials when first used and again after
-    /// a loss.
-    pub fn at(endpoint: &str) -> Result<Self> {
-        let channel = connect_endpoint(endpoint)?.connect_lazy();
-        Ok(Self {
-            kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
-            lease: LeaseClient::new(channel.clone()),
-            watch: WatchClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
-            maintenance: MaintenanceClient::new(channel.clone()),
-            cluster: ClusterClient::new(channel.clone()),
-            channel,
-        })
-    }
-
-    /// Until the server reports the storage version of this release. A new etcd reports an old one
-    /// for a moment after it became healthy, and a new Ballast none: who compares what they say of
-    /// themselves waits for it.
-    pub async fn wait_storage_version(&self) -> Result<()> {
-        wait::wait_for("the storage version", VERSION_DEADLINE, || async {
-            let status = (self.maintenance.clone()).status(StatusRequest {}).await?;
-            Ok((status.into_inner().storage_version == CLUSTER_VERSION).then_some(()))
-        })
-        .await
     }
 }
 
@@ -522,18 +406,4 @@ pub fn etcdctl_at(
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     })
-}
-
-/// A port nobody listens on now. Ports are handed out in turn: one that was given to a member that
-/// has not started yet looks free too.
-pub fn free_port() -> Result<u16> {
-    static NEXT: LazyLock<AtomicUsize> =
-        LazyLock::new(|| AtomicUsize::new(rand::random_range(0..PORTS.len())));
-    for _ in PORTS {
-        let port = PORTS.start + (NEXT.fetch_add(1, Ordering::Relaxed) % PORTS.len()) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("no free port in {PORTS:?}")
 }

@@ -20,8 +20,8 @@ struct Side {
 
 impl Side {
     async fn start(program: &Program, files: &Pki) -> Result<Self> {
-        let place = MemberConfig::on_loopback("default")?;
-        let secure = format!("127.0.0.1:{}", free_port()?);
+        let place = MemberConfig::on_loopback("default");
+        let secure = format!("127.0.0.1:{}", free_port());
         let file = |flag: &str, name: &str| format!("--{flag}={}", files.file(name).display());
         let flags = [
             format!(

@@ -24,7 +24,7 @@ pub fn start(
 ) -> Result<(Process, SocketAddr)> {
     // The caller needs the port, so it is chosen here. A forwarder that cannot bind it logs the
     // error and exits.
-    let listen = SocketAddr::from(([127, 0, 0, 1], free_port()?));
+    let listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let process = Program::new(name, paths::harness_binary()?)
         .argument("forward")
         .argument(format!("--namespace={}", namespace.path().display()))

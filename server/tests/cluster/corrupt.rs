@@ -3,17 +3,20 @@
 //! One of three members has altered data with valid checksums. Each check must name that member and
 //! no other.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use ballast_api::{etcdserverpb as pb, mvccpb};
 use ballast_storage::backend::{Batch, current};
 use ballast_storage::schema::Table;
+use ballast_testkit::process::READY;
+use ballast_testkit::wait::eventually;
 use bytes::Bytes;
 use pb::alarm_request::AlarmAction;
 use prost::Message as _;
 use tonic::Code;
 
-use crate::harness::{Cluster, Member, eventually};
+use crate::binary::ballast;
+use crate::harness::{Cluster, Member};
 
 const AT_START: &str = "--feature-gates=InitialCorruptCheck=true";
 const ALTERED: usize = 2;
@@ -78,8 +81,7 @@ async fn wait_for_alarm(cluster: &Cluster) -> Vec<u64> {
 
 fn rebuild(cluster: &Cluster, index: usize) -> Output {
     let member = &cluster.members[index];
-    Command::new(env!("CARGO_BIN_EXE_ballast"))
-        .env_clear()
+    ballast()
         .arg("rebuild")
         .arg(format!("--name={}", member.name))
         .arg(format!("--data-dir={}", member.data_dir().display()))
@@ -114,9 +116,7 @@ async fn altered_data_refuses_the_start_is_found_at_intervals_and_is_rebuilt() {
     cluster.add_flag(AT_START);
     cluster.stop(1).await;
     cluster.run(1, "new");
-    cluster.members[1]
-        .wait_for_log("ready to serve client requests")
-        .await;
+    cluster.members[1].wait_for_log(READY).await;
     // A running member cannot be rebuilt.
     let output = rebuild(&cluster, ALTERED);
     assert!(stderr(&output).contains("in use by another process"));
@@ -163,9 +163,7 @@ async fn altered_data_is_found_at_a_compaction_also_when_the_leader_has_it() {
     ];
     let (mut cluster, altered_id) = cluster_with_altered_member(&flags).await;
     cluster.run(ALTERED, "new");
-    cluster.members[ALTERED]
-        .wait_for_log("ready to serve client requests")
-        .await;
+    cluster.members[ALTERED].wait_for_log(READY).await;
     eventually("the altered member leads", || async {
         let leader = cluster.leader().await;
         if leader == ALTERED {

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
+use ballast_testkit::client::peer_request;
+use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, eventually, introduced};
+use crate::harness::{Cluster, Member};
 
 const LEASE_READS: &str = "--leader-lease-reads";
 
@@ -53,7 +55,7 @@ async fn pause_and_resume_leader(flags: &[&str]) {
     };
     running.kv().put(put).await.unwrap();
 
-    paused.signal(Signal::STOP);
+    paused.pause();
     // This read is sent while the leader is paused.
     let read = tokio::spawn({
         let mut kv = paused.kv();
@@ -69,33 +71,43 @@ async fn pause_and_resume_leader(flags: &[&str]) {
         (!old).then_some(())
     })
     .await;
-    running.put_eventually("k", "new").await;
-    // Past the lease's first end; the new leader is told that it is wanted still.
-    let kept_until = tokio::time::Instant::now() + Duration::from_secs(5);
-    while tokio::time::Instant::now() < kept_until {
-        let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
-        let responses = running.lease().lease_keep_alive(once).await.unwrap();
+    let resume_and_check = async {
+        running.put_eventually("k", "new").await;
+        // Outlast the TTL, so that the lease has expired by the paused leader's timer.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        paused.resume();
+        if let Ok(response) = read.await.unwrap() {
+            let response = response.into_inner();
+            assert_eq!(&response.kvs[0].value[..], b"new");
+        }
+        eventually("an answer of the old leader", || async {
+            paused
+                .get("k")
+                .await
+                .ok()
+                .filter(|value| value.as_deref() == Some("new"))
+        })
+        .await;
+        let request = pb::LeaseTimeToLiveRequest { id: 9, keys: true };
+        let response = paused.lease().lease_time_to_live(request).await.unwrap();
+        assert_eq!(response.into_inner().keys, ["leased"]);
+    };
+    tokio::select! {
+        () = keep_alive(running, 9) => unreachable!("renewals never end"),
+        () = resume_and_check => {}
+    }
+    cluster.wait_for_equal_hashes().await;
+}
+
+/// Renews a lease in an endless loop, and panics if the lease has expired.
+async fn keep_alive(member: &Member, id: i64) {
+    loop {
+        let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
+        let responses = member.lease().lease_keep_alive(once).await.unwrap();
         let response = responses.into_inner().next().await.unwrap().unwrap();
-        assert!(response.ttl > 0, "the lease is gone");
+        assert!(response.ttl > 0, "the lease has expired");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    paused.signal(Signal::CONT);
-    if let Ok(response) = read.await.unwrap() {
-        let response = response.into_inner();
-        assert_eq!(&response.kvs[0].value[..], b"new");
-    }
-    eventually("an answer of the old leader", || async {
-        paused
-            .get("k")
-            .await
-            .ok()
-            .filter(|value| value.as_deref() == Some("new"))
-    })
-    .await;
-    let request = pb::LeaseTimeToLiveRequest { id: 9, keys: true };
-    let response = paused.lease().lease_time_to_live(request).await.unwrap();
-    assert_eq!(response.into_inner().keys, ["leased"]);
-    cluster.wait_for_equal_hashes().await;
 }
 
 /// Reads a member's id from its log, since a paused member does not respond.
@@ -155,7 +167,7 @@ async fn last_read_without_quorum(flags: &[&str]) -> Option<Duration> {
     };
     kv.range(request.clone()).await.unwrap();
     for index in (0..3).filter(|index| *index != leader) {
-        cluster.members[index].signal(Signal::STOP);
+        cluster.members[index].pause();
     }
     let stopped = tokio::time::Instant::now();
     let mut last = None;
@@ -168,7 +180,7 @@ async fn last_read_without_quorum(flags: &[&str]) -> Option<Duration> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for index in (0..3).filter(|index| *index != leader) {
-        cluster.members[index].signal(Signal::CONT);
+        cluster.members[index].resume();
     }
     cluster.wait_for_equal_hashes().await;
     last
@@ -206,7 +218,7 @@ async fn a_restarted_member_delays_its_first_vote() {
     let status = cluster.members[restarted].status().await.unwrap();
     let header = status.header.unwrap();
     for index in [leader, candidate] {
-        cluster.members[index].signal(Signal::STOP);
+        cluster.members[index].pause();
     }
     cluster.members[restarted].kill();
     let start = tokio::time::Instant::now();
@@ -226,7 +238,7 @@ async fn a_restarted_member_delays_its_first_vote() {
     };
     let member = &cluster.members[restarted];
     let reply = eventually("an answer", || async {
-        let request = introduced(request, from, &header);
+        let request = peer_request(request, from, &header);
         member.peer().pre_vote(request).await.ok()
     })
     .await;
@@ -244,7 +256,7 @@ async fn a_stopping_leader_does_not_wait_for_peer_streams() {
     }
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
-    let stopped = &cluster.members[leader];
+    let stopped = &mut cluster.members[leader];
     stopped.wait_for_log("\"stopped\"").await;
     let log = stopped.log();
     assert!(!log.contains("did not drain in time"), "{log}");

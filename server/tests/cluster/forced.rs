@@ -1,9 +1,9 @@
 //! `--force-new-cluster`: one member continues alone with its data, and the cluster grows again.
 
 use ballast_api::etcdserverpb as pb;
-use rustix::process::Signal;
+use ballast_testkit::wait::eventually;
 
-use crate::harness::{Cluster, eventually};
+use crate::harness::Cluster;
 
 async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let request = pb::MemberListRequest { linearizable: true };
@@ -139,11 +139,11 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
         let moved = cluster.members[0].maintenance().move_leader(request).await;
         moved.unwrap();
     }
-    cluster.members[0].signal(Signal::STOP);
+    cluster.members[0].pause();
     for n in 0..500 {
         cluster.members[1].put_eventually("k", &n.to_string()).await;
     }
-    cluster.members[0].signal(Signal::CONT);
+    cluster.members[0].resume();
     cluster.members[0].wait_for_log("beginning anew").await;
     cluster.wait_for_equal_hashes().await;
     assert!(member_ids(&cluster).await.contains(&behind));

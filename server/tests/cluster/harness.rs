@@ -1,29 +1,28 @@
-//! Members as processes, each with ports and a directory of its own; they end with the test.
+//! Runs a cluster of member processes on loopback, which are killed when the test ends.
 
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::Client;
+use ballast_testkit::http::get;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::{ServerProcess, listen_flags};
+use ballast_testkit::wait::{TIMEOUT, eventually, wait_for};
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
-use rustix::process::{Pid, Signal, WaitOptions};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use rustix::process::Signal;
+use tonic::Status;
+use tonic::transport::Channel;
 
-use crate::get::get;
-use crate::ports::free_port;
+use crate::binary::ballast;
 
-/// Whatever is waited for comes within this, also on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const STEP: Duration = Duration::from_millis(50);
-
-type Log = Arc<Mutex<Vec<String>>>;
+/// Longer than the server's default request timeout of 7 s, so that tests see the server's error.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One member, running or not.
 pub(crate) struct Member {
@@ -31,51 +30,25 @@ pub(crate) struct Member {
     client_port: u16,
     peer_port: u16,
     peer_scheme: &'static str,
-    /// Behind a `unix://` URL.
+    /// The socket file of a `unix://` peer URL.
     socket: PathBuf,
     dir: PathBuf,
-    child: Option<Child>,
-    log: Log,
+    /// The latest run, which may have exited.
+    process: Option<ServerProcess>,
 }
 
-/// Members that were started together or joined.
+/// The members, and the settings for those that start next.
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     flags: Vec<String>,
-    /// What the build says of itself.
+    /// The value of `BALLAST_PRETEND_VERSION`.
     version: Option<String>,
     token: String,
     folder: tempfile::TempDir,
-    /// Peers meet at socket files.
+    /// Peers connect over Unix sockets.
     sockets: bool,
-    /// Members there ever were, by which they are named.
-    named: usize,
-}
-
-/// Waits until `probe` gives something.
-pub(crate) async fn eventually<T, F>(what: &str, probe: impl FnMut() -> F) -> T
-where
-    F: Future<Output = Option<T>>,
-{
-    eventually_or(probe)
-        .await
-        .unwrap_or_else(|| panic!("not within {TIMEOUT:?}: {what}"))
-}
-
-/// None after the deadline.
-async fn eventually_or<T, F>(mut probe: impl FnMut() -> F) -> Option<T>
-where
-    F: Future<Output = Option<T>>,
-{
-    let waited = async {
-        loop {
-            if let Some(found) = probe().await {
-                return found;
-            }
-            tokio::time::sleep(STEP).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, waited).await.ok()
+    /// Counts removed members too, so that names are never reused.
+    members_created: usize,
 }
 
 impl Member {
@@ -87,44 +60,36 @@ impl Member {
     }
 
     pub(crate) fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        local_url(self.client_port)
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
         &self.dir
     }
 
-    /// With a deadline on each request.
-    pub(crate) fn channel(&self) -> Channel {
-        Endpoint::from_shared(self.client_url())
-            .unwrap()
-            .timeout(Duration::from_secs(10))
-            .connect_lazy()
+    fn client(&self) -> Client {
+        Client::with_timeout(&self.client_url(), REQUEST_TIMEOUT).unwrap()
     }
 
-    /// As another member reaches it.
+    /// A client of the peer protocol.
     pub(crate) fn peer(&self) -> PeerClient<Channel> {
-        PeerClient::new(
-            Endpoint::from_shared(self.peer_url())
-                .unwrap()
-                .connect_lazy(),
-        )
+        PeerClient::new(Client::at(&self.peer_url()).unwrap().channel)
     }
 
     pub(crate) fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel())
+        self.client().kv
     }
 
     pub(crate) fn lease(&self) -> LeaseClient<Channel> {
-        LeaseClient::new(self.channel())
+        self.client().lease
     }
 
     pub(crate) fn cluster(&self) -> ClusterClient<Channel> {
-        ClusterClient::new(self.channel())
+        self.client().cluster
     }
 
     pub(crate) fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(self.channel())
+        self.client().maintenance
     }
 
     pub(crate) async fn put(&self, key: &str, value: &str) -> Result<i64, Status> {
@@ -158,8 +123,7 @@ impl Member {
     }
 
     pub(crate) async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        let status = self.maintenance().status(pb::StatusRequest {}).await?;
-        Ok(status.into_inner())
+        self.client().status().await
     }
 
     pub(crate) async fn id(&self) -> u64 {
@@ -167,66 +131,64 @@ impl Member {
         status.header.unwrap().member_id
     }
 
-    /// What /metrics tells.
+    /// The body of `/metrics`.
     pub(crate) async fn metrics(&self) -> String {
-        let (_, text) = get(&format!("{}/metrics", self.client_url())).await;
+        let (_, text) = get(&format!("{}/metrics", self.client_url()))
+            .await
+            .unwrap();
         text
     }
 
-    /// Its hash and the revision it is of.
+    /// The member's `HashKV`, and its current revision.
     pub(crate) async fn hash(&self) -> Option<(u32, i64)> {
         let request = pb::HashKvRequest { revision: 0 };
         let hash = self.maintenance().hash_kv(request).await.ok()?.into_inner();
         Some((hash.hash, hash.header?.revision))
     }
 
-    /// Until it takes a write.
+    /// Retries a put until it succeeds.
     pub(crate) async fn put_eventually(&self, key: &str, value: &str) {
         eventually("a write", || async { self.put(key, value).await.ok() }).await;
     }
 
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.process.as_mut().unwrap().kill().unwrap();
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        let pid = Pid::from_child(self.child.as_ref().unwrap());
-        rustix::process::kill_process(pid, signal).unwrap();
-        if signal == Signal::STOP {
-            // Its threads go on answering until the one that got the signal has a core.
-            rustix::process::waitpid(Some(pid), WaitOptions::UNTRACED).unwrap();
-        }
+        self.process.as_ref().unwrap().signal(signal).unwrap();
     }
 
-    /// Waits for the process to end by itself.
+    /// Returns once all threads have stopped.
+    pub(crate) fn pause(&self) {
+        self.process.as_ref().unwrap().pause().unwrap();
+    }
+
+    pub(crate) fn resume(&self) {
+        self.signal(Signal::CONT);
+    }
+
     pub(crate) async fn wait_exit(&mut self) -> ExitStatus {
-        let mut child = self.child.take().unwrap();
-        let status = Mutex::new(&mut child);
-        eventually("the end of the process", || async {
-            status.lock().unwrap().try_wait().unwrap()
-        })
-        .await
+        let process = self.process.as_mut().unwrap();
+        process.wait_exit(TIMEOUT).await.unwrap()
     }
 
-    /// What it wrote to its standard error since its last start.
+    /// The output since the last start.
     pub(crate) fn log(&self) -> String {
-        self.log.lock().unwrap().join("\n")
+        self.process
+            .as_ref()
+            .map(ServerProcess::log)
+            .unwrap_or_default()
     }
 
-    pub(crate) async fn wait_for_log(&self, words: &str) {
-        eventually(words, || async { self.log().contains(words).then_some(()) }).await;
+    pub(crate) async fn wait_for_log(&mut self, text: &str) {
+        let process = self.process.as_mut().unwrap();
+        process.wait_for_log(text).await.unwrap();
     }
 
-    /// What `ballast check` says of its data while it does not run.
+    /// Runs `ballast check` on a stopped member, and returns the exit code and the output.
     pub(crate) fn check(&self) -> (Option<i32>, String) {
-        let output = Command::new(env!("CARGO_BIN_EXE_ballast"))
-            .arg("check")
-            .arg(&self.dir)
-            .output()
-            .unwrap();
+        let output = ballast().arg("check").arg(&self.dir).output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         (
             output.status.code(),
@@ -234,20 +196,14 @@ impl Member {
         )
     }
 
-    /// Another directory, as if the disk had been replaced.
+    /// Switches to an empty data directory, as if the disk had been replaced.
     pub(crate) fn lose_data(&mut self) {
         self.dir.set_extension("new");
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
 impl Cluster {
-    /// So many founders, with these flags, none of them waited for.
+    /// Configures `count` initial members without starting them.
     pub(crate) fn prepare(count: usize, flags: &[&str]) -> Self {
         Self::prepare_at(count, flags, false)
     }
@@ -261,7 +217,7 @@ impl Cluster {
             token: folder.path().display().to_string(),
             folder,
             sockets,
-            named: 0,
+            members_created: 0,
         };
         for _ in 0..count {
             cluster.add_member();
@@ -269,17 +225,17 @@ impl Cluster {
         cluster
     }
 
-    /// Founders that all answer.
+    /// Starts a new cluster and waits until every member serves.
     pub(crate) async fn start(count: usize, flags: &[&str]) -> Self {
-        Self::prepare(count, flags).begin().await
+        Self::prepare(count, flags).start_all().await
     }
 
-    /// Founders that meet at socket files.
+    /// Like [`Self::start`], with Unix sockets as peer URLs.
     pub(crate) async fn start_on_sockets(count: usize, flags: &[&str]) -> Self {
-        Self::prepare_at(count, flags, true).begin().await
+        Self::prepare_at(count, flags, true).start_all().await
     }
 
-    async fn begin(mut self) -> Self {
+    async fn start_all(mut self) -> Self {
         for index in 0..self.members.len() {
             self.run(index, "new");
         }
@@ -287,16 +243,17 @@ impl Cluster {
         self
     }
 
+    /// Waits until every member answers a linearizable read.
     pub(crate) async fn ready(&self) {
         for member in &self.members {
-            let asked = eventually_or(|| async { member.get("ready").await.ok() });
-            if asked.await.is_none() {
+            let read = || async { Ok(Some(member.client().check_health().await?)) };
+            if let Err(error) = wait_for("a linearizable read", TIMEOUT, read).await {
                 let logs = self.members.iter().map(|member| {
                     let (name, log) = (&member.name, member.log());
                     format!("== {name}\n{log}\n")
                 });
                 panic!(
-                    "no answer from {}:\n{}",
+                    "{} is not ready: {error:#}\n{}",
                     member.name,
                     logs.collect::<String>()
                 );
@@ -304,11 +261,11 @@ impl Cluster {
         }
     }
 
-    /// Ports and a directory; gives its place.
+    /// Allocates ports and a directory for one more member, and returns its index.
     pub(crate) fn add_member(&mut self) -> usize {
         let index = self.members.len();
-        self.named += 1;
-        let name = format!("m{}", self.named);
+        self.members_created += 1;
+        let name = format!("m{}", self.members_created);
         self.members.push(Member {
             dir: self.folder.path().join(&name),
             socket: self.folder.path().join(format!("{name}.sock")),
@@ -316,13 +273,12 @@ impl Cluster {
             client_port: free_port(),
             peer_port: free_port(),
             peer_scheme: self.peer_scheme(),
-            child: None,
-            log: Log::default(),
+            process: None,
         });
         index
     }
 
-    /// Peers speak over TLS when they have certificates.
+    /// Peers use TLS if the flags give them certificates.
     fn peer_scheme(&self) -> &'static str {
         let tls = ["--peer-cert-file", "--peer-auto-tls"];
         let secure = |flag: &String| tls.iter().any(|name| flag.starts_with(name));
@@ -334,21 +290,21 @@ impl Cluster {
         }
     }
 
-    /// Members that are started from now on say that they are of this version.
+    /// Members that start from now on report this version instead of the build's.
     pub(crate) fn set_version(&mut self, version: Option<&str>) {
         self.version = version.map(str::to_owned);
     }
 
-    /// For members that are started from now on.
+    /// Applies to members that start from now on.
     pub(crate) fn add_flag(&mut self, flag: &str) {
         self.flags.push(flag.to_owned());
     }
 
     pub(crate) fn drop_flag(&mut self, flag: &str) {
-        self.flags.retain(|held| held != flag);
+        self.flags.retain(|other| other != flag);
     }
 
-    /// Ends a member with SIGTERM.
+    /// Sends SIGTERM to a member and waits for its exit.
     pub(crate) async fn stop(&mut self, index: usize) {
         self.members[index].signal(Signal::TERM);
         self.members[index].wait_exit().await;
@@ -358,51 +314,40 @@ impl Cluster {
         token.clone_into(&mut self.token);
     }
 
+    /// Starts a member with `state` as its `--initial-cluster-state`, and does not wait for it.
     pub(crate) fn run(&mut self, index: usize, state: &str) {
         let all: Vec<String> = self
             .members
             .iter()
             .map(|member| format!("{}={}", member.name, member.peer_url()))
             .collect();
-        self.run_with(index, state, &all.join(","));
-    }
-
-    pub(crate) fn run_with(&mut self, index: usize, state: &str, initial_cluster: &str) {
+        let initial_cluster = all.join(",");
         let member = &mut self.members[index];
-        assert!(member.child.is_none(), "{} runs already", member.name);
+        if let Some(previous) = &mut member.process {
+            assert!(
+                previous.try_wait().unwrap().is_some(),
+                "{} is already running",
+                member.name
+            );
+        }
         let client = member.client_url();
         let peer = member.peer_url();
-        let mut child = Command::new(env!("CARGO_BIN_EXE_ballast"))
-            .env_clear()
+        let mut command = ballast();
+        command
             .envs(
                 self.version
                     .iter()
-                    .map(|it| ("BALLAST_PRETEND_VERSION", it)),
+                    .map(|version| ("BALLAST_PRETEND_VERSION", version)),
             )
             .arg(format!("--name={}", member.name))
             .arg(format!("--data-dir={}", member.dir.display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
+            .args(listen_flags(&client, &peer))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
             .arg(format!("--initial-cluster={initial_cluster}"))
             .arg(format!("--initial-cluster-state={state}"))
             .arg(format!("--initial-cluster-token={}", self.token))
-            .args(&self.flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let stderr = child.stderr.take().unwrap();
-        let log = Log::default();
-        member.log = Arc::clone(&log);
-        std::thread::spawn(move || {
-            for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                log.lock().unwrap().push(line);
-            }
-        });
-        member.child = Some(child);
+            .args(&self.flags);
+        member.process = Some(ServerProcess::spawn(&mut command).unwrap());
     }
 
     /// Adds a learner, starts it, and makes it a voter.
@@ -431,7 +376,7 @@ impl Cluster {
         index
     }
 
-    /// The place of the leader that a majority knows.
+    /// Waits for a member that reports itself as leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         eventually("a leader", || async {
             for (index, member) in self.members.iter().enumerate() {
@@ -447,7 +392,6 @@ impl Cluster {
         .await
     }
 
-    /// Until all have the same.
     pub(crate) async fn wait_for_equal_hashes(&self) {
         eventually("equal hashes", || async {
             let mut first = None;
@@ -461,26 +405,4 @@ impl Cluster {
         })
         .await;
     }
-}
-
-pub(crate) fn is(status: &Status, code: Code, text: &str) -> bool {
-    (status.code(), status.message()) == (code, text)
-}
-
-/// What member `from` asks of the one that has answered with this header.
-pub(crate) fn introduced<T>(
-    message: T,
-    from: u64,
-    header: &pb::ResponseHeader,
-) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    for (name, id) in [
-        ("ballast-cluster", header.cluster_id),
-        ("ballast-from", from),
-        ("ballast-to", header.member_id),
-    ] {
-        let value = format!("{id:x}").parse().unwrap();
-        request.metadata_mut().insert(name, value);
-    }
-    request
 }

@@ -4,17 +4,15 @@
 
 #[path = "../common/authority.rs"]
 mod authority;
+#[path = "../common/binary.rs"]
+mod binary;
 mod corrupt;
 mod failover;
 mod forced;
-#[path = "../common/get.rs"]
-mod get;
 mod harness;
 mod lost_disk;
 mod membership;
 mod no_majority;
-#[path = "../common/ports.rs"]
-mod ports;
 mod replication;
 mod rolling;
 mod tls;

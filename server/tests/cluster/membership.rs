@@ -1,10 +1,12 @@
 //! Adding, promoting, updating and removing members, and rejecting those that do not belong.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::wait::eventually;
 use tonic::Code;
 
-use crate::harness::{Cluster, Member, eventually, is};
-use crate::ports::free_port;
+use crate::harness::{Cluster, Member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_from_one_to_five_through_learners_and_shrinks_to_three() {
@@ -66,33 +68,27 @@ async fn a_learner_has_etcds_restrictions() {
     // With exactly the same URLs, a member added in the same second would get the same id.
     let mut twice = request;
     twice.peer_ur_ls.push("http://127.0.0.1:1".to_owned());
-    let refused = leader.member_add(twice).await.unwrap_err();
-    assert!(
-        is(
-            &refused,
-            Code::FailedPrecondition,
-            "etcdserver: Peer URLs already exists"
-        ),
-        "{refused:?}"
+    refused(
+        leader.member_add(twice).await,
+        Code::FailedPrecondition,
+        "etcdserver: Peer URLs already exists",
     );
     let another = pb::MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         is_learner: true,
     };
-    let refused = leader.member_add(another).await.unwrap_err();
-    assert!(is(
-        &refused,
+    refused(
+        leader.member_add(another).await,
         Code::FailedPrecondition,
-        "etcdserver: too many learner members in cluster"
-    ));
+        "etcdserver: too many learner members in cluster",
+    );
     // The learner has not started, so it is not in sync.
     let promote = pb::MemberPromoteRequest { id };
-    let refused = leader.member_promote(promote).await.unwrap_err();
-    assert!(is(
-        &refused,
+    refused(
+        leader.member_promote(promote).await,
         Code::FailedPrecondition,
-        "etcdserver: can only promote a learner member which is in sync with leader"
-    ));
+        "etcdserver: can only promote a learner member which is in sync with leader",
+    );
     cluster.run(index, "existing");
     let learner = &cluster.members[index];
     eventually("the learner", || async {
@@ -101,17 +97,13 @@ async fn a_learner_has_etcds_restrictions() {
     .await;
     assert!(learner.status().await.unwrap().is_learner);
     let text = "etcdserver: rpc not supported for learner";
-    for refused in [
-        learner.get("k").await.unwrap_err(),
-        learner.put("k", "w").await.unwrap_err(),
-        learner
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await
-            .unwrap_err(),
-    ] {
-        assert!(is(&refused, Code::FailedPrecondition, text), "{refused:?}");
-    }
+    refused(learner.get("k").await, Code::FailedPrecondition, text);
+    refused(learner.put("k", "w").await, Code::FailedPrecondition, text);
+    let list = learner
+        .cluster()
+        .member_list(pb::MemberListRequest::default())
+        .await;
+    refused(list, Code::FailedPrecondition, text);
     // Updating a learner's URLs does not promote it.
     let update = pb::MemberUpdateRequest {
         id,
@@ -120,11 +112,13 @@ async fn a_learner_has_etcds_restrictions() {
     let updated = leader.member_update(update).await.unwrap().into_inner();
     let row = updated.members.iter().find(|row| row.id == id).unwrap();
     assert!(row.is_learner && row.peer_ur_ls.len() == 2, "{row:?}");
-    let refused = leader
-        .member_promote(pb::MemberPromoteRequest { id: 1 })
-        .await
-        .unwrap_err();
-    assert!(is(&refused, Code::NotFound, "etcdserver: member not found"));
+    refused(
+        leader
+            .member_promote(pb::MemberPromoteRequest { id: 1 })
+            .await,
+        Code::NotFound,
+        "etcdserver: member not found",
+    );
 }
 
 /// etcd's procedure updates the peer URL first and restarts the member at that URL later.
@@ -144,7 +138,7 @@ async fn a_leader_whose_url_is_changed_answers_the_others_until_it_moves() {
     for _ in 0..2 {
         let update = pb::MemberUpdateRequest {
             id,
-            peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+            peer_ur_ls: vec![local_url(free_port())],
         };
         follower.cluster().member_update(update).await.unwrap();
     }
@@ -231,8 +225,11 @@ async fn a_removed_member_stays_out() {
     let mut client = cluster.members[leader].cluster();
     client.member_remove(request).await.unwrap();
     assert_eq!(known(&cluster.members[leader]).await, [true, true, false]);
-    let refused = client.member_remove(request).await.unwrap_err();
-    assert!(is(&refused, Code::NotFound, "etcdserver: member not found"));
+    refused(
+        client.member_remove(request).await,
+        Code::NotFound,
+        "etcdserver: member not found",
+    );
     let text = "the member has been permanently removed from the cluster";
     assert!(cluster.members[gone].wait_exit().await.success());
     assert!(cluster.members[gone].log().contains(text));
@@ -249,6 +246,8 @@ async fn a_removed_member_stays_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_does_not_come_back_under_its_id() {
     let mut cluster = Cluster::start(3, &[]).await;
+    // A second round of reads: all members have then applied the entry that publishes the third.
+    cluster.ready().await;
     cluster.members[2].kill();
     cluster.members[2].lose_data();
     for state in ["new", "existing"] {

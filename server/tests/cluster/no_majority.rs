@@ -1,11 +1,14 @@
 //! Checks that a member without a quorum returns etcd's error codes and texts.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 use pb::cluster_client::ClusterClient;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request};
 
-use crate::harness::{Cluster, eventually, is};
+use crate::harness::Cluster;
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -18,15 +21,9 @@ async fn kill_all_but_the_first(cluster: &mut Cluster) {
     .await;
 }
 
-#[track_caller]
-fn refused<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, text: &str) {
-    let status = response.unwrap_err();
-    assert!(is(&status, code, text), "{status}");
-}
-
 fn a_learner() -> pb::MemberAddRequest {
     pb::MemberAddRequest {
-        peer_ur_ls: vec![format!("http://127.0.0.1:{}", crate::ports::free_port())],
+        peer_ur_ls: vec![local_url(free_port())],
         is_learner: true,
     }
 }

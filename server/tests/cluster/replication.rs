@@ -1,12 +1,13 @@
 //! Replication: every member serves requests, and all members converge on the same data.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::http::get;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 use rustix::process::Signal;
 
-use crate::get::get;
-use crate::harness::{Cluster, eventually};
-use crate::ports::free_port;
+use crate::harness::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_three_members_serves_and_they_agree() {
@@ -101,7 +102,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
             .unwrap();
     }
     // The leader does not build a snapshot for a member that is down.
-    let leading = &cluster.members[leader];
+    let leading = &mut cluster.members[leader];
     leading.wait_for_log("no snapshot for a member").await;
     assert!(!leading.log().contains("sending merged snapshot"));
     cluster.run(behind, "new");
@@ -191,7 +192,7 @@ async fn peers_connect_over_unix_sockets() {
 /// Operators need these endpoints most when there is no leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_and_health_are_served_without_a_leader() {
-    let metrics = format!("http://127.0.0.1:{}", free_port());
+    let metrics = local_url(free_port());
     let flag = format!("--listen-metrics-urls={metrics}");
     let mut cluster = Cluster::prepare(3, &[&flag]);
     cluster.run(0, "new");
@@ -199,10 +200,10 @@ async fn metrics_and_health_are_served_without_a_leader() {
         .wait_for_log("serving peer traffic")
         .await;
     cluster.members[0].wait_for_log(&metrics).await;
-    let (status, _) = get(&format!("{metrics}/livez")).await;
+    let (status, _) = get(&format!("{metrics}/livez")).await.unwrap();
     assert_eq!(status, 200);
-    let (status, text) = get(&format!("{metrics}/readyz")).await;
+    let (status, text) = get(&format!("{metrics}/readyz")).await.unwrap();
     assert_eq!(status, 503, "{text}");
-    let (_, text) = get(&format!("{metrics}/metrics")).await;
+    let (_, text) = get(&format!("{metrics}/metrics")).await.unwrap();
     assert!(text.contains("etcd_server_has_leader 0"), "{text}");
 }

@@ -2,12 +2,15 @@
 
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::{etcdserverpb as pb, membershippb};
+use ballast_testkit::client::peer_request;
+use ballast_testkit::process::READY;
+use ballast_testkit::wait::eventually;
 use futures::StreamExt as _;
 use pb::downgrade_request::DowngradeAction;
 use prost::Message as _;
 use tonic::{Code, Status};
 
-use crate::harness::{Cluster, Member, eventually, introduced};
+use crate::harness::{Cluster, Member};
 
 async fn downgrade(
     member: &Member,
@@ -51,14 +54,43 @@ async fn restart_as(cluster: &mut Cluster, index: usize, version: Option<&str>) 
     cluster.stop(index).await;
     cluster.set_version(version);
     cluster.run(index, "new");
-    cluster.members[index]
-        .wait_for_log("ready to serve client requests")
-        .await;
+    cluster.members[index].wait_for_log(READY).await;
     let writer = &cluster.members[index];
     writer
         .put_eventually(&format!("k{index}"), &writer.name)
         .await;
     cluster.wait_for_equal_hashes().await;
+}
+
+async fn assert_only_3_6_is_a_valid_target(member: &Member) {
+    let valid = downgrade(member, DowngradeAction::Validate, "3.6").await;
+    assert_eq!(valid.unwrap(), "3.7");
+    for (target, code, text) in [
+        (
+            "3.5.0",
+            Code::InvalidArgument,
+            "etcdserver: invalid downgrade target version",
+        ),
+        (
+            "3.7.0",
+            Code::InvalidArgument,
+            "etcdserver: invalid downgrade target version",
+        ),
+        (
+            "x",
+            Code::InvalidArgument,
+            "etcdserver: wrong downgrade target version format",
+        ),
+    ] {
+        let refusal = downgrade(member, DowngradeAction::Validate, target)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (refusal.code(), refusal.message()),
+            (code, text),
+            "{target}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -92,34 +124,7 @@ async fn releases_are_changed_one_member_at_a_time() {
 
     // Downgrade.
     let member = &cluster.members[1];
-    let valid = downgrade(member, DowngradeAction::Validate, "3.6").await;
-    assert_eq!(valid.unwrap(), "3.7");
-    for (target, code, text) in [
-        (
-            "3.5.0",
-            Code::InvalidArgument,
-            "etcdserver: invalid downgrade target version",
-        ),
-        (
-            "3.7.0",
-            Code::InvalidArgument,
-            "etcdserver: invalid downgrade target version",
-        ),
-        (
-            "x",
-            Code::InvalidArgument,
-            "etcdserver: wrong downgrade target version format",
-        ),
-    ] {
-        let refusal = downgrade(member, DowngradeAction::Validate, target)
-            .await
-            .unwrap_err();
-        assert_eq!(
-            (refusal.code(), refusal.message()),
-            (code, text),
-            "{target}"
-        );
-    }
+    assert_only_3_6_is_a_valid_target(member).await;
     downgrade(member, DowngradeAction::Enable, "3.6.0")
         .await
         .unwrap();
@@ -188,7 +193,7 @@ async fn a_member_stops_when_the_cluster_version_exceeds_its_own() {
     };
     // Keep the stream open until the member exits.
     let batches = futures::stream::iter([batch]).chain(futures::stream::pending());
-    let request = introduced(batches, 0xabc, &header);
+    let request = peer_request(batches, 0xabc, &header);
     let mut peer = member.peer();
     let proposing = tokio::spawn(async move { peer.propose(request).await.map(drop) });
     let why = "server version is lower than determined cluster version";

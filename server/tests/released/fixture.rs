@@ -8,7 +8,6 @@ use std::process::Command;
 use ballast_api::{etcdserverpb as pb, mvccpb};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pb::lease_client::LeaseClient;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
@@ -77,7 +76,9 @@ impl Fixture {
             .maintenance()
             .hash_kv(pb::HashKvRequest { revision })
             .await;
-        let leases = LeaseClient::new(member.channel())
+        let leases = member
+            .client()
+            .lease
             .lease_leases(pb::LeaseLeasesRequest {})
             .await;
         let leases = leases.unwrap().into_inner().leases;

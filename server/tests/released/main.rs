@@ -3,10 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod auth;
+#[path = "../common/binary.rs"]
+mod binary;
 mod fixture;
 mod member;
 mod newer;
 mod opens;
-#[path = "../common/ports.rs"]
-mod ports;
 mod restore;

@@ -1,24 +1,22 @@
 //! Runs the server and its offline commands on a data directory that exists already.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::Duration;
+use std::path::Path;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::Client;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::{READY, ServerProcess, listen_flags};
+use ballast_testkit::wait::TIMEOUT;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tonic::transport::Channel;
 
-use crate::ports::free_port;
-
-pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
+use crate::binary::ballast;
 
 /// A server's process, killed when dropped.
 pub(crate) struct Member {
-    child: Child,
-    log: PathBuf,
+    process: ServerProcess,
     port: u16,
     pub(crate) peer_port: u16,
 }
@@ -27,22 +25,16 @@ impl Member {
     /// The member has the name of its directory.
     pub(crate) fn spawn(dir: &Path, flags: &[&str]) -> Self {
         let (port, peer_port) = (free_port(), free_port());
-        let log = dir.with_extension("log");
-        let child = ballast()
+        let mut command = ballast();
+        command
             .arg("--name")
             .arg(dir.file_name().unwrap())
             .arg("--data-dir")
             .arg(dir)
-            .arg(format!("--listen-client-urls={}", url(port)))
-            .arg(format!("--advertise-client-urls={}", url(port)))
-            .arg(format!("--listen-peer-urls={}", url(peer_port)))
-            .args(flags)
-            .stderr(fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
+            .args(listen_flags(&local_url(port), &local_url(peer_port)))
+            .args(flags);
         Self {
-            child,
-            log,
+            process: ServerProcess::spawn(&mut command).unwrap(),
             port,
             peer_port,
         }
@@ -55,18 +47,12 @@ impl Member {
     }
 
     pub(crate) async fn ready(&mut self) {
-        eventually("the member serves", || {
-            assert_eq!(self.child.try_wait().unwrap(), None, "{}", self.log());
-            self.log()
-                .contains("ready to serve client requests")
-                .then_some(())
-        })
-        .await;
+        self.process.wait_for_log(READY).await.unwrap();
     }
 
-    /// Expects the process to fail by itself, with these words in its log.
+    /// Asserts that the process exits with code 1 and has logged all of `words`.
     pub(crate) async fn assert_fails_with(mut self, words: &[&str]) {
-        let status = eventually("the member ends", || self.child.try_wait().unwrap()).await;
+        let status = self.process.wait_exit(TIMEOUT).await.unwrap();
         let log = self.log();
         assert_eq!(status.code(), Some(1), "{log}");
         assert!(
@@ -76,31 +62,27 @@ impl Member {
     }
 
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
+        self.process.log()
     }
 
-    pub(crate) fn channel(&self) -> Channel {
-        channel(self.port)
+    pub(crate) fn client(&self) -> Client {
+        Client::at(&local_url(self.port)).unwrap()
     }
 
     pub(crate) fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel())
+        self.client().kv
     }
 
     pub(crate) fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(self.channel())
+        self.client().maintenance
     }
 
     pub(crate) fn peer(&self) -> PeerClient<Channel> {
-        PeerClient::new(channel(self.peer_port))
+        PeerClient::new(Client::at(&local_url(self.peer_port)).unwrap().channel)
     }
 
     pub(crate) async fn status(&self) -> pb::StatusResponse {
-        self.maintenance()
-            .status(pb::StatusRequest {})
-            .await
-            .unwrap()
-            .into_inner()
+        self.client().status().await.unwrap()
     }
 
     pub(crate) async fn put(&self) -> Result<(), tonic::Status> {
@@ -120,32 +102,10 @@ impl Member {
 
     pub(crate) fn save(&self, snapshot: &Path) {
         run(
-            &["snapshot", "save", "--endpoints", &url(self.port)],
+            &["snapshot", "save", "--endpoints", &local_url(self.port)],
             snapshot,
         );
     }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn url(port: u16) -> String {
-    format!("http://127.0.0.1:{port}")
-}
-
-fn channel(port: u16) -> Channel {
-    Channel::from_shared(url(port)).unwrap().connect_lazy()
-}
-
-pub(crate) fn ballast() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ballast"));
-    command.env_clear();
-    command
 }
 
 /// Runs a command that must succeed on `path`, and returns what it printed.
@@ -158,16 +118,4 @@ pub(crate) fn run(args: &[&str], path: &Path) -> String {
 pub(crate) fn restore(snapshot: &Path, dir: &Path, flags: &[&str]) -> String {
     let args = ["snapshot", "restore", "--data-dir", dir.to_str().unwrap()];
     run(&[&args, flags].concat(), snapshot)
-}
-
-pub(crate) async fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let probing = async {
-        loop {
-            if let Some(found) = probe() {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, probing).await.expect(what)
 }

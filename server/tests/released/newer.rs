@@ -6,11 +6,14 @@ use std::path::Path;
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_storage::wal::{self, Wal, WalEntry, WalOptions};
 use ballast_storage::{LogPosition, StorageError};
+use ballast_testkit::client::peer_request;
+use ballast_testkit::wait::TIMEOUT;
 use futures::StreamExt as _;
 use prost::encoding::{self, DecodeContext};
 
+use crate::binary::ballast;
 use crate::fixture::{Fixture, checksums};
-use crate::member::{Member, TIMEOUT, ballast};
+use crate::member::Member;
 
 const NEWER: &str = "a newer release wrote it";
 const KIND_REQUEST: u8 = 1;
@@ -124,18 +127,8 @@ async fn from_peer<T>(
     message: T,
 ) -> tonic::Request<impl futures::Stream<Item = T> + use<T>> {
     let header = to.status().await.header.unwrap();
-    let mut request =
-        tonic::Request::new(futures::stream::iter([message]).chain(futures::stream::pending()));
-    for (name, id) in [
-        ("ballast-cluster", header.cluster_id),
-        ("ballast-from", 0xabc),
-        ("ballast-to", header.member_id),
-    ] {
-        request
-            .metadata_mut()
-            .insert(name, format!("{id:x}").parse().unwrap());
-    }
-    request
+    let stream = futures::stream::iter([message]).chain(futures::stream::pending());
+    peer_request(stream, 0xabc, &header)
 }
 
 #[tokio::test]

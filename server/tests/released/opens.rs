@@ -1,12 +1,12 @@
 //! Released data opens intact under both engines, and survives a rewrite in the current format.
 
 use ballast_api::etcdserverpb as pb;
-use pb::cluster_client::ClusterClient;
+use ballast_testkit::wait::eventually;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::fixture::Fixture;
-use crate::member::{Member, eventually, restore, run};
+use crate::member::{Member, restore, run};
 
 const ENGINES: [&str; 2] = ["redb", "sled"];
 /// The members of `three` have these peer ports in their data.
@@ -81,7 +81,9 @@ async fn a_log_with_every_command_replays_to_the_same_state() {
     let status = member.status().await;
     assert!(status.errors.is_empty(), "{status:?}");
     assert!(!status.downgrade_info.unwrap().enabled);
-    let list = ClusterClient::new(member.channel())
+    let list = member
+        .client()
+        .cluster
         .member_list(pb::MemberListRequest::default())
         .await;
     assert_eq!(list.unwrap().into_inner().members.len(), 1);
@@ -93,7 +95,7 @@ async fn a_log_with_every_command_replays_to_the_same_state() {
 async fn three_members_find_each_other_again() {
     let mut held = Vec::new();
     for port in PEER_PORTS {
-        let bind = || std::net::TcpListener::bind(("127.0.0.1", port)).ok();
+        let bind = || async { std::net::TcpListener::bind(("127.0.0.1", port)).ok() };
         held.push(eventually(&format!("port {port} is free"), bind).await);
     }
     for engine in ENGINES {

@@ -8,12 +8,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::listen_flags;
 use hyper_util::rt::TokioIo;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Running, Server, ballast, free_port, get, put, spawn_ready};
+use crate::binary::ballast;
+use crate::harness::{Server, get, put, spawn_ready};
 
 async fn over_unix(path: &Path) -> Channel {
     let path = path.to_owned();
@@ -52,11 +55,10 @@ async fn p27_a_config_file_overrides_flags_and_variables_and_logs_that() {
         .env("ETCD_CONFIG_FILE", &file)
         .env("ETCD_DATA_DIR", dir.path().join("env"))
         .env("ETCD_TYPO", "1");
-    let (child, log) = spawn_ready(command);
-    let _running = Running(child);
+    let server = spawn_ready(command);
     assert!(by_file.join("member").is_dir());
     assert!(!by_flag.exists() && !dir.path().join("env").exists());
-    let log = log.lock().unwrap().join("\n");
+    let log = server.log();
     assert!(
         log.contains("other configuration command line flags and environment variables will be ignored if provided"),
         "{log}"
@@ -66,7 +68,7 @@ async fn p27_a_config_file_overrides_flags_and_variables_and_logs_that() {
 #[tokio::test]
 async fn p27_an_unknown_variable_is_warned_of_and_not_fatal() {
     let dir = tempfile::tempdir().unwrap();
-    let url = format!("http://127.0.0.1:{}", free_port());
+    let url = local_url(free_port());
     let mut command = ballast();
     command
         .env("ETCD_TYPO", "1")
@@ -74,17 +76,13 @@ async fn p27_an_unknown_variable_is_warned_of_and_not_fatal() {
         .env("ETCD_DATA_DIR", dir.path().join("data"))
         .env("ETCD_LISTEN_CLIENT_URLS", &url)
         .env("ETCD_ADVERTISE_CLIENT_URLS", &url)
-        .env(
-            "ETCD_LISTEN_PEER_URLS",
-            format!("http://127.0.0.1:{}", free_port()),
-        );
-    let (child, log) = spawn_ready(command);
-    let _running = Running(child);
-    let warned = log.lock().unwrap().iter().any(|line| {
+        .env("ETCD_LISTEN_PEER_URLS", local_url(free_port()));
+    let server = spawn_ready(command);
+    let warned = server.log().lines().any(|line| {
         line.contains("\"level\":\"warn\"")
             && line.contains("unrecognized environment variable ETCD_TYPO=1")
     });
-    assert!(warned, "{}", log.lock().unwrap().join("\n"));
+    assert!(warned, "{}", server.log());
     let mut cluster = ClusterClient::connect(url).await.unwrap();
     let listed = cluster
         .member_list(pb::MemberListRequest { linearizable: true })
@@ -104,18 +102,8 @@ async fn p27_a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
     command
         .arg("--data-dir")
         .arg(dir.path().join("data"))
-        .args([
-            "--listen-client-urls",
-            &urls,
-            "--advertise-client-urls",
-            &urls,
-        ])
-        .arg(format!(
-            "--listen-peer-urls=http://127.0.0.1:{}",
-            free_port()
-        ));
-    let (child, _) = spawn_ready(command);
-    let _running = Running(child);
+        .args(listen_flags(&urls, &local_url(free_port())));
+    let _server = spawn_ready(command);
     let socket_channel = over_unix(&socket).await;
     KvClient::new(socket_channel.clone())
         .put(put("k", "v"))
@@ -137,6 +125,7 @@ async fn p27_a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
     assert_eq!(listed.members[0].client_ur_ls, expected);
 }
 
+// Long because it is one table of inputs and expected errors.
 #[test]
 fn p27_invalid_configuration_exits_with_an_error_that_names_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -255,7 +244,7 @@ async fn a_member_with_data_starts_whatever_the_initial_cluster_says() {
 #[test]
 fn initial_members_that_share_a_url_are_refused_and_leave_no_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let url = format!("http://127.0.0.1:{}", free_port());
+    let url = local_url(free_port());
     let output = member(dir.path(), &url)
         .arg(format!("--initial-advertise-peer-urls={url}"))
         .arg(format!("--initial-cluster=m={url},other={url}"))
@@ -268,7 +257,7 @@ fn initial_members_that_share_a_url_are_refused_and_leave_no_directory() {
 
 /// A member called `m`, with its client URL given twice.
 fn member(dir: &Path, peer_url: &str) -> Command {
-    let url = format!("http://127.0.0.1:{}", free_port());
+    let url = local_url(free_port());
     let mut command = ballast();
     command
         .args(["--name=m", "--listen-peer-urls", peer_url, "--data-dir"])
@@ -281,7 +270,7 @@ fn member(dir: &Path, peer_url: &str) -> Command {
 #[tokio::test]
 async fn a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_once() {
     let first = Server::start_with(&["--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}"]);
-    let url = format!("http://127.0.0.1:{}", free_port());
+    let url = local_url(free_port());
     let mut cluster = first.cluster().await;
     let add = pb::MemberAddRequest {
         peer_ur_ls: vec![url.clone()],
@@ -296,7 +285,7 @@ async fn a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_onc
         "--initial-cluster",
         &list,
     ]);
-    let _running = Running(spawn_ready(command).0);
+    let _running = spawn_ready(command);
     let listed = cluster.member_list(pb::MemberListRequest { linearizable: true });
     let members = listed.await.unwrap().into_inner().members;
     let joined = members.iter().find(|member| member.name == "m").unwrap();
@@ -316,9 +305,9 @@ fn systemd_is_notified_on_a_socket_file_or_an_abstract_socket() {
         systemd
             .set_read_timeout(Some(Duration::from_mins(1)))
             .unwrap();
-        let mut command = member(dir.path(), &format!("http://127.0.0.1:{}", free_port()));
+        let mut command = member(dir.path(), &local_url(free_port()));
         command.env("NOTIFY_SOCKET", name);
-        let _running = Running(spawn_ready(command).0);
+        let _running = spawn_ready(command);
         let mut state = [0; 64];
         let length = systemd.recv(&mut state).unwrap();
         assert_eq!(&state[..length], b"READY=1");
@@ -364,7 +353,7 @@ async fn a_member_on_all_addresses_advertises_that_of_the_default_route() {
              --listen-client-urls=unix://clients --advertise-client-urls=unix://clients"
         ));
         command.arg(ballast().get_program()).current_dir(&dir);
-        let _running = Running(spawn_ready(command).0);
+        let _running = spawn_ready(command);
         let mut cluster = ClusterClient::new(over_unix(&dir.path().join("clients")).await);
         let listed = cluster.member_list(pb::MemberListRequest::default()).await;
         let members = listed.unwrap().into_inner().members;

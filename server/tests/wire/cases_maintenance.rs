@@ -1,9 +1,10 @@
 //! Public bug reports about hashes and health.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
 use tonic::Code;
 
-use crate::harness::{Server, put, refused};
+use crate::harness::{Server, put};
 use crate::http::http_get;
 
 async fn hash(server: &Server, revision: i64) -> Result<pb::HashKvResponse, tonic::Status> {

@@ -3,6 +3,8 @@
 //! Tests that write raw HTTP/2 frames are in `connection.rs`.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::ports::free_port;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper_util::client::legacy::Client;
@@ -11,7 +13,7 @@ use pb::watch_request::RequestUnion;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Request, Status};
 
-use crate::harness::{Server, free_port, get, put, refused};
+use crate::harness::{Server, get, put};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -159,7 +161,9 @@ async fn a_wildcard_address_is_reached_by_both_families() {
             .collect();
         let _server = Server::start_with(&["--listen-metrics-urls", &urls.join(",")]);
         for host in &hosts {
-            let (status, _) = crate::get::get(&format!("http://{host}:{port}/livez")).await;
+            let (status, _) = ballast_testkit::http::get(&format!("http://{host}:{port}/livez"))
+                .await
+                .unwrap();
             assert_eq!(status, 200, "{listen:?} by {host}");
         }
     }

@@ -1,11 +1,12 @@
 //! Reads and watches at the compacted revision, before and after a restart.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use tonic::Code;
 
-use crate::harness::{Server, get, put, refused};
+use crate::harness::{Server, get, put};
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";

@@ -6,11 +6,14 @@ use std::process::Command;
 use std::sync::Arc;
 
 use ballast_api::etcdserverpb::kv_client::KvClient;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::listen_flags;
+use ballast_testkit::wait::TIMEOUT;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tonic::transport::Channel;
 
 use crate::authority::Authority;
-use crate::harness::{Running, Server, TIMEOUT, eventually, free_port, put, spawn_ready};
+use crate::harness::{Server, put, spawn_ready};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -299,19 +302,14 @@ async fn clients_cannot_exhaust_the_members_file_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_port();
     let start = |limit: u32| {
-        let url = format!("http://127.0.0.1:{port}");
+        let url = local_url(port);
         let mut command = Command::new("sh");
         command
             .env_clear()
             .args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")])
             .arg(env!("CARGO_BIN_EXE_ballast"))
             .arg(format!("--data-dir={}", dir.path().display()))
-            .arg(format!("--listen-client-urls={url}"))
-            .arg(format!("--advertise-client-urls={url}"))
-            .arg(format!(
-                "--listen-peer-urls=http://127.0.0.1:{}",
-                free_port()
-            ));
+            .args(listen_flags(&url, &local_url(free_port())));
         command
     };
     let refused = start(150).output().unwrap();
@@ -322,19 +320,14 @@ async fn clients_cannot_exhaust_the_members_file_descriptors() {
         "{stderr}"
     );
 
-    let (server, log) = spawn_ready(start(200));
-    let _server = Running(server);
-    let channel = Channel::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
+    let mut server = spawn_ready(start(200));
+    let channel = Channel::from_shared(local_url(port)).unwrap();
     let mut early = KvClient::new(channel.connect().await.unwrap());
     early.put(put("k", "v")).await.unwrap();
     let idle_clients: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap())
         .collect();
-    eventually("a word of it", || async {
-        let log = log.lock().unwrap().join("\n");
-        log.contains("further ones wait").then_some(())
-    })
-    .await;
+    server.wait_for_log("further ones wait").await.unwrap();
     // More than one log segment, so that the member has to open new files.
     for _ in 0..80 {
         let value = vec![7; 1 << 20];

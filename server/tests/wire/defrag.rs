@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::wait::eventually;
 use tonic::Code;
 
-use crate::harness::{Server, eventually, get, prefix, put, refused};
+use crate::harness::{Server, get, prefix, put};
 use crate::http::http_get;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const MIB: i64 = 1 << 20;
 
 async fn status(server: &Server) -> pb::StatusResponse {
-    let mut maintenance = server.maintenance().await;
-    let reported = maintenance.status(pb::StatusRequest {}).await.unwrap();
-    reported.into_inner()
+    server.client().await.status().await.unwrap()
 }
 
 /// Writes `count` values of 100 KB and returns the last revision.
@@ -222,16 +222,11 @@ async fn concurrent_defragment_requests_all_succeed() {
     fill(&server, "fill", 50).await;
     delete(&server, "fill").await;
     compact(&server).await;
-    let requests: Vec<_> = (0..8)
-        .map(|_| {
-            let channel = server.channel();
-            async move {
-                let channel = channel.await;
-                let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel);
-                maintenance.defragment(pb::DefragmentRequest {}).await
-            }
-        })
-        .collect();
+    // Connect first, so that the requests leave together even on a busy machine.
+    let mut clients = futures::future::join_all((0..8).map(|_| server.maintenance())).await;
+    let requests = clients
+        .iter_mut()
+        .map(|client| client.defragment(pb::DefragmentRequest {}));
     for response in futures::future::join_all(requests).await {
         assert_eq!(response.unwrap().into_inner().header, None);
     }

@@ -10,12 +10,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::{READY, ServerProcess, listen_flags};
+use ballast_testkit::wait::{TIMEOUT, eventually};
 use tonic::Code;
 
-use crate::harness::{
-    Running, Server, TIMEOUT, ballast, eventually, free_port, get, prefix, put, refused,
-    spawn_ready,
-};
+use crate::binary::ballast;
+use crate::harness::{Server, get, prefix, put, spawn_ready};
 use crate::http::http_get;
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -247,8 +249,8 @@ async fn two_servers_share_a_port_when_both_ask_for_it() {
         command
     };
     let share = ["--socket-reuse-port", "--socket-reuse-address"];
-    let _first = Running(spawn_ready(command("first", &share)).0);
-    let _second = Running(spawn_ready(command("second", &share)).0);
+    let _first = spawn_ready(command("first", &share));
+    let _second = spawn_ready(command("second", &share));
     let alone = command("third", &[]).output().unwrap();
     assert_eq!(alone.status.code(), Some(1));
     let error = String::from_utf8_lossy(&alone.stderr).into_owned();
@@ -268,19 +270,8 @@ async fn wait_serving(port: u16) {
 
 /// A command for a server that listens for clients on `port`.
 fn ballast_at(port: u16) -> Command {
-    let url = format!("http://127.0.0.1:{port}");
     let mut command = ballast();
-    command
-        .args([
-            "--listen-client-urls",
-            &url,
-            "--advertise-client-urls",
-            &url,
-        ])
-        .arg(format!(
-            "--listen-peer-urls=http://127.0.0.1:{}",
-            free_port()
-        ));
+    command.args(listen_flags(&local_url(port), &local_url(free_port())));
     command
 }
 
@@ -289,8 +280,7 @@ fn logging_to(dir: &Path, port: u16, outputs: &str) -> Command {
     command
         .arg("--data-dir")
         .arg(dir.join("data"))
-        .args(["--log-outputs", outputs])
-        .stderr(std::process::Stdio::null());
+        .args(["--log-outputs", outputs]);
     command
 }
 
@@ -300,7 +290,7 @@ async fn log_lines_go_to_the_named_files_and_full_files_are_rotated() {
     let (a, b) = (dir.path().join("a.log"), dir.path().join("b.log"));
     let port = free_port();
     let outputs = format!("{},{}", a.display(), b.display());
-    let running = Running(logging_to(dir.path(), port, &outputs).spawn().unwrap());
+    let running = ServerProcess::spawn(&mut logging_to(dir.path(), port, &outputs)).unwrap();
     wait_serving(port).await;
     eventually("both files have the ready line", || async {
         let is_ready = |path: &Path| {
@@ -321,7 +311,7 @@ async fn log_lines_go_to_the_named_files_and_full_files_are_rotated() {
         "--log-rotation-config-json",
         r#"{"maxsize": 1}"#,
     ]);
-    let _running = Running(command.spawn().unwrap());
+    let _running = ServerProcess::spawn(&mut command).unwrap();
     wait_serving(port).await;
     let rotated = fs::read_dir(dir.path()).unwrap().filter(|entry| {
         let name = entry.as_ref().unwrap().file_name();
@@ -475,33 +465,18 @@ async fn a_start_defragments_only_above_the_bootstrap_threshold() {
 #[tokio::test]
 async fn memory_is_locked_or_the_start_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let port = free_port();
-    let log = dir.path().join("log");
-    let mut command = logging_to(dir.path(), port, log.to_str().unwrap());
-    let mut running = Running(command.arg("--memory-mlock").spawn().unwrap());
+    let mut command = logging_to(dir.path(), free_port(), "stderr");
+    let mut server = ServerProcess::spawn(command.arg("--memory-mlock")).unwrap();
     // Whether locking is permitted depends on the user that runs the test.
-    let served = eventually("it serves or has ended", || {
-        let ended = running.0.try_wait().unwrap();
-        async move {
-            match ended {
-                Some(_) => Some(false),
-                None => tokio::net::TcpStream::connect(("127.0.0.1", port))
-                    .await
-                    .ok()
-                    .map(|_| true),
-            }
-        }
-    })
-    .await;
-    if !served {
-        let error = fs::read_to_string(log).unwrap();
+    if server.wait_for_log(READY).await.is_err() {
+        let error = server.log();
         assert!(
             error.contains("--memory-mlock: cannot lock memory"),
             "{error}"
         );
         return;
     }
-    let status = fs::read_to_string(format!("/proc/{}/status", running.0.id())).unwrap();
+    let status = fs::read_to_string(format!("/proc/{}/status", server.id())).unwrap();
     let locked = status
         .lines()
         .find_map(|line| line.strip_prefix("VmLck:"))

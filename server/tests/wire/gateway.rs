@@ -2,6 +2,8 @@
 //!
 //! `e2e/tests/wire_gateway.rs` compares its responses with etcd's.
 
+use ballast_testkit::ports::free_port;
+use ballast_testkit::wait::eventually;
 use base64::prelude::*;
 use futures::{SinkExt, StreamExt};
 use http_body_util::BodyExt;
@@ -15,7 +17,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::authority::Authority;
-use crate::harness::{Server, eventually, free_port, put};
+use crate::harness::{Server, put};
 use crate::http::http_get;
 
 /// The key "k".
@@ -244,8 +246,9 @@ async fn a_plain_http_url_does_not_bypass_client_certificates() {
         assert_eq!(open(http, "kv/range", headers, KEY).await.status(), 403);
     }
     assert_eq!(
-        crate::get::get(&format!("http://127.0.0.1:{http}/health"))
+        ballast_testkit::http::get(&format!("http://127.0.0.1:{http}/health"))
             .await
+            .unwrap()
             .0,
         200
     );

@@ -1,14 +1,18 @@
 //! The HTTP endpoints on the client port.
 
+use ballast_testkit::http::get;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::{ServerProcess, listen_flags};
+use ballast_testkit::wait::eventually;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 
-use crate::get;
-use crate::harness::{Running, Server, ballast, eventually, free_port, put};
+use crate::binary::ballast;
+use crate::harness::{Server, put};
 
 /// Returns the status and the body.
 pub(crate) async fn http_get(server: &Server, path: &str) -> (u16, String) {
-    get::get(&format!("{}{path}", server.url())).await
+    get(&format!("{}{path}", server.url())).await.unwrap()
 }
 
 #[tokio::test]
@@ -37,6 +41,7 @@ async fn health_and_version_read_as_etcds() {
         readyz.contains("[+]linearizable_read ok") && !readyz.contains("non_learner"),
         "{readyz}"
     );
+    server.wait_for_cluster_version().await;
     let (_, version) = http_get(&server, "/version").await;
     let version: serde_json::Value = serde_json::from_str(&version).unwrap();
     assert_eq!(version["etcdserver"], "3.7.3");
@@ -99,32 +104,17 @@ async fn at_the_debug_level_a_page_sums_up_the_calls() {
 #[tokio::test]
 async fn before_the_first_leader_the_storage_version_is_unknown() {
     let dir = tempfile::tempdir().unwrap();
-    let [client, peer, absent] = [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
+    let [client, peer, absent] = [(); 3].map(|()| local_url(free_port()));
     let mut command = ballast();
     command
         .arg(format!("--data-dir={}", dir.path().display()))
-        .args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-        ])
-        .args([
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-        ])
-        .arg(format!("--initial-cluster=default={peer},absent={absent}"))
-        .stderr(std::process::Stdio::null());
-    let _running = Running(command.spawn().unwrap());
+        .args(listen_flags(&client, &peer))
+        .args(["--initial-advertise-peer-urls", &peer])
+        .arg(format!("--initial-cluster=default={peer},absent={absent}"));
+    let _running = ServerProcess::spawn(&mut command).unwrap();
     let url = format!("{peer}/version");
-    let client = Client::builder(TokioExecutor::new()).build_http::<String>();
-    eventually("the peer port responds", || async {
-        client.get(url.parse().unwrap()).await.ok()
-    })
-    .await;
-    let (_, version) = get::get(&url).await;
+    let (_, version) =
+        eventually("the peer port responds", || async { get(&url).await.ok() }).await;
     assert!(
         version.contains(r#""etcdcluster":"not_decided","storage":"unknown""#),
         "{version}"

@@ -1,9 +1,11 @@
 //! Put, range and delete: bounds, counting, sizes.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::wait::TIMEOUT;
 use tonic::Code;
 
-use crate::harness::{Server, TIMEOUT, get, keys, prefix, put, refused};
+use crate::harness::{Server, get, keys, prefix, put};
 
 #[tokio::test]
 async fn puts_and_deletes_get_etcds_revisions_and_versions() {

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::wait::eventually;
 use futures::StreamExt;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::harness::{Server, eventually, get, put, refused};
+use crate::harness::{Server, get, put};
 
 fn grant(ttl: i64, id: i64) -> pb::LeaseGrantRequest {
     pb::LeaseGrantRequest { ttl, id }

@@ -6,6 +6,8 @@
 
 #[path = "../common/authority.rs"]
 mod authority;
+#[path = "../common/binary.rs"]
+mod binary;
 mod cases_config;
 mod cases_maintenance;
 mod cases_watch;
@@ -15,8 +17,6 @@ mod connection;
 mod defrag;
 mod effects;
 mod gateway;
-#[path = "../common/get.rs"]
-mod get;
 mod harness;
 mod http;
 mod kv;
@@ -25,8 +25,6 @@ mod maintenance;
 mod memory;
 mod observe;
 mod offline;
-#[path = "../common/ports.rs"]
-mod ports;
 mod process;
 mod quota;
 mod spans;

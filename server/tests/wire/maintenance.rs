@@ -1,24 +1,20 @@
 //! Status, hashes, alarms and the member list of a single member.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use ballast_testkit::wait::eventually;
 use pb::auth_client::AuthClient;
 use tonic::Code;
 
-use crate::harness::{Server, eventually, put, refused};
+use crate::harness::{Server, put};
 
 #[tokio::test]
 async fn status_has_every_field() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("a", "v")).await.unwrap();
-    // The cluster version is set by a log entry of its own, shortly after the member is ready.
-    let response = eventually("the storage version", || async {
-        let mut maintenance = server.maintenance().await;
-        let response = maintenance.status(pb::StatusRequest {}).await;
-        let response = response.unwrap().into_inner();
-        (!response.storage_version.is_empty()).then_some(response)
-    })
-    .await;
+    server.wait_for_cluster_version().await;
+    let response = server.client().await.status().await.unwrap();
     let header = response.header.unwrap();
     assert_eq!(response.version, "3.7.3");
     assert_eq!(response.storage_version, "3.7.0");
@@ -142,6 +138,7 @@ async fn hash(server: &Server) -> (u32, i64) {
 async fn the_backend_hash_changes_only_with_the_stored_data() {
     let mut server = Server::start();
     let mut kv = server.kv().await;
+    server.wait_for_cluster_version().await;
     let mut seen = vec![hash(&server).await];
     for i in 0..5 {
         kv.put(put("k", i.to_string())).await.unwrap();

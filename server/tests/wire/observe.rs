@@ -1,13 +1,15 @@
 //! The member's log: slow requests, redaction of values, rate limits and the log level.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::ports::free_port;
+use ballast_testkit::wait::eventually;
 use base64::Engine;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 
-use crate::harness::{Server, eventually, free_port, get, put};
+use crate::harness::{Server, get, put};
 
 /// A value that cannot appear in the log by chance.
 const SECRET: &str = "Zk3-not-for-any-log-9Qx";
@@ -152,7 +154,7 @@ async fn a_flood_of_slow_requests_does_not_flood_the_log() {
     }
     let seconds_begun = begin.elapsed().as_secs() as usize + 1;
     server.kill();
-    let logged = server.whole_log().await.matches("request stats").count();
+    let logged = server.log().matches("request stats").count();
     assert!(
         (20..=20 * seconds_begun).contains(&logged),
         "{logged} lines in {seconds_begun} s"

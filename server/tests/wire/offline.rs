@@ -9,7 +9,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 
-use crate::harness::{Server, ballast, put};
+use crate::binary::ballast;
+use crate::harness::{Server, put};
 
 fn run(args: &[&str]) -> Output {
     ballast().args(args).output().unwrap()

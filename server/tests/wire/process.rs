@@ -5,7 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Output;
 
-use crate::harness::{Server, ballast, free_port};
+use ballast_testkit::ports::{free_port, local_url};
+
+use crate::binary::ballast;
+use crate::harness::Server;
 
 fn run(args: &[&str]) -> Output {
     ballast().args(args).output().unwrap()
@@ -48,8 +51,8 @@ fn version_prints_etcds_version_and_ballasts() {
 #[test]
 fn a_directory_in_use_or_of_etcd_is_refused_with_the_reason() {
     let server = Server::start();
-    let url = format!("http://127.0.0.1:{}", free_port());
-    let peer_url = format!("http://127.0.0.1:{}", free_port());
+    let url = local_url(free_port());
+    let peer_url = local_url(free_port());
     let start = |dir: &std::path::Path| {
         let dir = dir.to_str().unwrap();
         run(&[

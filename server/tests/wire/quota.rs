@@ -1,21 +1,17 @@
 //! The backend quota and the NOSPACE alarm.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
 use pb::request_op::Request;
 use tonic::Code;
 
-use crate::harness::{Server, get, put, refused};
+use crate::harness::{Server, get, put};
 use crate::http::http_get;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-/// P20: etcd-io/etcd#16779, #9992, PR#12880.
-#[tokio::test]
-async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
-    let server = Server::start_with(&["--quota-backend-bytes", "16777216"]);
+async fn fill_until_refused(server: &Server) {
     let mut kv = server.kv().await;
-    let mut leases = server.leases().await;
-    let mut maintenance = server.maintenance().await;
     let mut written = 0;
     let refusal = loop {
         let key = format!("fill/{written:04}");
@@ -30,6 +26,72 @@ async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
         (Code::ResourceExhausted, NO_SPACE)
     );
     assert!(written > 20, "refused after {written} puts");
+}
+
+/// Brings the database below the quota, which does not clear the alarm.
+async fn compact_and_defragment(server: &Server) {
+    let mut kv = server.kv().await;
+    let mut maintenance = server.maintenance().await;
+    let head = kv
+        .range(get("a"))
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision;
+    kv.compact(pb::CompactionRequest {
+        revision: head,
+        physical: true,
+    })
+    .await
+    .unwrap();
+    maintenance
+        .defragment(pb::DefragmentRequest {})
+        .await
+        .unwrap();
+    let response = maintenance
+        .status(pb::StatusRequest {})
+        .await
+        .unwrap()
+        .into_inner();
+    assert!(response.db_size < 16_777_216, "{response:?}");
+    assert_eq!(response.errors.len(), 1, "{response:?}");
+}
+
+async fn disarm_the_only_alarm(server: &Server) {
+    let mut maintenance = server.maintenance().await;
+    let alarm = |action| pb::AlarmRequest {
+        action,
+        member_id: 0,
+        alarm: 0,
+    };
+    let raised = maintenance
+        .alarm(alarm(0))
+        .await
+        .unwrap()
+        .into_inner()
+        .alarms;
+    assert_eq!(raised.len(), 1);
+    let disarmed = maintenance
+        .alarm(pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Deactivate as i32,
+            member_id: raised[0].member_id,
+            alarm: raised[0].alarm,
+        })
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(disarmed.alarms, raised);
+}
+
+/// P20: etcd-io/etcd#16779, #9992, PR#12880.
+#[tokio::test]
+async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
+    let server = Server::start_with(&["--quota-backend-bytes", "16777216"]);
+    let mut kv = server.kv().await;
+    let mut leases = server.leases().await;
+    fill_until_refused(&server).await;
 
     let (status, body) = http_get(&server, "/health").await;
     assert_eq!(
@@ -77,59 +139,14 @@ async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
         Code::ResourceExhausted,
         NO_SPACE,
     );
-    let head = kv
-        .range(get("a"))
-        .await
-        .unwrap()
-        .into_inner()
-        .header
-        .unwrap()
-        .revision;
-    kv.compact(pb::CompactionRequest {
-        revision: head,
-        physical: true,
-    })
-    .await
-    .unwrap();
-    maintenance
-        .defragment(pb::DefragmentRequest {})
-        .await
-        .unwrap();
-    let response = maintenance
-        .status(pb::StatusRequest {})
-        .await
-        .unwrap()
-        .into_inner();
-    assert!(response.db_size < 16_777_216, "{response:?}");
-    assert_eq!(response.errors.len(), 1, "{response:?}");
+    compact_and_defragment(&server).await;
     refused(
         kv.put(put("a", "v")).await,
         Code::ResourceExhausted,
         NO_SPACE,
     );
 
-    let alarm = |action| pb::AlarmRequest {
-        action,
-        member_id: 0,
-        alarm: 0,
-    };
-    let raised = maintenance
-        .alarm(alarm(0))
-        .await
-        .unwrap()
-        .into_inner()
-        .alarms;
-    assert_eq!(raised.len(), 1);
-    let disarmed = maintenance
-        .alarm(pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Deactivate as i32,
-            member_id: raised[0].member_id,
-            alarm: raised[0].alarm,
-        })
-        .await
-        .unwrap()
-        .into_inner();
-    assert_eq!(disarmed.alarms, raised);
+    disarm_the_only_alarm(&server).await;
     kv.put(put("a", "v")).await.unwrap();
     let (status, body) = http_get(&server, "/health").await;
     assert_eq!(

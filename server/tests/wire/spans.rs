@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::wait::eventually;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -14,7 +15,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use crate::harness::{Server, eventually, get, put};
+use crate::harness::{Server, get, put};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
@@ -85,16 +86,8 @@ fn traced<T>(message: T) -> Request<T> {
     request
 }
 
-#[tokio::test]
-async fn spans_have_the_callers_parent_and_no_values() {
-    let (collector, address) = Collector::start().await;
-    let address = format!("--distributed-tracing-address={address}");
-    let server = Server::start_with(&[
-        "--enable-distributed-tracing",
-        &address,
-        "--distributed-tracing-service-name=store",
-        "--distributed-tracing-instance-id=one",
-    ]);
+/// Sends one untraced and four traced requests, of which the last fails.
+async fn send_requests(server: &Server) {
     let mut kv = server.kv().await;
     // This request gets no span: it has no parent, and the sampling rate is 0.
     kv.range(get("untraced")).await.unwrap();
@@ -114,6 +107,19 @@ async fn spans_have_the_callers_parent_and_no_values() {
         .lease_revoke(traced(revoke))
         .await
         .unwrap_err();
+}
+
+#[tokio::test]
+async fn spans_have_the_callers_parent_and_no_values() {
+    let (collector, address) = Collector::start().await;
+    let address = format!("--distributed-tracing-address={address}");
+    let server = Server::start_with(&[
+        "--enable-distributed-tracing",
+        &address,
+        "--distributed-tracing-service-name=store",
+        "--distributed-tracing-instance-id=one",
+    ]);
+    send_requests(&server).await;
 
     let spans = eventually("the collector has all spans", || async {
         let spans = collector.spans();

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::wait::eventually;
 use hyper_util::rt::TokioIo;
 use pb::kv_client::KvClient;
 use rustls::crypto::ring;
@@ -18,7 +20,8 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::authority::Authority;
-use crate::harness::{Server, ballast, eventually, free_port, get, prefix, put};
+use crate::binary::ballast;
+use crate::harness::{Server, get, prefix, put};
 
 /// An authority that has issued a server and a client certificate.
 fn issued() -> Authority {
@@ -90,7 +93,7 @@ impl Client {
                 this.over(stream).await.map(TokioIo::new)
             }
         });
-        let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?;
+        let endpoint = Endpoint::from_shared(local_url(port))?;
         let channel = endpoint.connect_with_connector(connector).await?;
         Ok(KvClient::new(channel).max_decoding_message_size(usize::MAX))
     }

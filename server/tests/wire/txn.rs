@@ -1,12 +1,13 @@
 //! Transactions: compares, atomicity, nesting and limits.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
 use tonic::Code;
 
-use crate::harness::{Server, get, prefix, put, refused};
+use crate::harness::{Server, get, prefix, put};
 
 fn compare(target: CompareTarget, result: CompareResult, operand: TargetUnion) -> pb::Compare {
     pb::Compare {
@@ -242,6 +243,7 @@ async fn read_only_requests_add_no_log_entry() {
         let response = maintenance.status(pb::StatusRequest {}).await.unwrap();
         response.into_inner().raft_index
     };
+    server.wait_for_cluster_version().await;
     let before = index().await;
     let reads = pb::TxnRequest {
         compare: vec![pb::Compare {

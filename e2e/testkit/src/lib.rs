@@ -1,0 +1,10 @@
+//! What every test of a running server needs: processes, ports, waiting and clients.
+//!
+//! The tests in `server/tests` and the suites in `e2e` build on this crate. It links neither the
+//! server nor Kubernetes' client, and runs real etcd as well as Ballast.
+
+pub mod client;
+pub mod http;
+pub mod ports;
+pub mod process;
+pub mod wait;

@@ -1,0 +1,221 @@
+//! Starts, signals and stops a server process, and reads its log.
+//!
+//! Promises: dropping a [`ServerProcess`] kills it. No signal goes to a process id that may have
+//! been reused. Output goes straight to a file, so a line that the server wrote before it responded
+//! or exited can be read without waiting.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use tempfile::{NamedTempFile, TempPath};
+
+use crate::wait::{Retry, TIMEOUT};
+
+/// The line that etcd and Ballast log when they start to serve.
+pub const READY: &str = "ready to serve client requests";
+const TAIL_LINES: usize = 20;
+
+/// The flags that make a member listen on these URLs and advertise its client URL.
+pub fn listen_flags(client_url: &str, peer_url: &str) -> [String; 3] {
+    [
+        format!("--listen-client-urls={client_url}"),
+        format!("--advertise-client-urls={client_url}"),
+        format!("--listen-peer-urls={peer_url}"),
+    ]
+}
+
+/// One run of a server. Its log stays readable after it has exited.
+#[derive(Debug)]
+pub struct ServerProcess {
+    child: Child,
+    /// Set once the child is reaped.
+    status: Option<ExitStatus>,
+    log: PathBuf,
+    /// Deletes the log on drop, unless the caller chose its path.
+    temporary_log: Option<TempPath>,
+}
+
+impl ServerProcess {
+    /// Starts the command with its output in a temporary file.
+    pub fn spawn(command: &mut Command) -> Result<Self> {
+        let log = NamedTempFile::with_prefix("ballast-log-")?.into_temp_path();
+        let mut process = Self::spawn_with_log(command, &log)?;
+        process.temporary_log = Some(log);
+        Ok(process)
+    }
+
+    /// Starts the command with its output appended to `log`.
+    pub fn spawn_with_log(command: &mut Command, log: &Path) -> Result<Self> {
+        Ok(Self {
+            child: spawn_unmanaged(command, log)?,
+            status: None,
+            log: log.to_owned(),
+            temporary_log: None,
+        })
+    }
+
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Standard output and standard error so far.
+    pub fn log(&self) -> String {
+        read_log(&self.log)
+    }
+
+    /// The exit status, or `None` while the process runs.
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
+        self.status = self.child.try_wait()?;
+        Ok(self.status)
+    }
+
+    /// Waits until the log contains `text`. Fails at once if the process exits without logging it.
+    pub async fn wait_for_log(&mut self, text: &str) -> Result<()> {
+        let mut retry = Retry::new(text, TIMEOUT);
+        while !self.has_logged(text)? {
+            retry.sleep().await.with_context(|| self.describe())?;
+        }
+        Ok(())
+    }
+
+    pub fn wait_for_log_blocking(&mut self, text: &str) -> Result<()> {
+        let mut retry = Retry::new(text, TIMEOUT).without_backoff();
+        while !self.has_logged(text)? {
+            retry.sleep_blocking().with_context(|| self.describe())?;
+        }
+        Ok(())
+    }
+
+    fn has_logged(&mut self, text: &str) -> Result<bool> {
+        // Check for the exit first: the log is complete only afterwards.
+        let status = self.try_wait()?;
+        let found = self.log().contains(text);
+        if !found && let Some(status) = status {
+            bail!(
+                "the server exited ({status}) without logging {text:?}; {}",
+                self.describe()
+            );
+        }
+        Ok(found)
+    }
+
+    pub async fn wait_exit(&mut self, timeout: Duration) -> Result<ExitStatus> {
+        let mut retry = Retry::new("the server exits", timeout).without_backoff();
+        loop {
+            if let Some(status) = self.try_wait()? {
+                return Ok(status);
+            }
+            retry.sleep().await.with_context(|| self.describe())?;
+        }
+    }
+
+    pub fn wait_exit_blocking(&mut self, timeout: Duration) -> Result<ExitStatus> {
+        crate::wait::wait_for_blocking("the server exits", timeout, || self.try_wait())
+            .with_context(|| self.describe())
+    }
+
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        ensure!(
+            self.status.is_none(),
+            "the server has already exited; {}",
+            self.describe()
+        );
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
+    /// Sends SIGSTOP and waits until it has taken effect: on a busy machine the other threads keep
+    /// serving until the one that got the signal is scheduled.
+    pub fn pause(&self) -> Result<()> {
+        self.signal(Signal::STOP)?;
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&self.child)), options)?;
+        Ok(())
+    }
+
+    /// Sends SIGKILL and waits for the exit. Does nothing if the process has already exited.
+    pub fn kill(&mut self) -> Result<()> {
+        self.child.kill()?;
+        self.status = Some(self.child.wait()?);
+        Ok(())
+    }
+
+    fn describe(&self) -> String {
+        format!("the server's log ends with:\n{}", log_tail(&self.log))
+    }
+}
+
+impl Drop for ServerProcess {
+    fn drop(&mut self) {
+        let _ = self.kill();
+    }
+}
+
+/// Starts the command with its output appended to `log`. The caller has to stop the child.
+pub fn spawn_unmanaged(command: &mut Command, log: &Path) -> Result<Child> {
+    let output = File::options().create(true).append(true).open(log);
+    let output = output.with_context(|| format!("cannot open {}", log.display()))?;
+    command
+        .stdin(Stdio::null())
+        .stdout(output.try_clone()?)
+        .stderr(output)
+        .spawn()
+        .with_context(|| format!("cannot start {}", command.get_program().display()))
+}
+
+/// The contents of a log file; empty if the file does not exist yet.
+pub fn read_log(log: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
+}
+
+/// The last lines of a log file, for an error message.
+pub fn log_tail(log: &Path) -> String {
+    let text = read_log(log);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(script: &str) -> ServerProcess {
+        ServerProcess::spawn(Command::new("sh").args(["-c", script])).unwrap()
+    }
+
+    #[test]
+    fn an_early_exit_is_reported_with_the_log_and_gets_no_signal() {
+        let mut process = shell("echo bad flag >&2; exit 2");
+        let error = process
+            .wait_for_log_blocking(READY)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("exit status: 2") && error.ends_with("bad flag"),
+            "{error}"
+        );
+        assert!(
+            process
+                .signal(Signal::TERM)
+                .unwrap_err()
+                .to_string()
+                .contains("already exited")
+        );
+    }
+
+    #[test]
+    fn a_paused_process_is_stopped_and_is_killed_on_drop() {
+        let process = shell("exec sleep 600");
+        let (status, log) = (
+            format!("/proc/{}/status", process.id()),
+            process.log.clone(),
+        );
+        process.pause().unwrap();
+        assert!(fs::read_to_string(&status).unwrap().contains("T (stopped)"));
+        drop(process);
+        assert!(!Path::new(&status).exists() && !log.exists());
+    }
+}
