@@ -1,4 +1,4 @@
-//! The library's own suite for what it is built on: our log and state machine.
+//! Runs openraft's storage test suite against our log and state machine.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,9 +27,9 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{LogId, OptionalSend, RaftLogReader, StorageError};
 
 #[derive(Debug)]
-struct Nothing(Arc<Store>);
+struct NoopApplier(Arc<Store>);
 
-impl Apply for Nothing {
+impl Apply for NoopApplier {
     fn apply(&self, at: LogPosition, _request: &InternalRaftRequest) -> Applied {
         self.apply_empty(at);
         Applied {
@@ -49,7 +49,8 @@ impl Apply for Nothing {
     }
 }
 
-/// The suite begins some logs at the library's second index. Ours have no gaps: fill in what is missing.
+/// The suite starts some logs at index 1 instead of 0. Our log allows no gaps, so this wrapper
+/// fills them with blank entries.
 struct Padded(LogStore);
 
 impl RaftLogReader<TypeConfig> for Padded {
@@ -151,7 +152,7 @@ impl StoreBuilder<TypeConfig, Padded, StateMachine, tempfile::TempDir> for Build
         })
         .unwrap();
         let options = RaftOptions::new(1, 1, dir.path().join("wal"));
-        let apply = Arc::new(Nothing(Arc::clone(&store)));
+        let apply = Arc::new(NoopApplier(Arc::clone(&store)));
         let (log, machine) = open_storage(&options, &store, apply).await.unwrap();
         // The suite applies entries that were never in the log.
         store.set_log_synced(u64::MAX);
@@ -159,12 +160,12 @@ impl StoreBuilder<TypeConfig, Padded, StateMachine, tempfile::TempDir> for Build
     }
 }
 
-type Library = Suite<TypeConfig, Padded, StateMachine, Builder, tempfile::TempDir>;
+type OpenraftSuite = Suite<TypeConfig, Padded, StateMachine, Builder, tempfile::TempDir>;
 
-/// All of it but the suite's last part, which hands one machine's marker to another as if it were a snapshot: that is refused, and only that.
-/// What members send each other is a file, and has tests of its own (tests/cluster, mvcc/install.rs).
+/// The suite's last step installs one state machine's snapshot marker in another, which must be the
+/// only failure. Real snapshots are files, tested in `tests/cluster` and `mvcc/install.rs`.
 async fn passes_up_to_installing_a_snapshot(kind: Kind) {
-    let refused = Library::test_all(Builder(kind)).await.unwrap_err();
+    let refused = OpenraftSuite::test_all(Builder(kind)).await.unwrap_err();
     let refused = refused.to_string();
     assert!(
         refused.contains("a snapshot of this member's own engine"),
@@ -173,11 +174,11 @@ async fn passes_up_to_installing_a_snapshot(kind: Kind) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_librarys_storage_suite_passes_on_redb() {
+async fn openrafts_storage_suite_passes_on_redb() {
     passes_up_to_installing_a_snapshot(Kind::Redb).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_librarys_storage_suite_passes_on_sled() {
+async fn openrafts_storage_suite_passes_on_sled() {
     passes_up_to_installing_a_snapshot(Kind::Sled).await;
 }

@@ -1,4 +1,4 @@
-//! Clients: each asks one member after the other for one thing at a time, over etcd's API.
+//! Simulated clients: each sends one KV request at a time to a random member and records it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,20 +16,19 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::findings::Findings;
-use crate::history::{Asked, History, Told};
+use crate::history::{History, Reply, Request};
 use crate::net;
 
 const KEYS: usize = 3;
-/// Between two requests of a client, at most.
+/// The longest pause between two requests of a client.
 const PAUSE_MILLIS_MAX: u64 = 80;
-/// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What all clients of a run share.
+/// The state that all clients of a run share.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     pub(crate) history: History,
-    /// Whom to ask: hosts' names.
+    /// The host names of the members that take requests.
     pub(crate) members: Mutex<Vec<String>>,
     pub(crate) stop: AtomicBool,
 }
@@ -42,7 +41,7 @@ pub(crate) async fn run(
 ) -> turmoil::Result {
     let mut rng = StdRng::seed_from_u64(seed ^ ((number as u64 + 1) << 40));
     let mut clients: BTreeMap<String, KvClient<Channel>> = BTreeMap::new();
-    // What this client saw last, by key: what it swaps.
+    // The last mod revision that this client saw for each key, for its compare-and-swaps.
     let mut seen = BTreeMap::new();
     let mut written = 0;
     while !shared.stop.load(Ordering::Relaxed) {
@@ -60,34 +59,34 @@ pub(crate) async fn run(
         let key = format!("k{}", rng.random_range(0..KEYS));
         written += 1;
         let value = format!("c{number}-{written}");
-        let asked = match rng.random_range(0..100) {
-            0..40 => Asked::Put { key, value },
-            40..70 => Asked::Get { key },
-            70..90 => Asked::Swap {
+        let request = match rng.random_range(0..100) {
+            0..40 => Request::Put { key, value },
+            40..70 => Request::Get { key },
+            70..90 => Request::Swap {
                 at: seen.get(&key).copied().unwrap_or(0),
                 key,
                 value,
             },
-            _ => Asked::Delete { key },
+            _ => Request::Delete { key },
         };
-        let op = shared.history.begin(asked.clone());
-        let answer = tokio::time::timeout(PATIENCE, ask(client, &asked)).await;
-        let told = match answer {
-            Ok(Ok(told)) => told,
-            Ok(Err(_)) | Err(_) => Told::Nothing,
+        let op = shared.history.begin(request.clone());
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, send(client, &request)).await;
+        let reply = match answer {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_)) | Err(_) => Reply::Unknown,
         };
-        match (&asked, &told) {
-            (Asked::Put { key, .. } | Asked::Swap { key, .. }, Told::Wrote(at))
-            | (Asked::Get { key } | Asked::Swap { key, .. }, Told::Read(_, Some((at, _)))) => {
+        match (&request, &reply) {
+            (Request::Put { key, .. } | Request::Swap { key, .. }, Reply::Wrote(at))
+            | (Request::Get { key } | Request::Swap { key, .. }, Reply::Read(_, Some((at, _)))) => {
                 seen.insert(key.clone(), *at);
             }
-            (Asked::Get { key } | Asked::Swap { key, .. }, Told::Read(_, None))
-            | (Asked::Delete { key }, Told::Wrote(_)) => {
+            (Request::Get { key } | Request::Swap { key, .. }, Reply::Read(_, None))
+            | (Request::Delete { key }, Reply::Wrote(_)) => {
                 seen.insert(key.clone(), 0);
             }
             _ => {}
         }
-        shared.history.end(op, told, &findings);
+        shared.history.end(op, reply, &findings);
     }
     Ok(())
 }
@@ -97,18 +96,18 @@ fn connect(member: &str) -> KvClient<Channel> {
     KvClient::new(channel::open(&[url], &net::dial()))
 }
 
-async fn ask(client: &mut KvClient<Channel>, asked: &Asked) -> Result<Told, Status> {
+async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<Reply, Status> {
     let revision = |header: Option<pb::ResponseHeader>| header.map_or(0, |header| header.revision);
-    match asked {
-        Asked::Put { key, value } => {
+    match request {
+        Request::Put { key, value } => {
             let response = client.put(put(key, value)).await?.into_inner();
-            Ok(Told::Wrote(revision(response.header)))
+            Ok(Reply::Wrote(revision(response.header)))
         }
-        Asked::Get { key } => {
+        Request::Get { key } => {
             let response = client.range(get(key)).await?.into_inner();
-            Ok(Told::Read(revision(response.header), found(&response.kvs)))
+            Ok(Reply::Read(revision(response.header), found(&response.kvs)))
         }
-        Asked::Delete { key } => {
+        Request::Delete { key } => {
             let request = pb::DeleteRangeRequest {
                 key: key.clone().into(),
                 ..Default::default()
@@ -116,22 +115,22 @@ async fn ask(client: &mut KvClient<Channel>, asked: &Asked) -> Result<Told, Stat
             let response = client.delete_range(request).await?.into_inner();
             let revision = revision(response.header);
             Ok(match response.deleted {
-                0 => Told::Read(revision, None),
-                _ => Told::Wrote(revision),
+                0 => Reply::Read(revision, None),
+                _ => Reply::Wrote(revision),
             })
         }
-        Asked::Swap { key, at, value } => {
+        Request::Swap { key, at, value } => {
             let response = client.txn(swap(key, *at, value)).await?.into_inner();
             let revision = revision(response.header);
             if response.succeeded {
-                return Ok(Told::Wrote(revision));
+                return Ok(Reply::Wrote(revision));
             }
             let read = response.responses.first();
             let read = match read.and_then(|read| read.response.as_ref()) {
                 Some(pb::response_op::Response::ResponseRange(range)) => found(&range.kvs),
                 _ => return Err(Status::internal("no range in the answer")),
             };
-            Ok(Told::Read(revision, read))
+            Ok(Reply::Read(revision, read))
         }
     }
 }

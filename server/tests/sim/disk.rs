@@ -1,6 +1,7 @@
-//! A member's disk: takes the steps of the log's writer and of the committer, each at moments that come from the seed.
+//! A simulated disk: steps the log writer and the committer at times drawn from the seed.
 //!
-//! What waits between two steps is in memory only and goes with a crash: nobody may have been told that it is safe.
+//! Writes that are queued between two steps exist only in memory and are lost in a crash, so they
+//! must not have been acknowledged.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -15,26 +16,26 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 
-/// Milliseconds between two groups of the log, and between two batches of the committer.
+/// Milliseconds between two group commits of the log, and between two batches of the committer.
 const LOG: RangeInclusive<u64> = 2..=10;
 const COMMITTER: RangeInclusive<u64> = 5..=80;
-/// Now and then it takes longer, and on a slow disk always.
+/// The probability that a step takes `SLOWDOWN` times longer. On a slow disk every step does.
 const HICCUP: f64 = 0.01;
-const SLOWER: u64 = 30;
-/// Within this a worker that was started takes its first step.
-const START: Duration = Duration::from_millis(20);
+const SLOWDOWN: u64 = 30;
+/// How often the disk checks for new workers, and for the end of a hang.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Disk {
-    workers: Mutex<Vec<Turns>>,
+    workers: Mutex<Vec<ScheduledWorker>>,
     rng: Mutex<StdRng>,
     is_slow: Arc<AtomicBool>,
-    /// It takes no step meanwhile.
+    /// No worker is stepped while this is set.
     hangs: Arc<AtomicBool>,
 }
 
-struct Turns {
+struct ScheduledWorker {
     worker: Box<dyn Worker>,
-    every_millis: RangeInclusive<u64>,
+    interval_millis: RangeInclusive<u64>,
     next: Instant,
 }
 
@@ -46,13 +47,13 @@ impl std::fmt::Debug for Disk {
 
 impl Runner for Disk {
     fn start(&self, name: &str, worker: Box<dyn Worker>) -> io::Result<Option<JoinHandle<()>>> {
-        let every_millis = match name {
+        let interval_millis = match name {
             "wal" => LOG,
             _ => COMMITTER,
         };
-        self.workers.lock().push(Turns {
+        self.workers.lock().push(ScheduledWorker {
             worker,
-            every_millis,
+            interval_millis,
             next: Instant::now(),
         });
         Ok(None)
@@ -72,26 +73,26 @@ impl Disk {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             while self.hangs.load(Ordering::Relaxed) {
-                tokio::time::sleep(START).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             let now = Instant::now();
-            let mut next = now + START;
-            self.workers.lock().retain_mut(|turns| {
-                let goes_on = now < turns.next || turns.worker.step(Wait::No);
-                if now >= turns.next {
-                    turns.next = now + self.pause(turns.every_millis.clone());
+            let mut next = now + POLL_INTERVAL;
+            self.workers.lock().retain_mut(|scheduled| {
+                let keep = now < scheduled.next || scheduled.worker.step(Wait::No);
+                if now >= scheduled.next {
+                    scheduled.next = now + self.pause(scheduled.interval_millis.clone());
                 }
-                next = next.min(turns.next);
-                goes_on
+                next = next.min(scheduled.next);
+                keep
             });
             tokio::time::sleep_until(next).await;
         }
     }
 
-    fn pause(&self, every_millis: RangeInclusive<u64>) -> Duration {
+    fn pause(&self, interval_millis: RangeInclusive<u64>) -> Duration {
         let mut rng = self.rng.lock();
-        let millis = rng.random_range(every_millis);
+        let millis = rng.random_range(interval_millis);
         let is_slow = self.is_slow.load(Ordering::Relaxed) || rng.random_bool(HICCUP);
-        Duration::from_millis(if is_slow { millis * SLOWER } else { millis })
+        Duration::from_millis(if is_slow { millis * SLOWDOWN } else { millis })
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong, and when: one thing with the network and one with the members at a time, drawn from the seed.
+//! The schedule of faults, drawn from the seed: one network and one member fault at a time.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -9,37 +9,37 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::member::{Order, id_of, row_of};
+use crate::member::{AdminRequest, id_of, member_entry};
 use crate::run::World;
 
-/// Milliseconds.
-const REST: RangeInclusive<u64> = 100..=1500;
+/// In milliseconds: the pause between two faults, and how long each kind lasts.
+const PAUSE: RangeInclusive<u64> = 100..=1500;
 const NETWORK: RangeInclusive<u64> = 300..=4000;
 const DOWN: RangeInclusive<u64> = 20..=3000;
 const SLOW: RangeInclusive<u64> = 500..=3000;
-/// When the group begins to grow, in runs in which it does.
+/// When the membership change starts, in runs that have one.
 const GROWS_AT: RangeInclusive<u64> = 2000..=6000;
-/// Between two attempts at a change.
+/// The interval between two attempts at a membership change.
 const CHANGE_RETRY: Duration = Duration::from_secs(1);
-/// A learner is promoted when it is so near.
+/// A learner is promoted once it lags by at most this many entries.
 const LAG_MAX: u64 = 10;
 
 #[derive(Debug)]
 enum Kind {
-    /// These hear nobody else.
-    Apart(BTreeSet<usize>),
-    /// What the first sends does not arrive at the second.
+    /// These members are partitioned from the rest.
+    Isolated(BTreeSet<usize>),
+    /// Messages from the first member to the second are dropped.
     OneWay(usize, usize),
-    /// What they send each other arrives when it is over.
+    /// Messages between the two members are delayed until the fault ends.
     Held(usize, usize),
     Down(BTreeSet<usize>),
     SlowDisk(usize),
     HungDisk(usize),
-    /// Over at once.
-    Nothing,
+    /// Has nothing to undo when it ends.
+    LeaderTransfer,
 }
 
-/// What is wrong now, or when the next comes.
+/// The active fault and when it ends, or else when the next one starts.
 #[derive(Debug)]
 struct Slot {
     active: Option<Kind>,
@@ -53,7 +53,7 @@ fn millis(rng: &mut StdRng, range: RangeInclusive<u64>) -> Duration {
 #[derive(Debug)]
 enum Growth {
     Never,
-    /// Until the new member is in the list.
+    /// Lasts until the new member is in the member list. The duration is the next attempt's time.
     Adding(Duration),
     Promoting(Duration),
     Removing(usize, Duration),
@@ -73,7 +73,7 @@ impl Faults {
     pub(crate) fn new(mut rng: StdRng, grows: bool) -> Self {
         let first = |rng: &mut StdRng| Slot {
             active: None,
-            until: Duration::from_millis(1500) + millis(rng, REST),
+            until: Duration::from_millis(1500) + millis(rng, PAUSE),
         };
         Self {
             network: first(&mut rng),
@@ -87,7 +87,7 @@ impl Faults {
         }
     }
 
-    pub(crate) fn turn(&mut self, world: &mut World) {
+    pub(crate) fn tick(&mut self, world: &mut World) {
         let now = world.now();
         if now >= self.network.until {
             if self.network.active.is_some() {
@@ -106,7 +106,7 @@ impl Faults {
         self.grow(world);
     }
 
-    /// From here on nothing is wrong.
+    /// Ends the active faults.
     pub(crate) fn end(&mut self, world: &mut World) {
         if self.network.active.is_some() {
             self.end_network(world);
@@ -116,7 +116,7 @@ impl Faults {
         }
     }
 
-    /// Mostly whoever leads.
+    /// Picks a voter, with a bias towards the leader.
     fn victim(&mut self, world: &World) -> usize {
         let voters = world.members();
         match world.leader() {
@@ -132,7 +132,9 @@ impl Faults {
             .into_iter()
             .filter(|other| *other != one)
             .collect();
-        let other = *others.choose(&mut self.rng).expect("there are several");
+        let other = *others
+            .choose(&mut self.rng)
+            .expect("the cluster has several members");
         if self.rng.random_bool(0.5) {
             (one, other)
         } else {
@@ -142,12 +144,12 @@ impl Faults {
 
     fn begin_network(&mut self, world: &mut World) {
         let kind = match self.rng.random_range(0..100) {
-            0..45 => Kind::Apart(BTreeSet::from([self.victim(world)])),
+            0..45 => Kind::Isolated(BTreeSet::from([self.victim(world)])),
             45..65 => {
                 let members = world.members();
                 let count = self.rng.random_range(1..=members.len() / 2);
-                let apart = members.choose_multiple(&mut self.rng, count);
-                Kind::Apart(apart.copied().collect())
+                let isolated = members.choose_multiple(&mut self.rng, count);
+                Kind::Isolated(isolated.copied().collect())
             }
             65..85 => {
                 let (from, to) = self.pair(world);
@@ -160,9 +162,9 @@ impl Faults {
         };
         world.note(format!("begins {kind:?}"));
         match &kind {
-            Kind::Apart(apart) => {
+            Kind::Isolated(isolated) => {
                 for (one, other) in world.pairs() {
-                    if apart.contains(&one) != apart.contains(&other) {
+                    if isolated.contains(&one) != isolated.contains(&other) {
                         world.partition(one, other);
                     }
                 }
@@ -185,7 +187,7 @@ impl Faults {
                 world.repair(one, other);
             }
         }
-        self.network.until = world.now() + millis(&mut self.rng, REST);
+        self.network.until = world.now() + millis(&mut self.rng, PAUSE);
     }
 
     fn begin_members(&mut self, world: &mut World) {
@@ -201,12 +203,12 @@ impl Faults {
             50..60 => (Kind::Down(world.members().into_iter().collect()), DOWN),
             60..72 => (Kind::SlowDisk(victim), SLOW),
             72..84 => (Kind::HungDisk(victim), SLOW),
-            _ => (Kind::Nothing, REST),
+            _ => (Kind::LeaderTransfer, PAUSE),
         };
         world.note(format!("begins {kind:?}"));
         match &kind {
             Kind::Down(down) => {
-                // A process that dies says goodbye on its connections, a machine does not.
+                // A crashed process closes its connections; a crashed machine does not.
                 let silently = self.rng.random_bool(0.5);
                 if silently && self.network.active.is_some() {
                     self.end_network(world);
@@ -220,7 +222,7 @@ impl Faults {
             _ => {
                 let target = self.victim(world);
                 if let Some(leader) = world.leader() {
-                    world.order(leader, Order::Transfer(id_of(target)));
+                    world.request(leader, AdminRequest::Transfer(id_of(target)));
                 }
             }
         }
@@ -241,10 +243,10 @@ impl Faults {
             Some(Kind::HungDisk(member)) => world.hang_disk(member, false),
             _ => {}
         }
-        self.members.until = world.now() + millis(&mut self.rng, REST);
+        self.members.until = world.now() + millis(&mut self.rng, PAUSE);
     }
 
-    /// A member more, which learns, then votes; and then one of the old ones less.
+    /// Advances the membership change: add a learner, promote it, then remove an initial member.
     fn grow(&mut self, world: &mut World) {
         let now = world.now();
         let new = world.founders();
@@ -256,49 +258,49 @@ impl Faults {
             return;
         }
         let Some(leader) = world.leader() else { return };
-        let again = now + CHANGE_RETRY;
-        let row = world.row(leader, new);
+        let retry_at = now + CHANGE_RETRY;
+        let entry = world.entry(leader, new);
         match self.growth {
             Growth::Adding(_) => {
-                if row.is_some() {
+                if entry.is_some() {
                     world.join(new);
                     self.growth = Growth::Promoting(now);
                 } else {
                     let change = Change::AddLearner {
                         id: id_of(new),
-                        urls: row_of(new).peer_ur_ls,
+                        urls: member_entry(new).peer_ur_ls,
                     };
-                    world.order(leader, Order::Change(change));
-                    self.growth = Growth::Adding(again);
+                    world.request(leader, AdminRequest::Change(change));
+                    self.growth = Growth::Adding(retry_at);
                 }
             }
             Growth::Promoting(_) => {
-                if row.is_some_and(|row| !row.is_learner) {
-                    world.votes(new);
+                if entry.is_some_and(|entry| !entry.is_learner) {
+                    world.add_voter(new);
                     let old = self.rng.random_range(0..world.founders());
-                    self.growth = Growth::Removing(old, again);
+                    self.growth = Growth::Removing(old, retry_at);
                 } else if world.lag(leader, new).is_some_and(|lag| lag <= LAG_MAX) {
                     let change = Change::Promote { id: id_of(new) };
-                    world.order(leader, Order::Change(change));
-                    self.growth = Growth::Promoting(again);
+                    world.request(leader, AdminRequest::Change(change));
+                    self.growth = Growth::Promoting(retry_at);
                 }
             }
             Growth::Removing(old, _) => {
-                if world.row(leader, old).is_none() {
+                if world.entry(leader, old).is_none() {
                     world.removed(old);
                     self.growth = Growth::Done;
                 } else {
                     let change = Change::Remove { id: id_of(old) };
-                    world.order(leader, Order::Change(change));
-                    self.growth = Growth::Removing(old, again);
+                    world.request(leader, AdminRequest::Change(change));
+                    self.growth = Growth::Removing(old, retry_at);
                 }
             }
             Growth::Never | Growth::Done => {}
         }
     }
 
-    /// Nothing is wrong any more, but what was begun with the group goes on.
-    pub(crate) fn calm_turn(&mut self, world: &mut World) {
+    /// Starts no fault, but continues the membership change.
+    pub(crate) fn tick_without_faults(&mut self, world: &mut World) {
         self.grow(world);
     }
 

@@ -1,9 +1,9 @@
-//! What a run shows as it goes: its trace, and what must never be.
+//! Records a run's trace, and checks Raft's safety properties as the run proceeds.
 //!
-//!     one log     an entry that two members apply at the same index is the same one, and of the same term
-//!     one leader  nobody else leads in a term in which one has led
+//! - State machine safety: members apply the same entry, of the same term, at each index.
+//! - Election safety: each term has at most one leader.
 //!
-//! The trace is a line for everything that somebody could notice; of two runs that are the same it is the same.
+//! The trace has a line for every observable event. Runs of the same seed have the same trace.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,16 +18,16 @@ pub(crate) struct Findings(Mutex<State>);
 struct State {
     trace: Vec<String>,
     violations: Vec<String>,
-    /// By index: term and checksum, and who applied it first.
+    /// For each index: the term, the checksum, and the member that applied it first.
     applied: BTreeMap<u64, (u64, u64, String)>,
-    /// By term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, String>,
 }
 
 impl Findings {
-    /// A line of the trace, with the simulation's time.
+    /// Adds a line to the trace, with the simulated time.
     pub(crate) fn note(&self, line: impl AsRef<str>) {
-        // Outside of the hosts the driver writes its own time.
+        // Outside a host there is no simulated clock, and `World::note` adds the time.
         let at = turmoil::sim_elapsed().map_or(String::new(), |at| format!("{} ", at.as_micros()));
         self.0.lock().trace.push(format!("{at}{}", line.as_ref()));
     }
@@ -56,7 +56,7 @@ impl Findings {
         };
         if (first.0, first.1) != (at.term, sum) {
             self.violated(format!(
-                "{member} applies at {} another entry of term {} than {} did, of term {}",
+                "{member}'s entry {} of term {} differs from {}'s of term {}",
                 at.index, at.term, first.2, first.0
             ));
         }
@@ -73,7 +73,7 @@ impl Findings {
         }
     }
 
-    /// Terms in which somebody led.
+    /// The number of terms that had a leader.
     pub(crate) fn terms(&self) -> usize {
         self.0.lock().leaders.len()
     }
@@ -82,7 +82,7 @@ impl Findings {
         !self.0.lock().violations.is_empty()
     }
 
-    /// The trace, and what was violated.
+    /// Returns the trace and the violations.
     pub(crate) fn take(&self) -> (Vec<String>, Vec<String>) {
         let mut state = self.0.lock();
         (

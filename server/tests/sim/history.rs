@@ -1,11 +1,14 @@
-//! What clients asked and were told, and whether one store could have told them that.
+//! Records the clients' requests and responses, and checks that they are linearizable.
 //!
-//! Every answer names a revision of the whole store, so the order in which everything happened is known, and two things remain to be shown:
+//! Every response carries a store revision, so the order of operations is known. Two checks remain:
 //!
-//!     real time  an answer's revision is not before one that anybody was told before the request was made; a write's is behind it
-//!     truth      at the end the store's events are exactly what writers were told, and what readers saw is what was there at their revision
+//! - Real time: a read's revision is at least the highest that any client had received when the
+//!   request was sent. A write's revision is above it.
+//! - Contents: the store's final events match the acknowledged writes, and each read returned the
+//!   value at its revision.
 //!
-//! A write whose outcome nobody was told may be among the events or not, once, and behind what was known when it was asked for.
+//! A write with an unknown outcome may appear among the events at most once, under the same
+//! real-time rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +18,7 @@ use parking_lot::Mutex;
 use crate::findings::Findings;
 
 #[derive(Clone, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum Request {
     Put {
         key: String,
         value: String,
@@ -23,7 +26,7 @@ pub(crate) enum Asked {
     Get {
         key: String,
     },
-    /// A put if the key is at this revision still, else a read.
+    /// A put if the key's mod revision is still `at`, otherwise a read.
     Swap {
         key: String,
         at: i64,
@@ -34,48 +37,48 @@ pub(crate) enum Asked {
     },
 }
 
-impl Asked {
+impl Request {
     fn key(&self) -> &str {
         match self {
-            Asked::Put { key, .. }
-            | Asked::Get { key }
-            | Asked::Swap { key, .. }
-            | Asked::Delete { key } => key,
+            Request::Put { key, .. }
+            | Request::Get { key }
+            | Request::Swap { key, .. }
+            | Request::Delete { key } => key,
         }
     }
 
-    /// Whether it can have been this that wrote a value there; an empty one is a deletion.
-    fn could_write(&self, happened: &Happened, revision: i64, key: &str, value: &str) -> bool {
-        let before = || value_at(happened, key, revision - 1).map_or(0, |(at, _)| at);
+    /// Whether this request could have caused the event. An empty value stands for a deletion.
+    fn could_write(&self, writes: &Writes, revision: i64, key: &str, value: &str) -> bool {
+        let before = || value_at(writes, key, revision - 1).map_or(0, |(at, _)| at);
         self.key() == key
             && match self {
-                Asked::Put { value: own, .. } => own == value,
-                Asked::Swap { value: own, at, .. } => own == value && *at == before(),
-                Asked::Delete { .. } => value.is_empty() && before() != 0,
-                Asked::Get { .. } => false,
+                Request::Put { value: own, .. } => own == value,
+                Request::Swap { value: own, at, .. } => own == value && *at == before(),
+                Request::Delete { .. } => value.is_empty() && before() != 0,
+                Request::Get { .. } => false,
             }
     }
 }
 
 /// Key and value by revision.
-type Happened = BTreeMap<i64, (String, String)>;
+type Writes = BTreeMap<i64, (String, String)>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
-    /// At this revision.
+pub(crate) enum Reply {
+    /// The revision of the write.
     Wrote(i64),
-    /// At this revision the key had this value, of that revision.
+    /// The store's revision, and the key's mod revision and value.
     Read(i64, Option<(i64, String)>),
-    /// The request may have been carried out, or may yet be.
-    Nothing,
+    /// The request failed or timed out. It may have been applied, or may still be.
+    Unknown,
 }
 
 #[derive(Debug)]
 struct Op {
-    asked: Asked,
-    /// The greatest revision that anybody had been told.
+    request: Request,
+    /// The highest revision that any client had received when this request was sent.
     known: i64,
-    told: Option<Told>,
+    reply: Option<Reply>,
 }
 
 #[derive(Debug, Default)]
@@ -88,80 +91,85 @@ struct State {
 }
 
 impl History {
-    pub(crate) fn begin(&self, asked: Asked) -> usize {
+    pub(crate) fn begin(&self, request: Request) -> usize {
         let mut state = self.0.lock();
         let known = state.known;
         state.ops.push(Op {
-            asked,
+            request,
             known,
-            told: None,
+            reply: None,
         });
         state.ops.len() - 1
     }
 
-    pub(crate) fn end(&self, number: usize, told: Told, findings: &Findings) {
+    pub(crate) fn end(&self, number: usize, reply: Reply, findings: &Findings) {
         let mut state = self.0.lock();
         let op = &mut state.ops[number];
-        let (in_time, revision) = match told {
-            Told::Wrote(revision) => (revision > op.known, revision),
-            Told::Read(revision, _) => (revision >= op.known, revision),
-            Told::Nothing => (true, 0),
+        let (in_time, revision) = match reply {
+            Reply::Wrote(revision) => (revision > op.known, revision),
+            Reply::Read(revision, _) => (revision >= op.known, revision),
+            Reply::Unknown => (true, 0),
         };
-        let line = format!("op {number} {:?}: {told:?}", op.asked);
+        let line = format!("op {number} {:?}: {reply:?}", op.request);
         findings.note(&line);
         if !in_time {
-            findings.violated(format!("{line}, and {} was known before", op.known));
+            findings.violated(format!(
+                "{line} is stale: revision {} had been observed",
+                op.known
+            ));
         }
-        op.told = Some(told);
+        op.reply = Some(reply);
         state.known = state.known.max(revision);
     }
 
-    /// Requests, and those of them whose outcome is known.
+    /// The number of requests, and the number with a known outcome.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let state = self.0.lock();
         let known = state
             .ops
             .iter()
-            .filter(|op| !matches!(op.told, None | Some(Told::Nothing)));
+            .filter(|op| !matches!(op.reply, None | Some(Reply::Unknown)));
         (state.ops.len(), known.count())
     }
 
-    /// Holds what was told against all that happened.
-    pub(crate) fn judge(&self, events: &[Event], findings: &Findings) {
+    /// Checks all responses against the store's events.
+    pub(crate) fn verify(&self, events: &[Event], findings: &Findings) {
         let state = self.0.lock();
-        let happened: Happened = events
+        let writes: Writes = events
             .iter()
             .map(|event| (event.kv.mod_revision, pair(event)))
             .collect();
-        if happened.len() != events.len() {
+        if writes.len() != events.len() {
             findings.violated("two events have the same revision");
         }
         let mut written = BTreeSet::new();
-        for (revision, (key, value)) in &happened {
+        for (revision, (key, value)) in &writes {
             if !value.is_empty() && !written.insert(value) {
                 findings.violated(format!("{value} was written twice, at {revision} again"));
             }
-            let asked_for = state.ops.iter().any(|op| {
-                op.asked.could_write(&happened, *revision, key, value)
+            let requested = state.ops.iter().any(|op| {
+                op.request.could_write(&writes, *revision, key, value)
                     && op.known < *revision
-                    && !matches!(op.told, Some(Told::Wrote(other)) if other != *revision)
+                    && !matches!(op.reply, Some(Reply::Wrote(other)) if other != *revision)
             });
-            if !asked_for {
-                findings.violated(format!("nobody wrote {value:?} to {key} at {revision}"));
+            if !requested {
+                findings.violated(format!("no client wrote {value:?} to {key} at {revision}"));
             }
         }
         for (number, op) in state.ops.iter().enumerate() {
-            let key = op.asked.key();
-            let is_true = match &op.told {
-                Some(Told::Wrote(revision)) => {
-                    let event = happened.get(revision);
-                    event.is_some_and(|(k, v)| op.asked.could_write(&happened, *revision, k, v))
+            let key = op.request.key();
+            let is_consistent = match &op.reply {
+                Some(Reply::Wrote(revision)) => {
+                    let event = writes.get(revision);
+                    event.is_some_and(|(k, v)| op.request.could_write(&writes, *revision, k, v))
                 }
-                Some(Told::Read(revision, found)) => *found == value_at(&happened, key, *revision),
-                Some(Told::Nothing) | None => true,
+                Some(Reply::Read(revision, found)) => *found == value_at(&writes, key, *revision),
+                Some(Reply::Unknown) | None => true,
             };
-            if !is_true {
-                findings.violated(format!("op {number} is not what happened: {op:?}"));
+            if !is_consistent {
+                findings.violated(format!(
+                    "op {number} contradicts the store's events: {op:?}"
+                ));
             }
         }
     }
@@ -176,8 +184,8 @@ fn pair(event: &Event) -> (String, String) {
     (text(&event.kv.key), value)
 }
 
-fn value_at(happened: &Happened, key: &str, revision: i64) -> Option<(i64, String)> {
-    let (at, (_, value)) = happened
+fn value_at(writes: &Writes, key: &str, revision: i64) -> Option<(i64, String)> {
+    let (at, (_, value)) = writes
         .range(..=revision)
         .rev()
         .find(|(_, (of, _))| of == key)?;

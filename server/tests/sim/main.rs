@@ -1,23 +1,33 @@
-//! The replicated store simulated: real members, with their logs, databases and connections, on one thread, in an order that follows from a seed.
+//! Deterministic simulation: real members on one thread, in an order that follows from a seed.
 //!
-//!     disk.rs      when the log and the database are written     net.rs       members and clients over turmoil's TCP
-//!     member.rs    a member as a host's software                 clients.rs   load, and what it was told
-//!     faults.rs    what goes wrong and when                      run.rs       one run from its beginning to its judgement
-//!     findings.rs  one log, one leader a term; the trace         history.rs   nothing lost, nothing stale, nothing twice
+//! | file | job |
+//! |---|---|
+//! | `run.rs` | one run, from its start to the final checks |
+//! | `member.rs` | a member on a simulated host |
+//! | `disk.rs` | when the log and the database are written |
+//! | `net.rs` | connections over turmoil's TCP |
+//! | `clients.rs` | the load |
+//! | `faults.rs` | the schedule of faults |
+//! | `findings.rs` | the trace, and Raft's safety properties |
+//! | `history.rs` | linearizability |
 //!
-//!     BALLAST_SIM_SEED=7      that run alone, its trace in full when it fails
-//!     BALLAST_SIM_SEEDS=500   so many runs, from a seed drawn at random, which is printed
-//!     BALLAST_SIM_LOG=info    what the members log, on the standard error
+//! | variable | effect |
+//! |---|---|
+//! | `BALLAST_SIM_SEED=7` | runs only this seed, and prints its full trace on failure |
+//! | `BALLAST_SIM_SEEDS=500` | runs this many seeds from a random first one, which is printed |
+//! | `BALLAST_SIM_LOG=info` | prints the members' logs on standard error |
 //!
-//! Simulated are network, time and the moments at which the disk writes. Where something is random by itself, in the library, a `select!` or a hash map,
-//! `ballast_seeded` gives it the seed; and since some of that counts what the process did before, each run has a process of its own.
-//! Not here: watches, leases and compaction; what a power cut leaves of a write under way (`fault_power_cut`).
+//! The network, the clock and the timing of disk writes are simulated. `ballast_seeded` seeds all
+//! other randomness: openraft's, `select!`'s and that of hash maps. Some of it also depends on
+//! process-wide counters, so each run has its own process.
+//!
+//! Not here: watches, leases, compaction, and torn writes (`fault_power_cut`).
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a test tells what it did"
+    reason = "the test prints seeds and traces"
 )]
 
 mod clients;
@@ -37,27 +47,23 @@ use std::time::Duration;
 
 use run::{Counts, Outcome};
 
-/// Of a run that went wrong, the end of its trace.
+/// How many trace lines are printed for a failed run.
 const LINES_MAX: usize = 60;
-/// In `make check`: the same ones each time, so that it does not fail one day and pass the next.
+/// The default seeds are fixed, so that `make check` is repeatable.
 const SEEDS: [u64; 3] = [1, 2, 3];
-/// From so many runs on, each kind of thing has happened in one of them.
-const MANY: usize = 20;
-/// A run takes seconds; one that stands still is ended.
-const RUN_MAX: Duration = Duration::from_secs(300);
-/// To the process of a run: its seed, and the file for what became of it.
+/// This many runs are expected to cover every kind of event.
+const FULL_COVERAGE_RUNS: usize = 20;
+/// A run takes seconds. This ends one that hangs.
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+/// The variables that pass a child process its seed and the file for its outcome.
 const SEED_OF_RUN: &str = "BALLAST_SIM_RUN";
 const FILE_OF_RUN: &str = "BALLAST_SIM_FILE";
 
-/// The run of a seed, in a process of its own.
+/// Runs one seed in a child process.
 fn simulate(seed: u64) -> Outcome {
     let file = tempfile::NamedTempFile::new().unwrap();
     let status = Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "a_run_for_the_process_that_asked_for_it",
-            "--nocapture",
-        ])
+        .args(["--exact", "a_child_process_runs_its_seed", "--nocapture"])
         .env(SEED_OF_RUN, seed.to_string())
         .env(FILE_OF_RUN, file.path())
         .stdout(Stdio::null())
@@ -67,9 +73,9 @@ fn simulate(seed: u64) -> Outcome {
     serde_json::from_slice(&std::fs::read(file.path()).unwrap()).unwrap()
 }
 
-/// Does nothing when nobody asked.
+/// The entry point of the child that [`simulate`] starts. Does nothing in any other process.
 #[test]
-fn a_run_for_the_process_that_asked_for_it() {
+fn a_child_process_runs_its_seed() {
     let Some(seed) = from_environment(SEED_OF_RUN) else {
         return;
     };
@@ -81,8 +87,8 @@ fn a_run_for_the_process_that_asked_for_it() {
             .init();
     }
     std::thread::spawn(move || {
-        std::thread::sleep(RUN_MAX);
-        eprintln!("seed {seed} stands still");
+        std::thread::sleep(RUN_TIMEOUT);
+        eprintln!("seed {seed} timed out");
         std::process::exit(1);
     });
     let running = std::thread::spawn(move || {
@@ -98,11 +104,11 @@ fn from_environment(name: &str) -> Option<u64> {
     Some(
         value
             .parse()
-            .unwrap_or_else(|_| panic!("{name} is a number")),
+            .unwrap_or_else(|_| panic!("{name} must be a number")),
     )
 }
 
-/// As many at once as there are cores.
+/// Runs the seeds in parallel, one per core.
 fn simulate_all(seeds: &[u64]) -> Vec<Outcome> {
     let next = AtomicUsize::new(0);
     let outcomes = Mutex::new(Vec::new());
@@ -122,7 +128,7 @@ fn simulate_all(seeds: &[u64]) -> Vec<Outcome> {
 }
 
 #[test]
-fn members_are_one_store_whatever_happens_to_them() {
+fn the_cluster_stays_linearizable_under_faults() {
     let one = from_environment("BALLAST_SIM_SEED");
     let seeds = match (one, from_environment("BALLAST_SIM_SEEDS")) {
         (Some(seed), _) => vec![seed],
@@ -155,23 +161,23 @@ fn members_are_one_store_whatever_happens_to_them() {
     }
     assert!(bad.is_empty(), "{}", bad.join("\n"));
     if one.is_none() {
-        was_worth_it(&outcomes);
+        assert_coverage(&outcomes);
     }
 }
 
-/// A simulation in which nothing happens passes too.
-fn was_worth_it(outcomes: &[Outcome]) {
+/// Guards against a simulation that passes because nothing happened in it.
+fn assert_coverage(outcomes: &[Outcome]) {
     let sum = |count: fn(&Counts) -> usize| -> usize {
         outcomes.iter().map(|outcome| count(&outcome.counts)).sum()
     };
     let runs = outcomes.len();
     let (requests, answered) = (sum(|c| c.requests), sum(|c| c.answered));
     assert!(answered > 100 * runs, "{answered} of {requests} answered");
-    assert!(sum(|c| c.terms) > runs, "hardly anybody was elected");
-    assert!(sum(|c| c.crashes) > runs, "hardly anybody crashed");
-    if runs >= MANY {
-        assert!(sum(|c| c.snapshots) > 0, "nobody needed a snapshot");
-        assert!(sum(|c| c.grown) > 0, "no group changed its members");
+    assert!(sum(|c| c.terms) > runs, "too few elections");
+    assert!(sum(|c| c.crashes) > runs, "too few crashes");
+    if runs >= FULL_COVERAGE_RUNS {
+        assert!(sum(|c| c.snapshots) > 0, "no member needed a snapshot");
+        assert!(sum(|c| c.grown) > 0, "no membership change completed");
         let sizes = [3, 5].map(|size| outcomes.iter().any(|o| o.counts.members == size));
         assert_eq!(sizes, [true, true], "three and five members");
     }
@@ -180,29 +186,30 @@ fn was_worth_it(outcomes: &[Outcome]) {
 #[test]
 fn a_quiet_group_keeps_its_leader_when_a_round_trip_takes_most_of_a_heartbeat() {
     ballast_seeded::seed_thread(1);
-    let [before, after] = run::quiet_and_far_apart(1).unwrap();
-    assert!(before > 0, "nobody was elected");
-    assert_eq!(before, after, "somebody was elected anew");
+    let [before, after] = run::idle_with_high_latency(1).unwrap();
+    assert!(before > 0, "no leader was elected");
+    assert_eq!(before, after, "there was another election");
 }
 
-/// It answers all but the log's stream. Of 60 entries each there are nine rounds here, and the log is given five and what is kept for laggards.
+/// The member still answers everything except appends. The leader may keep five times the snapshot
+/// count of 60, plus the catch-up entries; the bound allows nine times.
 #[test]
 fn a_member_whose_disk_hangs_does_not_keep_the_leaders_log() {
     ballast_seeded::seed_thread(2);
-    let kept = run::log_beside_a_disk_that_hangs(2, 1_000).unwrap();
+    let kept = run::retained_log_with_hung_follower(2, 1_000).unwrap();
     assert!(kept < 540, "{kept} entries are kept");
 }
 
 #[test]
 fn a_leader_whose_disk_hangs_is_succeeded_within_two_election_timeouts() {
     ballast_seeded::seed_thread(3);
-    let took = run::succession_of_a_leader_whose_disk_hangs(3).unwrap();
+    let took = run::failover_time_with_hung_leader(3).unwrap();
     assert!(took < 2 * member::ELECTION, "{took:?}");
 }
 
-/// What is printed for a seed would be worth nothing otherwise.
+/// Otherwise a printed seed would not reproduce a failure.
 #[test]
-fn a_seed_is_one_run() {
+fn the_same_seed_gives_the_same_trace() {
     let [once, again] = &simulate_all(&[7, 7])[..] else {
         panic!("two runs");
     };

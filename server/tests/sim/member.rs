@@ -1,4 +1,6 @@
-//! A member as the software of a simulated host: the real log, store, state machine, library and peer service, put together as `node.rs` does.
+//! Runs a member on a simulated host, with the real log, store, openraft and services.
+//!
+//! The parts are assembled as in the server's `node.rs`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,17 +42,17 @@ const SNAPSHOT_COUNT: u64 = 60;
 const CATCHUP_ENTRIES: u64 = 20;
 const WAL_SEGMENT_BYTES: u64 = 64 << 10;
 
-/// What is asked of a running member from outside.
+/// An administrative request to a running member.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum AdminRequest {
     Change(Change),
     Transfer(u64),
 }
 
-/// What outlives a member's process.
+/// A member's host: the state that survives a crash of its process.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    /// Its place among all of the run.
+    /// The index among the run's machines.
     pub(crate) number: usize,
     pub(crate) name: String,
     pub(crate) id: u64,
@@ -60,10 +62,10 @@ pub(crate) struct Machine {
     boots: AtomicU64,
     pub(crate) slow_disk: Arc<AtomicBool>,
     pub(crate) hung_disk: Arc<AtomicBool>,
-    /// The process that runs now.
+    /// The current process, if one is running.
     pub(crate) running: Mutex<Option<Arc<Context>>>,
     pub(crate) ended: Mutex<Option<End>>,
-    orders: Mutex<Option<mpsc::UnboundedSender<Order>>>,
+    requests: Mutex<Option<mpsc::UnboundedSender<AdminRequest>>>,
     findings: Arc<Findings>,
 }
 
@@ -75,8 +77,8 @@ pub(crate) fn name_of(number: usize) -> String {
     format!("m{number}")
 }
 
-/// As the list of members has it.
-pub(crate) fn row_of(number: usize) -> Member {
+/// A member's entry in the member list.
+pub(crate) fn member_entry(number: usize) -> Member {
     let name = name_of(number);
     Member {
         id: id_of(number),
@@ -102,7 +104,7 @@ impl Machine {
             founds,
             known,
         };
-        // With threads, since nothing runs yet that could take steps.
+        // This store uses real threads, because the simulated disk does not run yet.
         let store = Store::open(options(&dir)).unwrap();
         bootstrap::remember(&store, &identity).unwrap();
         store.close().unwrap();
@@ -118,27 +120,27 @@ impl Machine {
             hung_disk: Arc::default(),
             running: Mutex::default(),
             ended: Mutex::default(),
-            orders: Mutex::default(),
+            requests: Mutex::default(),
             findings: Arc::clone(findings),
         })
     }
 
-    /// Without effect on a member that does not run.
-    pub(crate) fn order(&self, order: Order) {
-        if let Some(orders) = &*self.orders.lock() {
-            // It may be about to end.
-            let _ = orders.send(order);
+    /// Has no effect on a member that is down.
+    pub(crate) fn request(&self, request: AdminRequest) {
+        if let Some(requests) = &*self.requests.lock() {
+            // The process may be about to exit.
+            let _ = requests.send(request);
         }
     }
 
-    /// Lets go of the process, which is about to be ended.
-    pub(crate) fn let_go(&self) {
+    /// Drops all references to the process, before it is crashed.
+    pub(crate) fn detach(&self) {
         self.running.lock().take();
-        self.orders.lock().take();
+        self.requests.lock().take();
         self.ended.lock().take();
     }
 
-    /// One process, from its start until somebody ends it.
+    /// Runs one process until the simulation crashes it.
     pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
         let boot = self.boots.fetch_add(1, Ordering::Relaxed);
         let disk = Disk::new(
@@ -166,8 +168,8 @@ impl Machine {
             Arc::clone(&raft),
             CancellationToken::new(),
         ));
-        let (orders, mut ordered) = mpsc::unbounded_channel();
-        *self.orders.lock() = Some(orders);
+        let (requests, mut received) = mpsc::unbounded_channel();
+        *self.requests.lock() = Some(requests);
         *self.running.lock() = Some(Arc::clone(&context));
         let serving = net::serve(Arc::clone(&context));
         tokio::pin!(serving);
@@ -176,12 +178,12 @@ impl Machine {
                 biased;
                 end = raft.failed() => {
                     *self.ended.lock() = Some(end);
-                    // Whoever runs the simulation ends the process.
+                    // `World` sees `ended` and crashes the host.
                     std::future::pending::<()>().await;
                 }
-                Some(order) = ordered.recv() => {
+                Some(request) = received.recv() => {
                     let (machine, context) = (Arc::clone(&self), Arc::clone(&context));
-                    tokio::spawn(async move { machine.carry_out(&context, order).await });
+                    tokio::spawn(async move { machine.execute(&context, request).await });
                 }
                 served = serving.as_mut() => served?,
             }
@@ -218,39 +220,41 @@ impl Machine {
             catchup_entries: CATCHUP_ENTRIES,
             ..RaftOptions::new(self.id, CLUSTER_ID, self.dir.join("wal"))
         };
-        let watched = Watched {
+        let applier = RecordingApplier {
             inner: replica.applier(),
             member: self.name.clone(),
             findings: Arc::clone(&self.findings),
         };
-        Ok(RaftNode::start(options, Arc::clone(&replica.store), Arc::new(watched)).await?)
+        Ok(RaftNode::start(options, Arc::clone(&replica.store), Arc::new(applier)).await?)
     }
 
-    async fn carry_out(&self, context: &Context, order: Order) {
+    async fn execute(&self, context: &Context, request: AdminRequest) {
         let raft = &context.raft;
-        let outcome = match &order {
-            Order::Transfer(target) => format!("{}", raft.transfer_leadership(*target).await),
-            Order::Change(change) => {
+        let outcome = match &request {
+            AdminRequest::Transfer(target) => {
+                format!("{}", raft.transfer_leadership(*target).await)
+            }
+            AdminRequest::Change(change) => {
                 let lock = raft.lock_changes().await;
-                // What was committed before is known here after this, and only then is it known whether there is anything to do.
+                // After the barrier the member list shows whether an earlier attempt succeeded.
                 if raft.read_barrier().await.is_err() {
                     return;
                 }
                 let Ok(mut group) = raft.group(&lock).await else {
                     return;
                 };
-                if !is_news(context, change) {
+                if !is_still_needed(context, change) {
                     return;
                 }
                 format!("{:?}", raft.change(&mut group, change).await)
             }
         };
         self.findings
-            .note(format!("{} {order:?}: {outcome}", self.name));
+            .note(format!("{} {request:?}: {outcome}", self.name));
     }
 }
 
-fn is_news(context: &Context, change: &Change) -> bool {
+fn is_still_needed(context: &Context, change: &Change) -> bool {
     let member = |id: &u64| context.cluster.member(*id);
     match change {
         Change::AddVoter { id, .. } | Change::AddLearner { id, .. } => {
@@ -261,7 +265,7 @@ fn is_news(context: &Context, change: &Change) -> bool {
     }
 }
 
-/// Ends with its process as the operating system would end it: nothing is written any more, and the files are closed.
+/// On drop, acts like a killed process: writes nothing more and closes its files.
 struct Process {
     store: Arc<Store>,
     hub: Arc<Hub>,
@@ -282,7 +286,7 @@ fn options(dir: &std::path::Path) -> StoreOptions {
         engine_cache_bytes: 1 << 20,
         compaction_batch_limit: 1000,
         compaction_sleep: Duration::from_millis(1),
-        // When is the disk's to say.
+        // The simulated disk decides when a batch is written.
         batch_interval: Duration::ZERO,
         batch_limit: 1000,
     }
@@ -314,15 +318,15 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
     Context::new(replica, Arc::clone(raft), limits, rules, watch)
 }
 
-/// The applier, and a witness of what it is given.
+/// Wraps the applier and reports every entry to [`Findings`].
 #[derive(Debug)]
-struct Watched {
+struct RecordingApplier {
     inner: Applier,
     member: String,
     findings: Arc<Findings>,
 }
 
-impl Apply for Watched {
+impl Apply for RecordingApplier {
     fn apply(&self, at: LogPosition, request: &InternalRaftRequest) -> Applied {
         self.findings
             .applied(&self.member, at, &request.encode_to_vec());

@@ -1,6 +1,6 @@
-//! Members and clients over turmoil's TCP, with the connections and the services of the server on top.
+//! Runs the server's HTTP/2 connections and gRPC services over turmoil's TCP.
 //!
-//! Not here: what the server has between a socket and HTTP/2 for its clients' sake (`serve.rs`), which needs the operating system's sockets.
+//! Not here: the layers between a client's socket and HTTP/2 (`serve.rs`), which need real sockets.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -53,7 +53,7 @@ pub(crate) fn dial() -> Dial {
     }
 }
 
-/// Answers members and clients.
+/// Serves the peer and KV services on one port.
 pub(crate) async fn serve(context: Arc<Context>) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     let peer = PeerServer::new(PeerService(Arc::clone(&context)))
@@ -77,11 +77,11 @@ pub(crate) async fn serve(context: Arc<Context>) -> io::Result<()> {
             .timer(TokioTimer::new())
             .keep_alive_interval(Some(PING_INTERVAL))
             .keep_alive_timeout(ELECTION * Purpose::Snapshot.patience())
-            // Of the operating system's clock.
+            // The date would come from the real clock.
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
-            // Connections break: that is what is tried here.
+            // Broken connections are expected under faults.
             let _ = connection.await;
         });
     }

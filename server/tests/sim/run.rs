@@ -1,6 +1,8 @@
-//! One run: hosts, clients and faults of a seed, the steps of the simulation, and what must be true at its end.
+//! Runs the hosts, clients and faults of one seed, and checks the final state.
 //!
-//!     faults and load --> nothing is wrong any more, load --> no load: all members come to be the same --> judged --> power cut of all --> judged
+//! ```text
+//! load with faults -> load only -> members converge -> check -> all crash -> check files
+//! ```
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,28 +22,28 @@ use turmoil::{Builder, Sim};
 use crate::clients::{self, Shared};
 use crate::faults::Faults;
 use crate::findings::Findings;
-use crate::member::{Machine, Order, id_of, name_of, row_of};
+use crate::member::{AdminRequest, Machine, id_of, member_entry, name_of};
 
 const TICK: Duration = Duration::from_millis(4);
-/// Of a message one way: least and most.
+/// The minimum and maximum one-way latency.
 type Latency = (Duration, Duration);
 const NEAR: Latency = (Duration::ZERO, Duration::from_millis(20));
-/// A round trip takes most of a heartbeat's interval, which is what is asked of a network.
+/// A round trip takes most of a heartbeat interval, the slowest network that is supported.
 const FAR: Latency = (Duration::from_millis(35), Duration::from_millis(40));
-/// Segments under way on a connection.
+/// The limit on in-flight segments per connection.
 const TCP_CAPACITY: usize = 1024;
 const CLIENTS: usize = 3;
-/// How long things go wrong, and how long there is load after that.
+/// How long faults are injected, and how long the load continues afterwards.
 const FAULTS: Duration = Duration::from_secs(14);
 const CALM: Duration = Duration::from_secs(3);
-/// Without load and without faults.
+/// How long a cluster is observed without load or faults.
 const QUIET: Duration = Duration::from_secs(10);
-/// Within this there are entries enough.
-const HANGS_MAX: Duration = Duration::from_secs(300);
-/// All members are the same within this.
-const SETTLING: Duration = Duration::from_secs(30);
+/// How long the clients may take to write enough entries beside a hung disk.
+const FILL_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the members may take to converge.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Outcome {
     pub(crate) seed: u64,
@@ -62,7 +64,7 @@ pub(crate) struct Counts {
 }
 
 impl Outcome {
-    /// Equal for runs that are the same.
+    /// A hash of the trace.
     pub(crate) fn digest(&self) -> String {
         let mut sha = Sha256::new();
         for line in &self.trace {
@@ -73,8 +75,8 @@ impl Outcome {
     }
 }
 
-/// What a member says: who leads in which term, whether it does, and whether it only learns.
-type Seen = (u64, u64, bool, bool);
+/// A member's view: the leader, the term, whether it leads, and whether it is a learner.
+type View = (u64, u64, bool, bool);
 
 pub(crate) struct World {
     sim: Sim<'static>,
@@ -82,25 +84,24 @@ pub(crate) struct World {
     folder: tempfile::TempDir,
     machines: Vec<Arc<Machine>>,
     founders: usize,
-    /// Who votes.
     voters: BTreeSet<usize>,
-    /// Down until somebody starts them.
+    /// Crashed members that have not been restarted.
     down: BTreeSet<usize>,
-    gone: BTreeSet<usize>,
-    seen: Vec<Seen>,
+    removed: BTreeSet<usize>,
+    views: Vec<View>,
     shared: Arc<Shared>,
     findings: Arc<Findings>,
     counts: Counts,
 }
 
-/// To be called once in a process, on a thread whose randomness follows from the seed.
+/// Call this once per process, on a thread whose randomness is seeded.
 pub(crate) fn run(seed: u64) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
     let founders = if rng.random_bool(0.7) { 3 } else { 5 };
     let grows = rng.random_bool(0.4);
     let mut world = World::new(seed, founders, NEAR);
     let mut faults = Faults::new(rng, grows);
-    let result = world.live(&mut faults);
+    let result = world.run_phases(&mut faults);
     if let Err(error) = result {
         world.findings.violated(error);
     }
@@ -122,27 +123,29 @@ pub(crate) fn run(seed: u64) -> Outcome {
     }
 }
 
-/// A group without load, of members far apart. Gives the terms in which somebody led, before a quiet time and after it.
-pub(crate) fn quiet_and_far_apart(seed: u64) -> Result<[usize; 2], String> {
+/// Runs an idle cluster with high latency. Returns the number of terms with a leader before and
+/// after the idle period.
+pub(crate) fn idle_with_high_latency(seed: u64) -> Result<[usize; 2], String> {
     let mut world = World::new(seed, 3, FAR);
-    world.pass(CALM)?;
+    world.run_for(CALM)?;
     world.shared.stop.store(true, Ordering::Relaxed);
-    world.pass(CALM)?;
+    world.run_for(CALM)?;
     let before = world.findings.terms();
-    world.pass(QUIET)?;
+    world.run_for(QUIET)?;
     Ok([before, world.findings.terms()])
 }
 
-/// One member's disk does nothing any more, and the member lives on. Gives how many entries the leader's log has when it has seen `entries`.
-pub(crate) fn log_beside_a_disk_that_hangs(seed: u64, entries: u64) -> Result<u64, String> {
+/// Hangs a follower's disk. Returns how many entries the leader's log retains when its last index
+/// reaches `entries`.
+pub(crate) fn retained_log_with_hung_follower(seed: u64, entries: u64) -> Result<u64, String> {
     let mut world = World::new(seed, 3, NEAR);
-    world.pass(CALM)?;
-    let leader = world.leader().ok_or("nobody leads")?;
+    world.run_for(CALM)?;
+    let leader = world.leader().ok_or("no leader")?;
     world.hang_disk((leader + 1) % 3, true);
     loop {
         world.step()?;
-        if world.now() > HANGS_MAX {
-            return Err(format!("there are too few entries: {}", world.told()));
+        if world.now() > FILL_TIMEOUT {
+            return Err(format!("there are too few entries: {}", world.statuses()));
         }
         let Some(leader) = world.leader() else {
             continue;
@@ -156,17 +159,17 @@ pub(crate) fn log_beside_a_disk_that_hangs(seed: u64, entries: u64) -> Result<u6
     }
 }
 
-/// The leader's disk hangs. Gives how long it takes until another member leads, and has committed an entry.
-pub(crate) fn succession_of_a_leader_whose_disk_hangs(seed: u64) -> Result<Duration, String> {
+/// Hangs the leader's disk. Returns the time until another member leads and has committed an entry.
+pub(crate) fn failover_time_with_hung_leader(seed: u64) -> Result<Duration, String> {
     let mut world = World::new(seed, 3, NEAR);
-    world.pass(CALM)?;
-    let leader = world.leader().ok_or("nobody leads")?;
+    world.run_for(CALM)?;
+    let leader = world.leader().ok_or("no leader")?;
     world.hang_disk(leader, true);
     let (began, terms) = (world.now(), world.findings.terms());
     while world.findings.terms() == terms {
         world.step()?;
-        if world.now() > began + SETTLING {
-            return Err(format!("the leader stays: {}", world.told()));
+        if world.now() > began + SETTLE_TIMEOUT {
+            return Err(format!("no new leader was elected: {}", world.statuses()));
         }
     }
     Ok(world.now().saturating_sub(began))
@@ -184,7 +187,7 @@ impl World {
             .simulation_duration(Duration::from_secs(3600))
             .enable_random_order()
             .build();
-        // Nothing survives that was not synced, so the machine's memory is disk enough.
+        // The simulated disk decides what is durable, so the files can live in memory.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let mut world = Self {
             sim,
@@ -194,16 +197,16 @@ impl World {
             founders,
             voters: BTreeSet::new(),
             down: BTreeSet::new(),
-            gone: BTreeSet::new(),
-            seen: Vec::new(),
+            removed: BTreeSet::new(),
+            views: Vec::new(),
             shared: Arc::default(),
             findings: Arc::default(),
             counts: Counts::default(),
         };
-        let members: Vec<Member> = (0..founders).map(row_of).collect();
+        let members: Vec<Member> = (0..founders).map(member_entry).collect();
         for number in 0..founders {
             world.add(number, members.clone(), true);
-            world.votes(number);
+            world.add_voter(number);
         }
         for number in 0..CLIENTS {
             let (shared, findings) = (Arc::clone(&world.shared), Arc::clone(&world.findings));
@@ -220,37 +223,34 @@ impl World {
         self.sim
             .host(name_of(number), move || Arc::clone(&runs).run());
         self.machines.push(machine);
-        self.seen.push(Seen::default());
+        self.views.push(View::default());
     }
 
-    fn live(&mut self, faults: &mut Faults) -> Result<(), String> {
+    fn run_phases(&mut self, faults: &mut Faults) -> Result<(), String> {
         while self.now() < FAULTS {
             self.step()?;
-            faults.turn(self);
+            faults.tick(self);
         }
         faults.end(self);
         let until = self.now() + CALM;
         while self.now() < until {
             self.step()?;
-            faults.calm_turn(self);
+            faults.tick_without_faults(self);
         }
         self.shared.stop.store(true, Ordering::Relaxed);
-        let until = self.now() + SETTLING;
+        let until = self.now() + SETTLE_TIMEOUT;
         while !(self.step()? && self.is_settled()) {
             self.drop_removed();
             if self.now() > until {
-                return Err(format!(
-                    "the members do not come to be the same: {}",
-                    self.told()
-                ));
+                return Err(format!("the members did not converge: {}", self.statuses()));
             }
         }
-        self.judge();
-        self.judge_after_power_cut();
+        self.verify();
+        self.verify_after_power_cut();
         Ok(())
     }
 
-    fn pass(&mut self, time: Duration) -> Result<(), String> {
+    fn run_for(&mut self, time: Duration) -> Result<(), String> {
         let until = self.now() + time;
         while self.now() < until {
             self.step()?;
@@ -262,12 +262,12 @@ impl World {
         self.sim.elapsed()
     }
 
-    /// True once all clients have ended.
+    /// Advances one tick. Returns true once all clients have finished.
     fn step(&mut self) -> Result<bool, String> {
         let ended = self.sim.step().map_err(|error| error.to_string())?;
-        self.look();
+        self.observe();
         if self.findings.is_violated() {
-            return Err("nothing more is tried after that".to_owned());
+            return Err("the run stopped at the first violation".to_owned());
         }
         Ok(ended)
     }
@@ -277,8 +277,8 @@ impl World {
         self.findings.note(format!("{at} {}", line.as_ref()));
     }
 
-    /// Who leads, who ended.
-    fn look(&mut self) {
+    /// Records leadership changes, and handles members that have stopped.
+    fn observe(&mut self) {
         for number in 0..self.machines.len() {
             let machine = Arc::clone(&self.machines[number]);
             if let Some(context) = &*machine.running.lock() {
@@ -289,9 +289,9 @@ impl World {
                     ..
                 } = context.raft.status();
                 let leads = context.raft.is_leader();
-                let seen = (leader, term, leads, is_learner);
-                if self.seen[number] != seen {
-                    self.seen[number] = seen;
+                let view = (leader, term, leads, is_learner);
+                if self.views[number] != view {
+                    self.views[number] = view;
                     self.note(format!(
                         "{} sees {leader:x} lead in term {term}, leads {leads}, learns {is_learner}",
                         machine.name
@@ -305,7 +305,7 @@ impl World {
             match ended {
                 None => {}
                 Some(End::RestartRequired) => {
-                    self.note(format!("{} begins anew", machine.name));
+                    self.note(format!("{} restarts to open a snapshot", machine.name));
                     self.counts.snapshots += 1;
                     self.end_process(number, false);
                     self.sim.bounce(machine.name.as_str());
@@ -322,14 +322,14 @@ impl World {
         }
     }
 
-    // ---- what faults do -------------------------------------------------------------------------------------------------
+    // Operations for `faults.rs`.
 
-    /// Founders' numbers are those below this.
+    /// The number of initial members, which are numbered from 0.
     pub(crate) fn founders(&self) -> usize {
         self.founders
     }
 
-    /// Who votes.
+    /// The voters.
     pub(crate) fn members(&self) -> Vec<usize> {
         self.voters.iter().copied().collect()
     }
@@ -347,21 +347,21 @@ impl World {
             .map(|machine| machine.number)
     }
 
-    /// What a running member's list says of another.
-    pub(crate) fn row(&self, of: usize, number: usize) -> Option<Member> {
+    /// The entry for member `number` in the member list of member `of`.
+    pub(crate) fn entry(&self, of: usize, number: usize) -> Option<Member> {
         let running = self.machines[of].running.lock();
         running.as_ref()?.cluster.member(id_of(number))
     }
 
-    /// How far behind the leader somebody is.
+    /// How many entries a member lags behind the leader.
     pub(crate) fn lag(&self, leader: usize, number: usize) -> Option<u64> {
         let running = self.machines[leader].running.lock();
         let (matched, last) = running.as_ref()?.raft.progress_of(id_of(number))?;
         (matched > 0).then(|| last.saturating_sub(matched))
     }
 
-    pub(crate) fn order(&self, number: usize, order: Order) {
-        self.machines[number].order(order);
+    pub(crate) fn request(&self, number: usize, request: AdminRequest) {
+        self.machines[number].request(request);
     }
 
     pub(crate) fn pairs(&self) -> Vec<(usize, usize)> {
@@ -402,7 +402,7 @@ impl World {
             .store(hangs, Ordering::Relaxed);
     }
 
-    /// Ends the process; `silently` without a word to those it was connected with.
+    /// Crashes a member. With `silently`, its peers and clients do not see their connections close.
     pub(crate) fn crash(&mut self, number: usize, silently: bool) {
         self.counts.crashes += 1;
         self.down.insert(number);
@@ -410,8 +410,8 @@ impl World {
     }
 
     fn end_process(&mut self, number: usize, silently: bool) {
-        self.seen[number] = Seen::default();
-        self.machines[number].let_go();
+        self.views[number] = View::default();
+        self.machines[number].detach();
         let others: Vec<String> = (0..self.machines.len())
             .filter(|other| *other != number)
             .map(name_of)
@@ -427,24 +427,24 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, number: usize) {
-        if self.down.remove(&number) && !self.gone.contains(&number) {
+        if self.down.remove(&number) && !self.removed.contains(&number) {
             self.sim.bounce(name_of(number));
         }
     }
 
-    /// A member that was added begins to run.
+    /// Starts a member that was added.
     pub(crate) fn join(&mut self, number: usize) {
-        let known = self.voters.iter().copied().map(row_of).collect();
+        let known = self.voters.iter().copied().map(member_entry).collect();
         self.add(number, known, false);
     }
 
-    pub(crate) fn votes(&mut self, number: usize) {
+    pub(crate) fn add_voter(&mut self, number: usize) {
         self.voters.insert(number);
         self.shared.members.lock().push(name_of(number));
     }
 
     pub(crate) fn removed(&mut self, number: usize) {
-        self.gone.insert(number);
+        self.removed.insert(number);
         self.voters.remove(&number);
         self.shared
             .members
@@ -452,15 +452,15 @@ impl World {
             .retain(|name| *name != name_of(number));
     }
 
-    // ---- the end --------------------------------------------------------------------------------------------------------
+    // The checks at the end of a run.
 
-    fn staying(&self) -> impl Iterator<Item = &Arc<Machine>> {
+    fn current_machines(&self) -> impl Iterator<Item = &Arc<Machine>> {
         self.machines
             .iter()
-            .filter(|machine| !self.gone.contains(&machine.number))
+            .filter(|machine| !self.removed.contains(&machine.number))
     }
 
-    /// A removed member may not have heard of it.
+    /// Uses the leader's list, because a removed member may never learn of its removal.
     fn drop_removed(&mut self) {
         let Some(leader) = self.leader() else { return };
         let running = self.machines[leader].running.lock().clone();
@@ -472,33 +472,33 @@ impl World {
         }
     }
 
-    /// All have applied the same entries, the last there are, and their engines have them.
+    /// Whether all members have applied and persisted the whole log, and it ends at the same index.
     fn is_settled(&self) -> bool {
-        let mut places = BTreeSet::new();
-        for machine in self.staying() {
+        let mut indexes = BTreeSet::new();
+        for machine in self.current_machines() {
             let running = machine.running.lock();
             let Some(context) = &*running else {
                 return false;
             };
             let status = context.raft.status();
             let durable = context.store.durable().index;
-            places.extend([status.last_index, status.applied_index, durable]);
+            indexes.extend([status.last_index, status.applied_index, durable]);
         }
-        places.len() == 1
+        indexes.len() == 1
     }
 
-    fn told(&self) -> String {
-        let told = self.staying().map(|machine| {
+    fn statuses(&self) -> String {
+        let lines = self.current_machines().map(|machine| {
             let running = machine.running.lock();
             let status = running.as_ref().map(|context| context.raft.status());
             format!("{}: {status:?}", machine.name)
         });
-        told.collect::<Vec<_>>().join(", ")
+        lines.collect::<Vec<_>>().join(", ")
     }
 
-    fn judge(&self) {
+    fn verify(&self) {
         let mut hashes = BTreeSet::new();
-        for machine in self.staying() {
+        for machine in self.current_machines() {
             let running = machine.running.lock();
             let Some(context) = &*running else { continue };
             match context.store.hash_kv(0) {
@@ -510,7 +510,7 @@ impl World {
             }
             let view = context.store.view();
             match view.events(1, usize::MAX) {
-                Ok((events, _)) => self.shared.history.judge(&events, &self.findings),
+                Ok((events, _)) => self.shared.history.verify(&events, &self.findings),
                 Err(error) => self.findings.violated(error.to_string()),
             }
         }
@@ -520,13 +520,14 @@ impl World {
         }
     }
 
-    /// Log and database of each are whole and belong together; where two logs have the same index they have the same entry.
-    fn judge_after_power_cut(&mut self) {
+    /// Crashes all members. Each log and database must be intact and consistent with each other,
+    /// and the logs must agree on the term at every index.
+    fn verify_after_power_cut(&mut self) {
         for number in 0..self.machines.len() {
             self.end_process(number, true);
         }
         let mut logs = Vec::new();
-        for machine in self.staying() {
+        for machine in self.current_machines() {
             let mut problems = Problems::default();
             let database = check::database(&machine.dir.join("db"), &mut problems);
             let log = wal::inspect(&machine.dir.join("wal"));
