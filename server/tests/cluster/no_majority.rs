@@ -93,3 +93,24 @@ async fn the_last_member_is_not_removed() {
         text,
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancelled_write_is_not_counted_as_pending() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    kill_all_but_the_first(&mut cluster).await;
+    let member = &cluster.members[0];
+    let wait_for_pending = async |count: u32| {
+        let line = format!("\netcd_server_proposals_pending {count}\n");
+        eventually(&line, || async {
+            member.metrics().await.contains(&line).then_some(())
+        })
+        .await;
+    };
+    wait_for_pending(0).await;
+    // Leaving the `select!` drops the put, which cancels the call.
+    tokio::select! {
+        result = member.put("k", "v") => panic!("the put was never pending: {result:?}"),
+        () = wait_for_pending(1) => {}
+    }
+    wait_for_pending(0).await;
+}

@@ -91,7 +91,7 @@ fn healthy_body(path: &str) -> String {
     }
 }
 
-/// P19, the part that needs no users: etcd-io/etcd#13144.
+/// P19: etcd-io/etcd#13144. The rest of P19 (#14355, #8494) needs users and roles.
 #[tokio::test]
 async fn p19_health_asks_for_no_credentials() {
     let mut server = Server::start();
