@@ -1,9 +1,11 @@
-//! Stands in for the crate of this name, which openraft uses for statistics of its own: the same names, buckets of powers of two.
+//! Replaces the `base2histogram` crate, which openraft uses for its internal statistics.
 //!
-//! The published crate computes the bucket bounds of all its precisions, 24 MiB of them, when the first histogram is made. That was more
-//! than half of the memory of an idle member. We read none of these statistics (openraft's feature `runtime-stats` is off), so that
-//! coarser ones do.
-//! Not here: whatever openraft does not call. When the published crate makes its tables on demand, this one goes.
+//! The published crate computes the bucket bounds of all its precisions when the first histogram is
+//! created. That takes 24 MiB, more than the rest of an idle member. Ballast reads none of these
+//! statistics (openraft's `runtime-stats` feature is off), so power-of-two buckets are enough.
+//! Remove this crate when the published one builds its tables on demand.
+//!
+//! Not here: the parts of the API that openraft does not call.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -49,7 +51,7 @@ impl<T> Histogram<T> {
         self.total
     }
 
-    /// The upper end of the bucket that holds the value of this rank; 0 when nothing was recorded.
+    /// The upper bound of the bucket that holds this percentile; 0 if nothing was recorded.
     pub fn percentile(&self, share: f64) -> u64 {
         let rank = (share * self.total as f64).ceil().max(1.0) as u64;
         let mut seen = 0;
@@ -109,7 +111,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Several histograms under their names, a line each.
+/// Named histograms, printed one per line.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart(Vec<(String, Histogram)>);
 

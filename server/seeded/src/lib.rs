@@ -1,11 +1,13 @@
-//! `getrandom` from a seed, for simulations. No server links this crate.
+//! Replaces `getrandom` with a seeded generator, for simulations. No server links this crate.
 //!
-//! Whatever is random in a program asks the C library in the end: the order of hash maps, which branch a `select!` polls first, election timeouts, ids.
-//! None of these can be given a seed each, and most belong to others. The symbol defined here takes the C library's place in the whole program (the
-//! standard library looks for it by name to allow just this): a thread that called [`seed_thread`] gets numbers that follow from the seed, every other
-//! thread what the kernel gives.
+//! All randomness in the program comes from the C library: hash map order, the branch that
+//! `select!` polls first, election timeouts, ids. Most of it is drawn inside dependencies that take
+//! no seed. The symbol defined here overrides the C library's in the whole program (the standard
+//! library looks it up by name to allow this). A thread that called [`seed_thread`] gets
+//! deterministic numbers; all other threads get the kernel's.
 //!
-//! A thread asks only once for much of this, when it first needs it. So a run that is to be repeated begins on a new thread, with the seed.
+//! Many generators are seeded once per thread, on first use, so a repeatable run must start on a
+//! new thread.
 
 use std::cell::Cell;
 
@@ -15,7 +17,7 @@ thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From here on what is random on this thread follows from `seed`.
+/// Derives all further randomness on this thread from `seed`.
 pub fn seed_thread(seed: u64) {
     STATE.set(Some(seed));
 }
@@ -29,14 +31,14 @@ fn next(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Fills a buffer with what is random, as the C library's function does.
+/// Fills `buffer` with random bytes, like getrandom(2).
 ///
 /// # Safety
 ///
-/// As there: `buffer` has room for `bytes`.
+/// `buffer` must be valid for writes of `bytes` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut c_void, bytes: size_t, flags: c_uint) -> ssize_t {
-    // At a thread's very end there is no state any more.
+    // The thread-local may be gone while the thread exits.
     let Some(mut state) = STATE.try_with(Cell::get).ok().flatten() else {
         // SAFETY: the kernel checks all three arguments.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, bytes, flags) } as ssize_t;
@@ -44,7 +46,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, bytes: size_t, flags: c_
     for at in (0..bytes).step_by(8) {
         let number = next(&mut state).to_le_bytes();
         let count = (bytes - at).min(8);
-        // SAFETY: the caller says that there is room for `bytes`, and `at + count` is no more.
+        // SAFETY: the caller guarantees `bytes` writable bytes, and `at + count <= bytes`.
         unsafe {
             std::ptr::copy_nonoverlapping(number.as_ptr(), buffer.cast::<u8>().add(at), count);
         }
@@ -57,7 +59,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, bytes: size_t, flags: c_
 mod tests {
     use std::collections::HashSet;
 
-    /// Of a new thread: the order of a hash map's keys, and a number.
+    /// Returns a hash set's iteration order and a random number, both from a new thread.
     fn drawn(seed: Option<u64>) -> (Vec<u32>, u64) {
         let drawing = std::thread::spawn(move || {
             if let Some(seed) = seed {

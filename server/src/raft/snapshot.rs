@@ -672,7 +672,7 @@ mod tests {
         assert!(says(again).contains("another snapshot is being received"));
         to.install(first, &options).unwrap();
         let again = take(&to, &behind, whole.clone()).await;
-        assert!(says(again).contains("another database took this one's place"));
+        assert!(says(again).contains("the database has been replaced"));
         to.close().unwrap();
         drop(to);
         let to = store(&behind);

@@ -1,7 +1,9 @@
-//! Measures the store on one engine: `cargo run --release -p ballast-storage --example engines -- redb|sled [keys]`. docs/bench.md section E.
+//! Benchmarks the store on one engine, for docs/bench.md.
 //!
-//! Nothing is kept in memory beside the index and the engine's own cache, so that reads are the engine's. CPU, memory and bytes written are
-//! those of the whole process; run one engine a process.
+//!     cargo run --release -p ballast-storage --example engines -- redb|sled [keys]
+//!
+//! The value cache is off, so every read reaches the engine. CPU, memory and bytes written are
+//! measured for the whole process, so each run tests one engine.
 
 #![expect(
     clippy::print_stdout,
@@ -18,7 +20,7 @@ use ballast_storage::mvcc::{Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::{LogPosition, clock};
 
 const VALUE_BYTES: usize = 1024;
-/// Entries between two waits for the engine, as a log that is synced now and then.
+/// Entries per simulated log sync.
 const BURST: usize = 1000;
 
 fn field(path: &str, name: &str) -> u64 {
@@ -34,7 +36,7 @@ fn cpu_ms() -> u64 {
     (fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()) * 10
 }
 
-/// Runs `work`, and prints a line: wall and CPU time an operation, operations a second, MiB written, the peak of memory.
+/// Runs `work` and prints wall time, throughput, CPU per operation, MiB written and peak memory.
 fn row<T>(what: &str, ops: usize, work: impl FnOnce() -> T) -> T {
     std::fs::write("/proc/self/clear_refs", "5").unwrap();
     let (started, cpu) = (clock::now(), cpu_ms());
@@ -53,7 +55,7 @@ fn row<T>(what: &str, ops: usize, work: impl FnOnce() -> T) -> T {
 }
 
 fn key(i: usize) -> String {
-    // Spread, so that neighbours in time are not neighbours in order.
+    // Scatter the keys, so that consecutive writes are not adjacent in the index.
     let spread = i.wrapping_mul(0x9E37_79B1) % 100_000_007;
     format!("/registry/pods/ns-{:03}/pod-{spread:08}", i % 97)
 }
@@ -75,7 +77,7 @@ fn put_all(store: &Store, keys: usize) {
     for i in 0..keys {
         let index = store.applied().index + 1;
         let mut txn = store.begin(LogPosition { term: 1, index });
-        // No two alike, and nothing for a compressor.
+        // Values are distinct and incompressible.
         let mut value = vec![0_u8; VALUE_BYTES];
         let mut x = index.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         for chunk in value.chunks_mut(8) {
@@ -101,7 +103,7 @@ fn get(store: &Store, i: usize) {
     assert_eq!(found.unwrap().kvs.len(), 1);
 }
 
-/// A get a millisecond while `work` runs: prints how long they took.
+/// Issues one get per millisecond while `work` runs, and prints the latencies.
 fn with_reader(what: &str, store: &Store, keys: usize, work: impl FnOnce()) {
     let stop = AtomicBool::new(false);
     let reads = AtomicU64::new(0);
@@ -136,7 +138,7 @@ fn with_reader(what: &str, store: &Store, keys: usize, work: impl FnOnce()) {
 fn main() {
     let mut args = std::env::args().skip(1);
     let engine = args.next().and_then(|name| Kind::named(&name));
-    let engine = engine.expect("an engine's name comes first");
+    let engine = engine.expect("the first argument must be redb or sled");
     let keys = args.next().map_or(300_000, |text| text.parse().unwrap());
     let dir = tempfile::tempdir_in(".").unwrap();
     let open = || Store::open(options(dir.path(), engine)).unwrap();
@@ -173,7 +175,7 @@ fn main() {
     let store = row("open", 1, open);
     store.set_log_synced(u64::MAX);
     put_all(&store, keys / 100);
-    drop(store); // as a crash
+    drop(store); // simulates a crash
     let store = row("open after a crash", 1, open);
     store.close().unwrap();
     row("open once more", 1, open).close().unwrap();

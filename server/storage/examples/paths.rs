@@ -1,6 +1,8 @@
-//! Times the store's paths alone: `cargo run --release -p ballast-storage --example paths -- [keys [engine [tree|store|snapshot]]]`.
+//! Times the index, the store and snapshot transfer without a server.
 //!
-//! CPU is that of the whole process, committer included.
+//!     cargo run --release -p ballast-storage --example paths -- [keys [engine [part]]]
+//!
+//! `part` is `tree`, `store` or `snapshot`. CPU time covers the whole process, committer included.
 
 #![expect(
     clippy::print_stdout,
@@ -16,11 +18,11 @@ use ballast_storage::mvcc::tree::{Live, Tree};
 use ballast_storage::mvcc::{InstallOptions, Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::{LogPosition, clock};
 
-/// The server's.
+/// The allocator that the server uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Of a snapshot, as members send them.
+/// The chunk size in which members send snapshots.
 const PIECE_BYTES: usize = 256 << 10;
 
 fn cpu() -> Duration {
@@ -52,7 +54,7 @@ impl Live for Entry {
 }
 
 fn key(i: usize) -> String {
-    // Spread, so that neighbours in time are not neighbours in order.
+    // Scatter the keys, so that consecutive writes are not adjacent in the index.
     format!(
         "/registry/pods/ns-{:03}/pod-{:08}",
         i % 97,
@@ -198,7 +200,7 @@ fn store(keys: usize, engine: Kind) {
     timed("store: open", keys, || drop(Store::open(options).unwrap()));
 }
 
-/// A snapshot of values of 1 KiB, from one member to another.
+/// Times the transfer of a snapshot with 1 KiB values from one store to another.
 fn snapshot(keys: usize, engine: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let leader = Store::open(options(&dir.path().join("leader"), engine)).unwrap();

@@ -1,10 +1,12 @@
-//! The engine behind a narrow trait: atomic batch, get, chunked ordered scan, size.
+//! The storage engine trait: atomic batches, gets, ordered scans and size.
 //!
-//! Promises: a batch is all there or not at all, and synced to the disk when `write` returns. After a power cut those that are there are
-//! the first ones.
+//! Promises: a batch is atomic, and synced when `write` returns. A power cut leaves a prefix of the
+//! batches.
+//!
 //! Not here: what the bytes mean (`schema.rs`), when they are written (`committer.rs`).
 //!
-//! etcd: server/storage/backend, without read transactions: revision records never change, so a reader needs none.
+//! etcd: server/storage/backend, without read transactions: revision records never change, so a
+//! reader needs none.
 
 use std::any::Any;
 use std::path::{Path, PathBuf};
@@ -25,10 +27,10 @@ mod tally;
 
 pub use tally::Tally;
 
-/// Engine keys begin with a byte below this; what lies above is the engine's own.
+/// Keys that start with this byte are reserved for the engine's own bookkeeping.
 pub const OWN_PREFIX: u8 = u8::MAX;
 
-/// Writes in order; a later one to the same key wins.
+/// An ordered list of writes; the last write to a key wins.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// Engine keys (with table prefix) and their new value; None deletes.
@@ -60,18 +62,19 @@ fn batch(ops: &[(&str, Option<&[u8]>)]) -> Batch {
 /// Bytes on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineSize {
-    /// Blocks allocated to the file or files, in bytes (their lengths run ahead), less what the engine needs for itself when it holds nothing.
+    /// Bytes in allocated blocks (file lengths are larger), minus the size of an empty database.
     pub allocated: u64,
-    /// By how much compression has made the pairs smaller.
+    /// Bytes saved by compression.
     pub saved: u64,
-    /// About what a synced write puts on the disk because of the database's size, however small its batch is.
+    /// Estimated fixed cost of a synced write, in bytes. It grows with the database.
     pub write_overhead: u64,
 }
 
 /// Key and value pairs, ascending.
 pub type Pairs = Vec<(Bytes, Bytes)>;
 
-/// Room made at once for [`Engine::scan_as_one`]: growing is copying. The last pair goes beyond what was asked for.
+/// The most that [`Engine::scan_contiguous`] preallocates, plus slack for the last pair, which
+/// exceeds the requested size. Growing the buffer would copy it.
 const AS_ONE_BYTES: usize = 1 << 20;
 const LAST_PAIR_BYTES: usize = 16 << 10;
 
@@ -80,23 +83,26 @@ pub type LongRead = Box<dyn Any + Send + Sync>;
 
 /// A store of ordered byte keys.
 pub trait Engine: Send + Sync + std::fmt::Debug {
-    /// Writes all of the batch, durably, or none of it.
+    /// Writes the batch atomically and durably.
     fn write(&self, batch: &Batch) -> Result<(), StorageError>;
-    /// The same, but a power cut may take it back until the next [`Self::write`] has returned: for what is done again then.
+    /// Writes the batch atomically. A power cut may undo it until the next [`Self::write`] returns,
+    /// so use this only for work that is redone after a crash.
     fn write_lazily(&self, batch: &Batch) -> Result<(), StorageError> {
         self.write(batch)
     }
-    /// The same for a database that counts for nothing before a [`Self::write`] has returned: what a crash leaves of it is to be thrown away.
+    /// Writes to a database that is still being built. If the process crashes before the next
+    /// [`Self::write`] returns, the database must be discarded.
     fn write_unpublished(&self, batch: &Batch) -> Result<(), StorageError> {
         self.write(batch)
     }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
-    /// As many `get`s at the cost of one read transaction. Answers in the order of `keys`.
+    /// Returns the values of `keys`, in order, at the cost of one read transaction.
     fn get_many(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, StorageError>;
-    /// Pairs with `start <= key < end`, ascending, at least one if there is one, stopping after `bytes_max` of keys and values. Not of one
-    /// moment: a batch written meanwhile may show in the later pairs only.
+    /// Returns pairs with `start <= key < end`, ascending. Stops after `bytes_max` of keys and
+    /// values, but not before the first pair. The scan is not isolated: a concurrent batch may show
+    /// only in the later pairs.
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError>;
-    /// The pairs that [`Self::scan`] gives, in turn, for whoever needs little of each.
+    /// Like [`Self::scan`], but lends each pair to `each`, which lets the engine avoid a copy.
     fn visit(
         &self,
         start: &[u8],
@@ -109,7 +115,8 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
         }
         Ok(())
     }
-    /// As [`Self::scan`], all pairs in one piece of memory, which lives as long as any of them: for whoever soon drops them all.
+    /// Like [`Self::scan`], but all pairs share one allocation. Keeping one pair keeps them all, so
+    /// the caller should drop them soon.
     fn scan_as_one(
         &self,
         start: &[u8],
@@ -129,17 +136,17 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
             .map(|(key, value)| (all.split_to(key), all.split_to(value)))
             .collect())
     }
-    /// Makes it cheap to read much, from the next [`Self::write`] until what it answers is dropped. Pages that
-    /// are replaced meanwhile are not used again before: the file grows by them.
+    /// Speeds up bulk reads from the next [`Self::write`] until the returned guard is dropped.
+    /// Replaced pages are not reused in the meantime, so the file grows.
     fn begin_long_read(&self) -> Result<LongRead, StorageError> {
         Ok(Box::new(()))
     }
     fn size(&self) -> Result<EngineSize, StorageError>;
-    /// What all pairs written sum up to, for whoever reads them all; None when the engine keeps no such sum.
+    /// The checksum of all stored pairs, to verify a full scan; None if the engine keeps none.
     fn tally(&self) -> Result<Option<Tally>, StorageError>;
 }
 
-/// Which engine. The name is part of the name of the database's file or directory.
+/// A storage engine. Its name is the extension of the database's file or directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     /// One file.
@@ -160,7 +167,7 @@ impl Kind {
         }
     }
 
-    /// The format of its new databases. Format 3 is about redb's pages; sled has nothing of it.
+    /// The format of new databases. Format 3 changes only the redb layout, so sled stays at 2.
     pub const fn format(self) -> u64 {
         match self {
             Kind::Redb => FORMAT_VERSION,
@@ -168,12 +175,12 @@ impl Kind {
         }
     }
 
-    /// The engine of this name.
+    /// Parses an engine name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.extension() == name)
     }
 
-    /// Opens the database at `path`, making it when absent.
+    /// Opens the database at `path`, creating it if necessary.
     pub fn open(self, path: &Path, cache_bytes: u64) -> Result<Arc<dyn Engine>, StorageError> {
         match self {
             Kind::Redb => Ok(Arc::new(redb::Redb::open(path, cache_bytes)?)),
@@ -181,8 +188,8 @@ impl Kind {
         }
     }
 
-    /// Opens the database at `path` without changing it, to see whether it is ours to write to. None when that takes a copy and nothing
-    /// hints at a newer release.
+    /// Opens the database at `path` without changing it, to check whether a newer release wrote it.
+    /// Returns None if that would take a copy and nothing suggests a newer release.
     pub(crate) fn peek(self, path: &Path) -> Result<Option<Arc<dyn Engine>>, StorageError> {
         // Each page is read once.
         const CACHE_BYTES: u64 = 2 << 20;
@@ -195,7 +202,7 @@ impl Kind {
         }
     }
 
-    /// Makes a database at `path`, where there is none, to be filled with [`Engine::write_unpublished`] for the most part.
+    /// Creates a database at `path`, tuned for bulk loading with [`Engine::write_unpublished`].
     pub fn create_to_fill(
         self,
         path: &Path,
@@ -207,8 +214,8 @@ impl Kind {
         }
     }
 
-    /// Opens the database at `path` for reading everything once: its checksums are compared, and it is not changed (sled needs
-    /// room for a copy where temporary files go).
+    /// Opens the database at `path` for an offline check: verifies its checksums and leaves it
+    /// unchanged. sled needs space for a copy in the temporary directory.
     pub fn open_unchanged(
         self,
         path: &Path,
@@ -229,13 +236,17 @@ impl std::fmt::Display for Kind {
     }
 }
 
-/// What is left in an engine's place when the store is closed: readers that are late get an error, and the file is free.
+/// Replaces the engine of a closed store, so that the file is released and late readers get an
+/// error.
 #[derive(Debug)]
 pub struct Closed(pub PathBuf);
 
 impl Closed {
     fn refuse<T>(&self, op: &'static str) -> Result<T, StorageError> {
-        let first = format!("no {op} in {}: the store is closed", self.0.display());
+        let first = format!(
+            "cannot run {op} in {}: the store is closed",
+            self.0.display()
+        );
         Err(StorageError::Stopped { first })
     }
 }

@@ -1,8 +1,8 @@
-//! Work that no client waits for, on a thread that leaves the cores to those that one waits for.
+//! Runs background work on low-priority threads, so that client requests get the CPU first.
 //!
-//! Promises: the thread's priority is lower by a fixed step than its maker's, whatever that is, and only that thread's. It may hold locks
-//! that others of its kind or the committer wait for. A lock that requests wait for must not be taken here: it would be held for as long as
-//! others have the cores.
+//! Promises: only the background thread's priority changes, by a fixed step below its parent's. The
+//! thread may hold locks that other background threads or the committer wait for. It must not take
+//! a lock that requests need: it could be descheduled for a long time while holding it.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,17 +12,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// How much of a core is left to the work when others want it too.
+/// The share of a contended core that background work gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// About a fifth of a thread's share: a member waits for it.
+    /// About a fifth of a normal thread's share, for work that another member waits for.
     Low,
     /// About a tenth.
     Lowest,
 }
 
 impl Priority {
-    /// Steps of nice.
     const fn nicer_by(self) -> i32 {
         match self {
             Priority::Low => 6,
@@ -31,41 +30,42 @@ impl Priority {
     }
 }
 
-/// Makes the calling thread such a one, for as long as it lives.
+/// Lowers the calling thread's priority permanently.
 pub fn become_nicer(priority: Priority) {
-    // Of the calling thread alone, on Linux. Without it the work is only more noticed.
+    // On Linux, nice affects only the calling thread. A failure only costs request latency.
     rustix::process::nice(priority.nicer_by()).ok();
 }
 
-/// Rests of a thread between pieces of work.
+/// Pauses a thread between units of work while the CPU is contended.
 ///
-/// Lower priority alone does not keep out of the way: on a machine without an idle core every request waits now and then, even behind a thread that
-/// gets next to nothing. A thread that works half of the time goes nearly unnoticed, and is hardly later for it, since it need not queue either.
+/// Low priority is not enough: without an idle core, requests still sometimes wait behind a
+/// low-priority thread. A thread that runs only half of the time barely affects them, and finishes
+/// hardly later, because it spends less time in the run queue.
 #[derive(Debug, Default)]
 pub struct Rests(Option<Watched>);
 
-/// A thread, and its times when it last went on.
+/// A thread's scheduler statistics, and their values at the end of its last pause.
 #[derive(Debug)]
 struct Watched {
-    /// What the kernel says of it. Open for good: to find it takes longer than to read it.
+    /// Kept open, because opening it takes longer than reading it.
     schedstat: File,
     since: Times,
 }
 
-/// Of one thread: what it ran, and what it waited for a core.
+/// How long a thread has run, and how long it has waited for a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Times {
     ran: Duration,
     waited: Duration,
 }
 
-/// Who waited less than this part of what it ran has a core to itself.
+/// A thread that waited less than 1/8 of its running time is not competing for a core.
 const WAITED_PART: u32 = 8;
 
 impl Rests {
-    /// Of the calling thread. The default one never rests.
+    /// A throttle for the calling thread. The default throttle never pauses.
     pub fn of_this_thread() -> Self {
-        // None where the kernel does not say.
+        // Not every kernel provides this file.
         let schedstat = File::open("/proc/thread-self/schedstat").ok();
         Self(schedstat.and_then(|schedstat| {
             let since = Times::read(&schedstat)?;
@@ -73,7 +73,7 @@ impl Rests {
         }))
     }
 
-    /// Sleeps as long as the thread ran since the last time, unless there was a core for it at once.
+    /// If the thread had to wait for a core since the last call, sleeps for as long as it ran.
     pub fn take(&mut self) {
         let Some(Watched { schedstat, since }) = &mut self.0 else {
             return;
@@ -93,7 +93,7 @@ impl Rests {
 
 impl Times {
     fn read(schedstat: &File) -> Option<Self> {
-        // Three numbers.
+        // The file holds run time, wait time and the number of time slices.
         let mut text = [0; 80];
         let length = schedstat.read_at(&mut text, 0).ok()?;
         let text = std::str::from_utf8(&text[..length]).ok()?;
@@ -112,10 +112,11 @@ impl Times {
     }
 }
 
-/// Runs `work` there and waits for it. When there is no thread to be had, it is done here.
+/// Runs `work` on a low-priority thread and waits for it. Falls back to the calling thread if no
+/// thread can be spawned.
 pub(crate) fn run<T: Send>(name: &str, priority: Priority, work: impl FnOnce() -> T + Send) -> T {
     let work = Mutex::new(Some(work));
-    let take = || work.lock().take().expect("one of two places takes it");
+    let take = || work.lock().take().expect("the work runs exactly once");
     thread::scope(|scope| {
         let named = thread::Builder::new().name(name.to_owned());
         let spawned = named.spawn_scoped(scope, || {
@@ -165,8 +166,10 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "as it was")]
+    #[should_panic(expected = "original message")]
     fn a_panic_is_handed_on() {
-        run("background", Priority::Lowest, || panic!("as it was"));
+        run("background", Priority::Lowest, || {
+            panic!("original message")
+        });
     }
 }

@@ -1,17 +1,21 @@
-//! etcd's snapshot file: a bbolt database, read and written.
+//! Reads and writes etcd's snapshot file, a bbolt database.
 //!
-//!     page 0, 1   meta: root, free list, high-water mark, checksum (the later transaction of the two counts)
+//!     page 0, 1   meta: root, free list, high-water mark, checksum (the later transaction wins)
 //!     page 2      free list
 //!     page 3..    leaves and branches of each bucket, then of the root bucket
 //!
 //!     page     | id u64 | flags u16 | count u16 | overflow u32 | elements | keys and values |
 //!     leaf     element: flags u32 (1 = bucket) | pos u32 | key length u32 | value length u32
-//!     branch   element: pos u32 | key length u32 | child page u64          (pos counts from the element itself)
+//!     branch   element: pos u32 | key length u32 | child page u64
 //!     bucket   value:   root page u64 | sequence u64 [| the leaf page itself, when root is 0]
 //!
-//! All little-endian. Promises: what [`write`] makes passes bbolt's own check and stays sound when bbolt writes to it
-//! afterwards; [`read`] takes any file of bbolt's, and no damage makes it panic, loop or allocate beyond the file's size.
-//! Not here: which buckets there are and what they hold (`mvcc/snapshot.rs`, `bolt/etcd.rs`).
+//! All numbers are little-endian; `pos` is relative to its element.
+//!
+//! Promises: files from [`write`] pass bbolt's check and stay valid when bbolt modifies them.
+//! [`read`] accepts any bbolt file, and no damage makes it panic, loop or allocate more than the
+//! file's size.
+//!
+//! Not here: the buckets and their contents (`mvcc/snapshot.rs`, `bolt/etcd.rs`).
 //!
 //! etcd: go.etcd.io/bbolt.
 
@@ -30,7 +34,7 @@ pub use status::{SnapshotStatus, Trailer, status, verify_trailer};
 pub use verify::{Verified, verify};
 pub use write::{META_PAGES, Plan, Planner, WriteError, Writer};
 
-/// What we write. A file of another machine may have larger pages, which the reader takes from its meta page.
+/// The page size of written files. The reader takes the page size from the meta page.
 pub const PAGE_SIZE: usize = 4096;
 /// The longest key bbolt accepts.
 pub const KEY_LEN_MAX: usize = 32_768;
@@ -51,12 +55,12 @@ const ELEMENT_BUCKET: u32 = 1;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// In a meta page: the free list was not written, rebuild it from what no bucket reaches.
+/// In a meta page: the free list was not written, and every unreachable page is free.
 const NO_FREELIST: u64 = u64::MAX;
-/// Bytes of a meta, its checksum included.
+/// The length of a meta, including its checksum.
 const META_BYTES: usize = 64;
 
-/// The part of a meta page that matters.
+/// The fields of a meta page that are used here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Meta {
     page_size: u32,
@@ -64,7 +68,7 @@ struct Meta {
     root: u64,
     sequence: u64,
     freelist: u64,
-    /// Pages in use or free; the next transaction would take new ones from here.
+    /// The number of pages, used or free.
     high_water: u64,
     txid: u64,
 }
@@ -85,20 +89,20 @@ impl Meta {
         out
     }
 
-    /// Reads a meta; the error says what is wrong with it.
+    /// Parses and validates a meta.
     fn from_bytes(bytes: &[u8; META_BYTES]) -> Result<Self, &'static str> {
         if u32_at(bytes, 0) != MAGIC {
             return Err("no bbolt magic number");
         }
         if u32_at(bytes, 4) != VERSION {
-            return Err("an unknown bbolt version");
+            return Err("unknown bbolt version");
         }
         if u64_at(bytes, 56) != fnv1a(&bytes[..56]) {
-            return Err("a wrong checksum of the meta page");
+            return Err("meta page checksum mismatch");
         }
         let page_size = u32_at(bytes, 8);
         if !page_size.is_power_of_two() || !(512..=1 << 20).contains(&page_size) {
-            return Err("an impossible page size");
+            return Err("invalid page size");
         }
         Ok(Self {
             page_size,
@@ -117,21 +121,21 @@ fn fnv1a(bytes: &[u8]) -> u64 {
     })
 }
 
-/// Callers have checked that the bytes are there.
+/// Panics if out of bounds; callers check the length first.
 fn u16_at(bytes: &[u8], at: usize) -> u16 {
     let mut out = [0; 2];
     out.copy_from_slice(&bytes[at..at + 2]);
     u16::from_le_bytes(out)
 }
 
-/// Callers have checked that the bytes are there.
+/// Panics if out of bounds; callers check the length first.
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut out = [0; 4];
     out.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(out)
 }
 
-/// Callers have checked that the bytes are there.
+/// Panics if out of bounds; callers check the length first.
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut out = [0; 8];
     out.copy_from_slice(&bytes[at..at + 8]);

@@ -1,8 +1,10 @@
-//! Looks a member's data through without changing it: `ballast check`.
+//! Checks a member's data without changing it: `ballast check`.
 //!
-//! Promises: nothing is opened for writing. One fault does not hide the others: what can still be read is checked. The log is judged by the
-//! very rules of an open (`wal/recover.rs`), and read from its oldest segment.
-//! Not here: printing, the lock (`server/src/cli/check.rs`).
+//! Promises: nothing is opened for writing. The check continues after a problem wherever the data
+//! is still readable. The log is read from its oldest segment and checked by the same rules as at
+//! startup (`wal/recover.rs`).
+//!
+//! Not here: printing and locking (`server/src/cli/check.rs`).
 //!
 //! etcd: etcdutl's check, bbolt's check, tools/etcd-dump-db.
 
@@ -22,17 +24,17 @@ use crate::mvcc::history::History;
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::wal::Identity;
 
-/// What is wrong, told once each; after so many they are counted only.
+/// Problems beyond this number are only counted.
 const PROBLEMS_MAX: usize = 100;
 const SCAN_CHUNK_BYTES: usize = 1 << 20;
-/// Of the engine, for reading everything once.
+/// The engine's cache size. Everything is read only once.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// What was found wrong, each with its place.
+/// The problems found, each with its location.
 #[derive(Clone, Debug, Default)]
 pub struct Problems {
     pub told: Vec<String>,
-    /// Found after those.
+    /// The number of further problems that are not listed.
     pub more: usize,
 }
 
@@ -54,25 +56,25 @@ impl Problems {
     }
 }
 
-/// A database in figures.
+/// A summary of a checked database.
 #[derive(Clone, Debug, Default)]
 pub struct DatabaseFacts {
     pub path: PathBuf,
-    /// 0 when it does not say.
+    /// Zero if the database does not record it.
     pub identity: Identity,
-    /// The last log entry in it.
+    /// The last log entry applied to the database.
     pub applied: LogPosition,
     pub revision: i64,
-    /// -1 when nothing was ever compacted.
+    /// -1 if nothing was ever compacted.
     pub compact_revision: i64,
-    /// A compaction that was ordered is not finished: the next start goes on with it.
+    /// A scheduled compaction is unfinished; the next start resumes it.
     pub is_compacting: bool,
     pub records: u64,
     pub keys: u64,
     pub leases: u64,
 }
 
-/// Reads all of the database in `dir` (`member/db`).
+/// Checks the whole database in `dir` (`member/db`).
 pub fn database(dir: &Path, problems: &mut Problems) -> Result<DatabaseFacts, StorageError> {
     let (kind, path) = current::find(dir)?;
     let engine = kind.open_unchanged(&path, CACHE_BYTES)?;
@@ -89,7 +91,7 @@ pub fn database(dir: &Path, problems: &mut Problems) -> Result<DatabaseFacts, St
         current_revision: None,
         tally: Tally::default(),
     };
-    // Meta first: what the records must be depends on it.
+    // Read the metadata first: the rules for records depend on the compact revision.
     let mut scheduled = -1;
     let mut finished = -1;
     check.each(Table::Meta, &mut |check, key, value| {
@@ -114,12 +116,12 @@ struct Check<'a> {
     problems: &'a mut Problems,
     leases: HashSet<i64>,
     current_revision: Option<i64>,
-    /// Of everything read; each pair is read once.
+    /// The tally of all pairs read. Each pair must be read exactly once.
     tally: Tally,
 }
 
 impl Check<'_> {
-    /// Hands each record of a table to `each`; what it finds wrong is a problem of that record.
+    /// Calls `each` for every record of a table, and reports its errors as problems of that record.
     fn each(
         &mut self,
         table: Table,
@@ -178,7 +180,7 @@ impl Check<'_> {
             }
             meta::APPLIED => {
                 self.facts.applied =
-                    decode_position(value).ok_or("its value is no position".to_owned())?;
+                    decode_position(value).ok_or("invalid log position".to_owned())?;
             }
             meta::CURRENT_REVISION => self.current_revision = Some(number(value)?),
             meta::SCHEDULED_COMPACT => *scheduled = number(value)?,
@@ -189,21 +191,21 @@ impl Check<'_> {
             meta::MEMBER_ID => self.facts.identity.member_id = u64::from_be_bytes(eight(value)?),
             meta::LIVE_BYTES => drop(eight(value)?),
             meta::CLUSTER_VERSION | meta::DOWNGRADE => {
-                std::str::from_utf8(value).map_err(|_| "its value is no text".to_owned())?;
+                std::str::from_utf8(value).map_err(|_| "invalid UTF-8".to_owned())?;
             }
             meta::INSTALLED => {
-                decode_position(value).ok_or("its value is no position".to_owned())?;
+                decode_position(value).ok_or("invalid log position".to_owned())?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Leases, alarms, members.
+    /// Checks leases, alarms and members.
     fn small(&mut self) -> Result<(), StorageError> {
         let no_value = |value: &Bytes| match value.len() {
             0 => Ok(()),
-            len => Err(format!("it has a value of {len} bytes")),
+            len => Err(format!("unexpected value of {len} bytes")),
         };
         self.each(Table::Lease, &mut |check, key, value| {
             let id = number(key)?;
@@ -211,7 +213,7 @@ impl Check<'_> {
             check.leases.insert(id);
             check.facts.leases += 1;
             if lease.id != id || lease.ttl <= 0 {
-                return Err(format!("its value says id {} ttl {}", lease.id, lease.ttl));
+                return Err(format!("its value has id {} ttl {}", lease.id, lease.ttl));
             }
             Ok(())
         })?;
@@ -227,21 +229,21 @@ impl Check<'_> {
             own |= id == check.facts.identity.member_id;
             members.insert(id);
             if member.id != id {
-                return Err(format!("its value says id {:x}", member.id));
+                return Err(format!("its value has id {:x}", member.id));
             }
             Ok(())
         })?;
         self.each(Table::MemberRemoved, &mut |_, key, value| {
             let id = u64::from_be_bytes(eight(key)?);
             if members.contains(&id) {
-                return Err("it is a member still".to_owned());
+                return Err("it is still in the member list".to_owned());
             }
             no_value(&value)
         })?;
         let member_id = self.facts.identity.member_id;
         if member_id != 0 && !own {
             self.problem(&format!(
-                "member {member_id:x}, whose it is, is not among its members"
+                "the local member {member_id:x} is not in the member list"
             ));
         }
         Ok(())
@@ -257,7 +259,7 @@ impl Check<'_> {
             if newest.lease != 0 && !self.leases.contains(&newest.lease) {
                 let (key, lease) = (key.escape_ascii(), newest.lease);
                 self.problem(&format!(
-                    "key {key}: it hangs on lease {lease:x}, which is not there"
+                    "key {key}: attached to lease {lease:x}, which does not exist"
                 ));
             }
         }
@@ -267,13 +269,13 @@ impl Check<'_> {
         {
             let revision = self.facts.revision;
             self.problem(&format!(
-                "meta currentRevision: it is {told}, the records say {revision}"
+                "meta currentRevision: it is {told}, but the records end at {revision}"
             ));
         }
         Ok(())
     }
 
-    /// An engine may say what all that was written sums up to.
+    /// Compares the pairs read with the engine's tally, if it keeps one.
     fn tally(&mut self) -> Result<(), StorageError> {
         let read = self.tally;
         if let Some(written) = self.engine.tally()?.filter(|written| *written != read) {
@@ -289,7 +291,7 @@ impl Check<'_> {
 fn eight(bytes: &[u8]) -> Result<[u8; 8], String> {
     bytes
         .try_into()
-        .map_err(|_| format!("{} bytes are no number of 8", bytes.len()))
+        .map_err(|_| format!("expected an 8-byte number, found {} bytes", bytes.len()))
 }
 
 fn number(bytes: &[u8]) -> Result<i64, String> {
@@ -324,7 +326,7 @@ fn name_of(table: Table, key: &[u8]) -> String {
     }
 }
 
-/// Whether database and log belong together, given what each says of itself.
+/// Checks that the database and the log belong to the same member and that their positions agree.
 pub fn together(database: &DatabaseFacts, log: &crate::wal::LogFacts, problems: &mut Problems) {
     let (ours, theirs) = (database.identity, log.identity);
     if ours != Identity::default() && ours != theirs {
@@ -341,7 +343,7 @@ pub fn together(database: &DatabaseFacts, log: &crate::wal::LogFacts, problems: 
     let place = database.path.display();
     if applied.index < log.purged.index {
         problems.add(format!(
-            "{place}: its last entry is {}, and the log begins behind {}: entries are missing between them",
+            "{place}: its last entry is {}, and the log begins after {}: entries are missing between them",
             applied.index, log.purged.index
         ));
     } else if applied.index > log.last.index {
@@ -354,7 +356,7 @@ pub fn together(database: &DatabaseFacts, log: &crate::wal::LogFacts, problems: 
         .filter(|term| *term != applied.term)
     {
         problems.add(format!(
-            "{place}: its last entry is {} of term {}, which the log has as of term {term}",
+            "{place}: its last entry is {} of term {}, but in the log that entry has term {term}",
             applied.index, applied.term
         ));
     }

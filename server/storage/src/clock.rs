@@ -1,4 +1,6 @@
-//! The clock of this layer: only for pauses, deadlines and reports. No time enters the state (invariant 5).
+//! The storage layer's clock, used only for pauses, deadlines and reports.
+//!
+//! Time never enters the replicated state (invariant 5).
 
 use std::time::Instant;
 

@@ -1,17 +1,22 @@
-//! Write-behind: what is applied in memory and not yet in the engine, and the thread that takes it there.
+//! Queues applied entries and writes them to the engine in batches (write-behind).
 //!
 //!     apply --push--> [ entry | entry | entry | entry ] --batch--> engine
 //!                        ^                ^
-//!                        |                first entry whose log record is not synced: nothing beyond it is written
-//!                        overlay: readers find the records here until the engine has them
+//!                        |                first entry not synced in the log: writing stops here
+//!                        overlay: readers find records here until the engine has them
 //!
-//! Promises: a batch never cuts inside an entry, and carries the applied position, the current revision and the
-//! live bytes of its last one. Two rules keep log and engine honest across a power cut: only entries whose log record is
-//! synced here are written (`set_log_synced`), and `durable` says how far the log may be purged.
-//! A failed write is never retried: it stops the committer for good, and the node with it (invariant 6).
+//! Promises: a batch holds whole entries, and records the applied position, revision and live bytes
+//! after the last one. Two rules keep log and engine consistent across a power cut:
+//!
+//! 1. An entry is written only after it is synced in the local log (`set_log_synced`).
+//! 2. The log is purged only up to `durable`.
+//!
+//! A failed write is never retried: it stops the committer and the node (invariant 6).
+//!
 //! Not here: what a batch means.
 //!
-//! etcd: server/storage/backend/batch_tx.go, which holds one open transaction of the engine instead.
+//! etcd: server/storage/backend/batch_tx.go, which holds one open transaction of the engine
+//! instead.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -35,40 +40,41 @@ use crate::schema::{Table, meta};
 use crate::sums::Sums;
 use crate::unsynced;
 
-/// Bytes that may wait before the apply path has to: several batches, so that it waits for a slow disk only.
+/// Apply blocks when more bytes are pending. This is several batches, so only a slow disk causes
+/// it.
 pub const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Entries that may wait: the overlay is searched, and each costs memory of its own.
+/// Apply blocks when more entries are pending: each takes memory and slows overlay searches.
 pub const PENDING_ENTRIES_MAX: usize = 200_000;
-/// Bytes of one batch: enough to make a sync worth it, few enough to keep it short.
+/// Large enough to amortize a sync, small enough to keep the sync short.
 pub(crate) const BATCH_BYTES_MAX: usize = 8 << 20;
-/// A synced write has an overhead that grows with the database. A batch smaller than that waits for more, so long that the overhead comes to
-/// this rate. Nothing is at risk meanwhile: the log has the entries.
+/// A synced write has an overhead that grows with the database. Batches smaller than the overhead
+/// are delayed to limit it to this rate. The delay is safe: the entries are in the log.
 const OVERHEAD_BYTES_PER_SECOND: u64 = 128 << 10;
-/// What an entry costs beside its records.
+/// The memory that an entry takes in addition to its records.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// A revisioned record on its way to the engine.
+/// A revision record that is not yet in the engine.
 #[derive(Clone, Debug)]
 pub struct PendingRecord {
     pub revision: Revision,
     pub tombstone: bool,
-    /// For a tombstone only the key, as it will stand in the engine.
+    /// The message to store. A tombstone has only the key.
     pub kv: Arc<KeyValue>,
 }
 
-/// What one log entry changes in the engine.
+/// The engine writes of one log entry.
 #[derive(Debug, Default)]
 pub struct Pending {
     pub position: LogPosition,
-    /// The current revision after it.
+    /// The current revision after this entry.
     pub revision: i64,
-    /// Live bytes after it.
+    /// The live bytes after this entry.
     pub live_bytes: u64,
-    /// In order of revision; all of one main revision.
+    /// Ascending, all with the same main revision.
     pub records: Vec<PendingRecord>,
-    /// Small tables.
+    /// Writes to the small tables.
     pub ops: Vec<(Bytes, Option<Bytes>)>,
-    /// About what it holds in memory.
+    /// Approximate memory use.
     pub bytes: usize,
 }
 
@@ -78,7 +84,7 @@ impl Pending {
     }
 }
 
-/// When to write.
+/// The time and the number of writes after which a batch is committed.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub batch_interval: Duration,
@@ -86,7 +92,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// How long a batch of so many bytes waits for more.
+    /// How long a batch of this size waits for more entries.
     fn interval(self, bytes: usize, overhead: u64) -> Duration {
         if bytes as u64 >= overhead {
             return self.batch_interval;
@@ -98,7 +104,7 @@ impl Limits {
 
 type FailureCall = Box<dyn FnOnce(Arc<StorageError>) + Send>;
 
-/// Called once what was queued is in the engine, or it is known that it never will be.
+/// Called when the queued entries are in the engine, or with an error if they never will be.
 pub type FlushCall = Box<dyn FnOnce(Result<LogPosition, StorageError>) + Send>;
 
 /// The queue between apply and the engine.
@@ -106,36 +112,36 @@ pub struct Committer {
     limits: Limits,
     engine: RwLock<Arc<dyn Engine>>,
     state: Mutex<State>,
-    /// There may be something to write.
+    /// Wakes the committer when there may be something to write.
     work: Condvar,
-    /// Something was written, or will never be.
+    /// Wakes waiters after a write, a failure or a stop.
     progress: Condvar,
-    /// The engine's size after the last write: each put asks for it.
+    /// The engine's size after the last write, cached because every put checks the quota.
     size: ArcSwap<EngineSize>,
-    /// Held over each write of the engine: whoever takes it sees the engine between two batches.
+    /// Held during each engine write, so any other holder sees the engine between batches.
     writing: Mutex<Option<Follow>>,
-    /// Of the records written since a compaction last took them.
+    /// Checksums of the records written since a compaction last collected them.
     sums: Mutex<Sums>,
     observer: OnceLock<Arc<dyn StoreObserver>>,
-    /// Where the next open looks for word of a write that failed.
+    /// The directory in which to mark a failed write for the next open.
     dir: Option<PathBuf>,
 }
 
-/// Keys that may be noted: about a hundred bytes each.
+/// The limit on tracked keys, which take about 100 bytes each.
 const NOTED_KEYS_MAX: usize = 1 << 20;
 
-/// Keys written while a copy of the engine is being made (mvcc/defrag.rs).
+/// Tracks the keys written while the database is being copied (mvcc/defrag.rs).
 #[derive(Debug, Default)]
 pub struct Follow {
     keys: Vec<Noted>,
-    /// There were more than may be noted: the copy can no longer be completed.
+    /// The limit was exceeded, so the copy cannot be completed.
     is_lost: bool,
 }
 
 #[derive(Debug)]
 pub struct Noted {
     pub key: Bytes,
-    /// Of the value that was written.
+    /// The length of the value written; 0 for a delete.
     pub value_bytes: usize,
 }
 
@@ -147,18 +153,18 @@ impl Follow {
             return;
         }
         self.keys.extend(batch.ops.iter().map(|(key, value)| Noted {
-            // A copy: a key is a slice of the batch's one buffer, and would keep its values alive.
+            // Copy the key: it is a slice of the batch's buffer and would keep all values alive.
             key: Bytes::copy_from_slice(key),
             value_bytes: value.as_ref().map_or(0, Bytes::len),
         }));
     }
 
-    /// How many keys are noted; None as for [`Self::take`].
+    /// The number of tracked keys; None after an overflow.
     pub fn noted(&self) -> Option<usize> {
         (!self.is_lost).then_some(self.keys.len())
     }
 
-    /// What was noted since the last call; None when some of it is not known any more.
+    /// Returns the keys written since the last call; None after an overflow.
     pub fn take(&mut self) -> Option<Vec<Noted>> {
         (!self.is_lost).then(|| std::mem::take(&mut self.keys))
     }
@@ -172,13 +178,13 @@ struct State {
     /// Entries pushed and entries written since the start; the queue holds the difference.
     pushed: u64,
     written: u64,
-    /// Somebody waits until this many are written.
+    /// A caller is waiting for `written` to reach this number.
     wanted: u64,
-    /// Whom to call when so many are written; ascending.
+    /// Callbacks and the value of `written` that each waits for, ascending.
     flushes: VecDeque<(u64, FlushCall)>,
-    /// Since when the next batch is being gathered.
+    /// When the next batch started to accumulate.
     since: Option<Instant>,
-    /// Something waits and none of it may go: the log has to be synced first.
+    /// Entries are queued, but all are waiting for a log sync.
     starved: bool,
     log_synced: u64,
     durable: LogPosition,
@@ -216,7 +222,7 @@ impl Committer {
         }
     }
 
-    /// Leaves word in the directory of the database when a write fails.
+    /// Makes a failed write leave an `UNSYNCED` marker in `dir`.
     #[must_use]
     pub fn leaving_word_in(self, dir: &Path) -> Self {
         Self {
@@ -229,7 +235,7 @@ impl Committer {
         Arc::clone(&self.engine.read())
     }
 
-    /// Only the first one counts.
+    /// Sets the observer. Later calls are ignored.
     pub fn set_observer(&self, observer: Arc<dyn StoreObserver>) {
         let _ = self.observer.set(observer);
     }
@@ -250,7 +256,7 @@ impl Committer {
         self.state.lock().has_room()
     }
 
-    /// Waits while too much is pending. Returns at once after a failure or a close: nothing will change any more.
+    /// Blocks while too much is pending. Returns at once after a failure or a close.
     pub fn wait_for_room(&self) {
         let mut state = self.state.lock();
         while !state.has_room() {
@@ -258,7 +264,7 @@ impl Committer {
         }
     }
 
-    /// Queues an entry; its number is what [`Self::wait_written`] takes.
+    /// Queues an entry and returns its sequence number for [`Self::wait_written`].
     pub fn push(&self, pending: Pending) -> u64 {
         let mut state = self.state.lock();
         state.pushed += 1;
@@ -277,7 +283,8 @@ impl Committer {
         let is_due_sooner = was_small && state.bytes as u64 >= overhead;
         let wake = is_first || is_due_sooner || state.is_full(self.limits.batch_limit);
         let pushed = state.pushed;
-        // Whoever is woken under the lock may be handed it, and wait for a core with it.
+        // Unlock before waking: the woken thread could get the lock and then wait for a core while
+        // holding it.
         drop(state);
         if wake {
             self.work.notify_one();
@@ -291,7 +298,7 @@ impl Committer {
             return;
         }
         state.log_synced = index;
-        // Otherwise the committer sleeps until the next batch is due, or is woken when somebody waits.
+        // In all other cases the committer can sleep until the next batch is due.
         let wake = state.starved || state.wanted > state.written;
         drop(state);
         if wake {
@@ -299,7 +306,7 @@ impl Committer {
         }
     }
 
-    /// The log ends at `last` now: what takes the place of the entries behind it is not synced yet.
+    /// Records that the log was truncated after `last`; the replacement entries are not synced yet.
     pub fn set_log_truncated(&self, last: u64) {
         let mut state = self.state.lock();
         state.log_synced = state.log_synced.min(last);
@@ -309,14 +316,14 @@ impl Committer {
         self.state.lock().durable
     }
 
-    /// Waits until all that is queued now is in the engine.
+    /// Waits until all entries queued so far are in the engine.
     pub fn flush(&self) -> Result<LogPosition, StorageError> {
         let upto = self.state.lock().pushed;
         self.wait_written(upto)?;
         Ok(self.durable())
     }
 
-    /// As [`Self::flush`], without waiting. The call comes from the committer's thread, or at once.
+    /// Like [`Self::flush`], but calls back, either at once or from the committer's thread.
     pub fn on_flushed(&self, call: FlushCall) {
         let mut state = self.state.lock();
         let upto = state.pushed;
@@ -336,7 +343,7 @@ impl Committer {
         call(result);
     }
 
-    /// Nothing is written any more.
+    /// Fails all waiting flush callbacks.
     fn refuse_flushes(&self) {
         let refused: Vec<_> = {
             let mut state = self.state.lock();
@@ -379,14 +386,14 @@ impl Committer {
         }
     }
 
-    /// Stops for good because of `error`, found elsewhere than in a write.
+    /// Stops the committer permanently. Only the first error is kept.
     pub fn fail(&self, error: StorageError) {
         let failure = Arc::new(error);
         let mut state = self.state.lock();
         if state.failure.is_some() {
             return;
         }
-        tracing::error!(error = %failure, "storage failed, stopping");
+        tracing::error!(error = %failure, "storage failed, stopping; check the disk before restarting");
         state.failure = Some(Arc::clone(&failure));
         let call = state.on_failure.take();
         drop(state);
@@ -398,26 +405,26 @@ impl Committer {
         }
     }
 
-    /// As [`Self::fail`]; gives what those are told who ask for more.
+    /// Like [`Self::fail`], and returns the error to pass to the caller.
     pub fn stop(&self, error: StorageError) -> StorageError {
         let first = error.to_string();
         self.fail(error);
         StorageError::Stopped { first }
     }
 
-    /// Asks the thread to write what it may and end. What it may not write is in the log.
+    /// Asks the thread to write all entries that are synced in the log, and exit.
     pub fn close(&self) {
         self.state.lock().closing = true;
         self.work.notify_all();
     }
 
-    /// Whether it was asked to end, or has ended.
+    /// Whether the committer is closing or has stopped.
     pub fn is_closing(&self) -> bool {
         let state = self.state.lock();
         state.closing || state.is_over()
     }
 
-    /// Asks the thread to end without writing anything more.
+    /// Asks the thread to exit without writing anything more.
     pub fn abandon(&self) {
         self.state.lock().stopped = true;
         self.work.notify_all();
@@ -425,7 +432,7 @@ impl Committer {
         self.refuse_flushes();
     }
 
-    /// Those of these records that are still on their way, in their order.
+    /// Looks up each revision among the pending records.
     pub fn records(&self, revisions: &[Revision]) -> Vec<Option<PendingRecord>> {
         let state = self.state.lock();
         revisions
@@ -434,8 +441,8 @@ impl Committer {
             .collect()
     }
 
-    /// Records on their way with `from <= revision` and `main <= to`, ascending. Whoever reads these first and the engine second
-    /// misses none between them.
+    /// Returns pending records with `from <= revision` and `main <= to`, ascending. A reader must
+    /// call this before reading the engine, or it could miss records written in between.
     pub fn records_between(&self, from: Revision, to: i64) -> Vec<PendingRecord> {
         let state = self.state.lock();
         let first = state.queue.partition_point(|p| p.revision < from.main);
@@ -459,8 +466,8 @@ impl Committer {
         out
     }
 
-    /// Runs `work` between two batches, with the engine and with what was written since the last call. The committer waits, the apply path
-    /// does not.
+    /// Runs `work` between two batches, passing it the change tracker and a function that swaps the
+    /// engine. This blocks the committer, but not apply.
     pub fn between_batches<T>(
         &self,
         work: impl FnOnce(&mut Option<Follow>, &mut dyn FnMut(Arc<dyn Engine>)) -> T,
@@ -474,8 +481,8 @@ impl Committer {
         })
     }
 
-    /// Writes a batch of maintenance between two of the queue's. It must change nothing that an entry still in the queue is about. `lazily`:
-    /// it is on the disk with the next batch that is not.
+    /// Writes a maintenance batch ahead of the queue. It must not touch any key that a queued entry
+    /// writes. With `lazily`, it becomes durable with the next synced batch.
     pub fn write_now(&self, batch: &Batch, lazily: bool) -> Result<(), StorageError> {
         let written = self.write(&mut self.writing.lock(), batch, lazily);
         written.map_err(|error| {
@@ -492,7 +499,7 @@ impl Committer {
         batch: &Batch,
         lazily: bool,
     ) -> Result<(), StorageError> {
-        // Asked here, between two batches: a failed change of databases leaves two that must both stay as they are.
+        // Check under the write lock: after a failed database swap, neither database may change.
         {
             let state = self.state.lock();
             if state.failure.is_some() {
@@ -506,7 +513,7 @@ impl Committer {
         } else {
             engine.write(batch)
         };
-        // Of a store that is closed nothing was to be written.
+        // A closed store attempted no write, so it needs no marker.
         if let (Err(error), Some(dir)) = (&written, &self.dir)
             && !matches!(error, StorageError::Stopped { .. })
         {
@@ -521,7 +528,7 @@ impl Committer {
         Ok(())
     }
 
-    /// One step of the committer: a batch. False at the end.
+    /// Writes at most one batch. Returns false when the committer has finished.
     pub fn step(&self, wait: Wait) -> bool {
         let Some(entries) = self.next_entries(wait) else {
             self.abandon();
@@ -553,12 +560,12 @@ impl Committer {
         }
     }
 
-    /// The sums of the records written since the last call.
+    /// Returns the checksums of the records written since the last call.
     pub(crate) fn take_sums(&self) -> Sums {
         std::mem::take(&mut self.sums.lock())
     }
 
-    /// Entries to write: those due, or all that may go when somebody waits for them or nobody waits here. None at the end.
+    /// Returns the next batch's entries once they are due, or None when the committer must exit.
     fn next_entries(&self, wait: Wait) -> Option<Vec<Arc<Pending>>> {
         let mut state = self.state.lock();
         loop {
@@ -626,7 +633,7 @@ impl State {
             || self.is_over()
     }
 
-    /// Why nothing is written any more.
+    /// The error for operations that come after a failure or a close.
     fn why_over(&self) -> StorageError {
         let failure = self.failure.as_ref();
         StorageError::Stopped {
@@ -656,7 +663,8 @@ impl State {
     }
 
     fn find(&self, revision: Revision) -> Option<PendingRecord> {
-        // Entries without records repeat the revision of the one before; the first of a revision has its records.
+        // An entry without records repeats the previous revision, so the first match has the
+        // records.
         let i = self.queue.partition_point(|p| p.revision < revision.main);
         let pending = self.queue.get(i)?;
         let record = pending.records.get(usize::try_from(revision.sub).ok()?)?;
@@ -664,7 +672,7 @@ impl State {
     }
 }
 
-/// Puts the engine key of a record at the end of `out`.
+/// Appends a record's engine key to `out`.
 pub fn put_record_key(out: &mut BytesMut, revision: Revision, tombstone: bool) {
     out.put_u8(Table::Key.prefix());
     out.put_slice(&revision.to_bytes());
@@ -710,7 +718,7 @@ fn batch_of(entries: &[Arc<Pending>]) -> Batch {
     batch
 }
 
-/// The bytes under [`meta::APPLIED`]: index, then term.
+/// Encodes the value of [`meta::APPLIED`]: index, then term.
 pub fn encode_position(position: LogPosition) -> Vec<u8> {
     let mut out = Vec::with_capacity(16);
     out.extend_from_slice(&position.index.to_be_bytes());
@@ -718,7 +726,7 @@ pub fn encode_position(position: LogPosition) -> Vec<u8> {
     out
 }
 
-/// The reverse of [`encode_position`]; None when they are not its bytes.
+/// The inverse of [`encode_position`]; None if the length is wrong.
 pub fn decode_position(bytes: &[u8]) -> Option<LogPosition> {
     let bytes: &[u8; 16] = bytes.try_into().ok()?;
     let (index, term) = bytes.split_at(8);

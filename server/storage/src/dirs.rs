@@ -1,9 +1,9 @@
-//! Directories that are still there after a power cut.
+//! Creates and syncs directories so that they survive a power cut.
 //!
-//! A name is durable when the directory that holds it was synced; some file systems promise no more than that, and then everything below a
-//! directory is gone with its name.
+//! On some file systems a name is durable only after its parent directory is synced. Losing a
+//! directory's name loses everything below it.
 //!
-//! etcd: client/pkg/fileutil, which syncs the directory of the log and relies on the file system for those above it.
+//! etcd: client/pkg/fileutil, which syncs the WAL directory but not its ancestors.
 
 use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
@@ -12,8 +12,8 @@ use std::path::Path;
 
 use crate::error::StorageError;
 
-/// Makes a directory, with those above it that are missing, and makes their names durable. Also of one that is there already: whoever made it
-/// may have been stopped before the sync.
+/// Creates a directory and any missing parents, durably. The parent of an existing directory is
+/// synced too, because its creator may have crashed before doing so.
 pub fn make(dir: &Path, mode: u32) -> Result<(), StorageError> {
     let missing: Vec<&Path> = dir
         .ancestors()
@@ -31,7 +31,7 @@ pub fn make(dir: &Path, mode: u32) -> Result<(), StorageError> {
         return Ok(());
     }
     match sync_parent(dir) {
-        // Somebody else's directory, in which we could not have made this one.
+        // This user cannot open the parent, so it cannot have created the directory either.
         Err(StorageError::Io { source, .. }) if source.kind() == ErrorKind::PermissionDenied => {
             Ok(())
         }

@@ -1,10 +1,10 @@
-//! What can go wrong, by fate: an answer that every replica gives alike, or damage that stops the node.
+//! Storage errors: deterministic results that all replicas share, and failures that stop the node.
 //!
 //! Not here: unavailability, which belongs to the Raft layer.
 
 use std::path::{Path, PathBuf};
 
-/// A deterministic answer: part of the applied result, equal on all replicas.
+/// A deterministic error: part of the applied result, and the same on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MvccError {
     #[error("required revision has been compacted")]
@@ -13,7 +13,7 @@ pub enum MvccError {
     FutureRevision { current: i64 },
 }
 
-/// The disk or what it holds cannot be trusted. The node stops; this never becomes a gRPC answer.
+/// The disk or its data cannot be trusted. The node stops; this never becomes a gRPC response.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     #[error("{op} {path}: {source}")]
@@ -34,30 +34,30 @@ pub enum StorageError {
         offset: u64,
         what: String,
     },
-    /// A record of the engine is not what its place promises.
+    /// A record in the engine is invalid or missing.
     #[error("{path} is damaged: record {record}: {what}")]
     DamagedRecord {
         path: PathBuf,
         record: String,
         what: String,
     },
-    /// Nothing was changed.
+    /// The disk has too little free space. Nothing was changed.
     #[error("{path}: {available} bytes are free on its disk, and {needed} are needed")]
     NoRoom {
         path: PathBuf,
         needed: u64,
         available: u64,
     },
-    /// What was asked cannot happen any more, because of an earlier failure or a close.
+    /// The storage has already failed or been closed.
     #[error("storage stopped: {first}")]
     Stopped { first: String },
-    /// The directory is sound but not ours to open; `why` says what to do.
+    /// The data is intact but must not be used; `why` says what to do.
     #[error("refusing {path}: {why}")]
     Refused { path: PathBuf, why: String },
 }
 
 impl StorageError {
-    /// The refusal of a file that has `what`, which this release does not know.
+    /// The error for a file that contains `what`, which only a newer release writes.
     pub(crate) fn newer(path: &Path, what: &str) -> Self {
         Self::Refused {
             path: path.to_owned(),
@@ -76,14 +76,14 @@ impl StorageError {
     }
 }
 
-/// What a read can end in.
+/// The ways a read can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error(transparent)]
     Mvcc(#[from] MvccError),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// More than [`crate::mvcc::RangeOptions::bytes_max`].
+    /// The result would exceed [`crate::mvcc::RangeOptions::bytes_max`].
     #[error("the range holds {bytes} bytes")]
     TooLarge { bytes: u64 },
 }

@@ -1,7 +1,7 @@
-//! Large files that come and go without anyone noticing.
+//! Frees and prefetches large files in small steps, so that log syncs are not delayed.
 //!
-//! A file system frees a large file in one transaction of its journal, and tells the disk of all its blocks at once: tens of
-//! milliseconds in which no sync of the log comes through. In small steps each of them is short.
+//! A file system frees a large file in one journal transaction and discards all its blocks at once.
+//! That blocks log syncs for tens of milliseconds.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,11 +10,11 @@ use std::time::Duration;
 use crate::clock;
 
 const STEP_BYTES: u64 = 4 << 20;
-/// Between two steps: the transaction of the last one has gone to the disk with a sync of the log.
+/// Long enough for a log sync to commit the previous step's journal transaction.
 const REST: Duration = Duration::from_millis(10);
 
-/// Frees the blocks of a file that was removed and that nobody else has open. It stops early when `rest` says so, and on an error:
-/// closing frees what is left.
+/// Gradually frees an unlinked file that has no other users. Stops on an error or when `pause`
+/// returns false; closing the file frees the remainder.
 pub(crate) fn free(file: &File, mut rest: impl FnMut(Duration) -> bool) {
     let mut bytes = file.metadata().map_or(0, |metadata| metadata.len());
     while bytes > STEP_BYTES {
@@ -25,12 +25,13 @@ pub(crate) fn free(file: &File, mut rest: impl FnMut(Duration) -> bool) {
     }
 }
 
-/// Of a file that is read ahead of its readers.
+/// The size of one prefetch read.
 const AHEAD_BYTES: usize = 256 << 10;
-/// Between two pieces, and as long as the last one took: half of the disk at most.
+/// The shortest pause between reads. A pause lasts at least as long as the read before it, so
+/// prefetching takes at most half of the disk's time.
 const AHEAD_REST: Duration = Duration::from_millis(2);
 
-/// Reads a file, so that the kernel has it in memory when it is asked for. It ends early when `rest` says so.
+/// Reads a file into the page cache. Stops when `pause` returns false.
 pub(crate) fn read_ahead(
     mut file: impl Read,
     mut rest: impl FnMut(Duration) -> bool,

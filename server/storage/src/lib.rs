@@ -1,13 +1,14 @@
-//! A replica's state, in memory and on disk.
+//! Stores a replica's state: the write-ahead log, the MVCC key space and the engine below it.
 //!
 //!     apply --> mvcc::Store --(batches)--> committer --> backend (redb)
 //!                   |                                       ^
 //!                   +--- reads: index, value cache, overlay +
 //!     raft/log_store --> wal
 //!
-//! Promises: knows neither Raft nor gRPC (invariant 1); a batch carries the position of the log entry it
-//! comes from, so that replay after a crash is a no-op (invariant 3).
-//! Not here: what a request means (`server/src/apply`), who may ask (`server/src/rpc`).
+//! Promises: this crate knows neither Raft nor gRPC (invariant 1). A batch carries the position of
+//! its last log entry, so replay after a crash is a no-op (invariant 3).
+//!
+//! Not here: what a request means (`server/src/apply`), request validation (`server/src/rpc`).
 //!
 //! etcd: server/storage.
 
@@ -32,7 +33,7 @@ pub mod wal;
 pub use error::{MvccError, ReadError, StorageError};
 pub use mvcc::revision::Revision;
 
-/// Where an entry stands in the replicated log. Index 0 is "before the first entry".
+/// An entry's position in the replicated log. Index 0 means "before the first entry".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition {
     pub term: u64,

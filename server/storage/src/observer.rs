@@ -1,22 +1,22 @@
-//! What a member's metrics want to know of the store. Called from the store's own threads, after the fact.
+//! Hooks through which the store reports to the member's metrics.
 
 use std::time::Duration;
 
-/// Each method is told of one thing that happened, and may do nothing.
+/// Receives events on the store's own threads. Every method defaults to doing nothing.
 pub trait StoreObserver: Send + Sync + std::fmt::Debug {
-    /// The engine took a batch.
+    /// A batch was committed to the engine.
     fn committed(&self, _took: Duration) {}
 
-    /// A compaction cut the history of all keys in memory.
+    /// A compaction finished pruning the in-memory index.
     fn index_compacted(&self, _took: Duration) {}
 
-    /// A compaction went over some records of the engine.
+    /// A compaction finished one step over the engine's records.
     fn compaction_stepped(&self, _took: Duration) {}
 
-    /// A compaction ended, and so many records are gone.
+    /// A compaction finished after deleting this many records.
     fn compacted(&self, _took: Duration, _records: usize) {}
 
-    /// A defragmentation begins; [`Self::defragmented`] follows, however it ends.
+    /// A defragmentation started. [`Self::defragmented`] follows even if it fails.
     fn defragmenting(&self) {}
 
     fn defragmented(&self, _took: Duration) {}

@@ -1,21 +1,21 @@
-//! Who takes the steps of what waits for the disk: the log's writer and the committer.
+//! Drives the log writer and the committer, on threads or step by step in a simulation.
 //!
-//! A server gives each of them a thread. A simulation takes their steps itself, on its one thread and at moments that come from its seed: with
-//! threads of the operating system beside it no run would be like another.
+//! A server gives each worker a thread. A simulation steps the workers itself at times derived from
+//! its seed, because real threads would make a run impossible to repeat.
 //!
-//! Not here: what a step does (`wal/writer.rs`, `committer.rs`); the compaction's thread, which a simulation gives nothing to do; those that fill a
-//! database and read it ahead, which change nothing that it sees.
+//! Not here: what a step does (`wal/writer.rs`, `committer.rs`). The compaction, bulk load and
+//! read-ahead threads are always real: a simulation never compacts, and cannot observe the others.
 
 use std::fmt::Debug;
 use std::io;
 use std::thread::JoinHandle;
 
-/// A loop of steps.
+/// A loop that can be run one step at a time.
 pub trait Worker: Send {
-    /// Does what there is to do. False when there never will be anything any more.
+    /// Does the next unit of work. Returns false when the worker has finished.
     fn step(&mut self, wait: Wait) -> bool;
 
-    /// Takes all steps, up to the end.
+    /// Steps until the worker has finished.
     fn run(&mut self) {
         while self.step(Wait::ForWork) {}
     }
@@ -25,17 +25,17 @@ pub trait Worker: Send {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     ForWork,
-    /// Then also what is put off until things are quiet is done at once.
+    /// Never block, and do deferred work at once.
     No,
 }
 
 /// Starts workers.
 pub trait Runner: Debug + Send + Sync {
-    /// Takes the steps of `worker` from now on. Gives the thread to wait for at the end, if there is one.
+    /// Starts driving `worker`. Returns the thread to join, if there is one.
     fn start(&self, name: &str, worker: Box<dyn Worker>) -> io::Result<Option<JoinHandle<()>>>;
 }
 
-/// A thread for each.
+/// Runs each worker on its own thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Threads;
 

@@ -1,20 +1,22 @@
-//! Every table and the byte layout of its keys. All state lies in one key space of the engine, since a batch is atomic
-//! there only: one prefix byte, then the key within the table.
+//! Defines the tables and the byte layout of their keys.
+//!
+//! All tables share one engine key space, so that a batch is atomic across them. An engine key is a
+//! prefix byte followed by the key within the table.
 //!
 //!     'k' | revision, 17 bytes [, 't']   -> mvccpb.KeyValue          (as etcd's bucket "key")
 //!     'm' | name                         -> see the `meta` constants
 //!     'l' | lease id, u64 big-endian     -> leasepb.Lease            (as etcd's bucket "lease")
 //!     'a' | AlarmMember message          -> empty                    (as etcd's bucket "alarm")
 //!     'n' | member id, u64 big-endian    -> etcdserverpb.Member
-//!     'r' | member id, u64 big-endian    -> empty: a removed member, whose id is never used again
+//!     'r' | member id, u64 big-endian    -> empty: a removed member; ids are never reused
 //!
-//! docs/format.md says the same for people.
+//! See also docs/format.md.
 
 use crate::mvcc::revision::Revision;
 
 /// The newest format of a database that this release reads and writes.
 pub const FORMAT_VERSION: u64 = 3;
-/// The format of the first release. It and all later ones open.
+/// The format of the first release, and the oldest that can be opened.
 pub const FIRST_FORMAT: u64 = 2;
 
 /// A table of the engine.
@@ -59,7 +61,7 @@ impl Table {
         }
     }
 
-    /// Whether an engine key is of this table.
+    /// Whether an engine key belongs to this table.
     pub fn has(self, key: &[u8]) -> bool {
         key.first() == Some(&self.prefix())
     }
@@ -73,7 +75,7 @@ impl Table {
     }
 }
 
-/// An engine key as a person may read it in a report of damage: a record by its revision.
+/// Formats an engine key for an error message. A record is named by its revision.
 pub fn name_of(key: &[u8]) -> String {
     match key.split_first() {
         Some((prefix, rest)) if *prefix == Table::Key.prefix() => {
@@ -104,7 +106,7 @@ pub mod meta {
         DOWNGRADE,
     ];
 
-    /// u64 little-endian: the layout of everything in the engine. A greater one than ours is refused.
+    /// u64 little-endian: the database format. A newer format is refused.
     pub const FORMAT: &[u8] = b"format";
     /// Index and term of the last entry in the engine, two u64 big-endian. In every batch.
     pub const APPLIED: &[u8] = b"applied";
@@ -114,17 +116,18 @@ pub mod meta {
     pub const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
     /// i64 big-endian: history before it is gone from the engine.
     pub const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
-    /// The Raft membership in force, in the Raft layer's own bytes.
+    /// The current Raft membership, encoded by the Raft layer.
     pub const RAFT_MEMBERSHIP: &[u8] = b"raftMembership";
     /// u64 big-endian each.
     pub const CLUSTER_ID: &[u8] = b"clusterId";
     pub const MEMBER_ID: &[u8] = b"memberId";
-    /// Live bytes by the counters kept, u64 big-endian.
+    /// u64 big-endian: the total length of all stored keys and values.
     pub const LIVE_BYTES: &[u8] = b"liveBytes";
-    /// Where in the log the last snapshot of another member stood that was installed: as `APPLIED`. The log may end before it, if nothing came since.
+    /// The position of the last snapshot installed from another member, encoded like `APPLIED`. The
+    /// log may end before it if no entry has arrived since.
     pub const INSTALLED: &[u8] = b"installed";
     /// The cluster version, as "3.7.0".
     pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
-    /// A downgrade under way, as etcd's JSON; absent when there is none.
+    /// The downgrade in progress, as etcd's JSON; absent if there is none.
     pub const DOWNGRADE: &[u8] = b"downgrade";
 }

@@ -1,19 +1,19 @@
-//! Space on the disk, asked for before it is taken.
+//! Checks free disk space before optional work uses it.
 //!
-//! A log or a database that finds its disk full stops the member. Whatever can be put off (a copy, another member's snapshot) has to leave
-//! them enough.
+//! A full disk under the log or the database stops the member. Work that can wait, such as a
+//! defragmentation or an incoming snapshot, must leave them enough space.
 
 use std::path::Path;
 
 use crate::error::StorageError;
 
-/// Left free whatever happens: for the log, and for the batches that are written meanwhile.
+/// Always left free for the log and for concurrent batches.
 const RESERVE_BYTES: u64 = 32 << 20;
 
-/// Refuses when the disk of `dir` has no room for so many bytes and the reserve.
+/// Fails unless the file system of `dir` has `bytes` free in addition to the reserve.
 pub(crate) fn check(dir: &Path, bytes: u64) -> Result<(), StorageError> {
     let stat = rustix::fs::statvfs(dir)
-        .map_err(|error| StorageError::io("measure the disk of", dir, error.into()))?;
+        .map_err(|error| StorageError::io("check free space in", dir, error.into()))?;
     let available = stat.f_bavail.saturating_mul(stat.f_frsize);
     let needed = bytes.saturating_add(RESERVE_BYTES);
     if available < needed {

@@ -1,7 +1,8 @@
-//! CRC32C of the revisioned records, stretch by stretch, kept in memory.
+//! Keeps the CRC32C of each extent of consecutive records, so that compactions read less.
 //!
-//! A compaction leaves etcd's hash over all records up to its revision. The CRC of two byte strings follows from their CRCs and lengths, so
-//! it reads only the stretches in which it deletes, and takes the sums of the others from here.
+//! A compaction computes etcd's hash over all records up to its revision. The CRC of a
+//! concatenation follows from the CRCs and lengths of its parts, so the compaction reads only the
+//! extents in which it deletes, and uses the stored CRCs for the others.
 //!
 //! Not here: which records a hash covers (mvcc/hash.rs).
 //!
@@ -11,10 +12,12 @@ use crc32c::crc32c_append;
 
 use crate::mvcc::revision::Revision;
 
-/// A stretch ends with the record that brings it to so many bytes. It costs 24 bytes of memory, and is read whole to delete one record.
+/// An extent ends once it reaches this size. It takes 24 bytes of memory, and is read in full to
+/// delete one record.
 const STRETCH_BYTES: u32 = 16 << 10;
 
-/// Of some records in a row, as HashKV sees them: each one's key without our table's prefix, then its value.
+/// The CRC and length of consecutive records as HashKV sees them: each key without the table
+/// prefix, then its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sum {
     pub(crate) crc: u32,
@@ -38,7 +41,8 @@ impl Sum {
         self.bytes += next.bytes;
     }
 
-    /// The CRC of the bytes that gave `crc`, followed by these. `crc32c_combine` answers the same, but builds its matrices at every call.
+    /// Extends `crc` by these records. `crc32c_combine` gives the same result, but rebuilds its
+    /// matrices on every call.
     pub(crate) fn behind(self, mut crc: u32) -> u32 {
         for (powers, digit) in POWERS.iter().zip(self.bytes.to_le_bytes()) {
             if digit != 0 {
@@ -49,11 +53,12 @@ impl Sum {
     }
 }
 
-/// Polynomials over GF(2) as CRC32C has them: the highest bit is x^0.
+/// Polynomials over GF(2) in CRC32C's bit order: the highest bit is x^0.
 const ONE: u32 = 1 << 31;
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// `POWERS[place][digit]` is x^(8 * digit * 256^place): a CRC times this is moved past so many bytes.
+/// `POWERS[place][digit]` is x^(8 * digit * 256^place). Multiplying by it shifts a CRC by digit *
+/// 256^place bytes.
 static POWERS: [[u32; 256]; 4] = {
     let mut powers = [[ONE; 256]; 4];
     let (mut place, mut base) = (0, ONE >> 8);
@@ -69,7 +74,7 @@ static POWERS: [[u32; 256]; 4] = {
     powers
 };
 
-/// Modulo [`POLYNOMIAL`].
+/// Multiplies modulo [`POLYNOMIAL`].
 const fn multiply(a: u32, mut b: u32) -> u32 {
     let (mut product, mut bit) = (0, u32::BITS);
     while bit > 0 {
@@ -80,26 +85,26 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
     product
 }
 
-/// The records behind the stretch before, up to and with `last`.
+/// The records after the previous extent, up to and including `last`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stretch {
     pub(crate) last: Revision,
     pub(crate) sum: Sum,
 }
 
-/// Stretches, ascending.
+/// Extents in ascending order.
 #[derive(Debug, Default)]
 pub(crate) struct Sums(pub(crate) Vec<Stretch>);
 
 impl Sums {
-    /// Takes the next pair of the table of records. A key that is no revision is left to the caller to complain of.
+    /// Adds the next record. Skips a key that is not a revision; the caller reports that.
     pub(crate) fn add(&mut self, engine_key: &[u8], value: &[u8]) {
         if let Some((revision, _)) = Revision::from_bytes(&engine_key[1..]) {
             self.reach(revision).add(&engine_key[1..], value);
         }
     }
 
-    /// The sum to which the next record, at `revision`, is to be added.
+    /// Extends the last extent to `revision`, or starts a new one, and returns its sum.
     pub(crate) fn reach(&mut self, revision: Revision) -> &mut Sum {
         let open = self.0.pop_if(|last| last.sum.bytes < STRETCH_BYTES);
         let sum = open.map(|open| open.sum).unwrap_or_default();
@@ -112,7 +117,7 @@ impl Sums {
             .sum
     }
 
-    /// Joins the neighbours that deletes have made small.
+    /// Merges adjacent extents that deletes have shrunk.
     pub(crate) fn tidy(&mut self) {
         self.0.retain(|stretch| stretch.sum.bytes > 0);
         self.0.dedup_by(|next, before| {

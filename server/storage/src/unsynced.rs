@@ -1,9 +1,12 @@
-//! Bytes that count as written and are on no disk.
+//! Rewrites data that a failed sync left only in the page cache.
 //!
-//! After a sync that failed, the kernel takes what it had to write for written: it is read from the cache as before, the next sync succeeds
-//! without it, and a power cut takes it back. So whoever goes on with it writes it again. The log knows where that begins (`wal/writer.rs`). A
-//! database is written again as a whole, at the open after the failure, which finds a word of it: `db/UNSYNCED`. The word needs no sync, since what
-//! would take it away takes away the cache too. On a disk too full for another file the word is the sticky bit of `db/CURRENT`, which takes no room.
+//! After a failed sync the kernel marks the dirty pages clean. Reads still see them and the next
+//! sync succeeds, but a power cut loses them, so they must be written again. The log knows where
+//! its unsynced part begins (`wal/writer.rs`). A database is rewritten in full by the next open,
+//! which finds the marker `db/UNSYNCED`.
+//!
+//! The marker needs no sync: anything that loses it also empties the page cache. If the disk is too
+//! full for a new file, the sticky bit of `db/CURRENT` is the marker.
 //!
 //! etcd: none; it trusts the second sync.
 
@@ -22,7 +25,7 @@ const WORD: &str = "UNSYNCED";
 const STICKY: u32 = 0o1000;
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// Writes the bytes from `at` to `end` once more, as they are. They are synced with the next sync.
+/// Rewrites the bytes from `at` to `end` unchanged, so that the next sync covers them.
 pub(crate) fn write_again(file: &File, mut at: u64, end: u64) -> io::Result<()> {
     let mut piece = Vec::new();
     while at < end {
@@ -34,7 +37,7 @@ pub(crate) fn write_again(file: &File, mut at: u64, end: u64) -> io::Result<()> 
     Ok(())
 }
 
-/// Leaves word that a write of the database in `dir` failed.
+/// Records that a write to the database in `dir` failed.
 pub(crate) fn leave_word(dir: &Path) {
     if let Err(error) = File::create(dir.join(WORD))
         && change_mode(&dir.join(CURRENT), |mode| mode | STICKY).is_err()
@@ -42,12 +45,12 @@ pub(crate) fn leave_word(dir: &Path) {
         tracing::error!(
             dir = %dir.display(),
             %error,
-            "cannot leave word that the database may lack what was written last: restore this member if the power fails"
+            "cannot record that the last write may be missing; restore this member after any power loss"
         );
     }
 }
 
-/// Writes the database again if there is word of a failure.
+/// Rewrites and syncs the database if it is marked, then clears the marker.
 pub(crate) fn settle(dir: &Path, database: &Path) -> Result<(), StorageError> {
     let word = dir.join(WORD);
     let current = dir.join(CURRENT);
@@ -55,8 +58,8 @@ pub(crate) fn settle(dir: &Path, database: &Path) -> Result<(), StorageError> {
     if !word.exists() && !is_sticky {
         return Ok(());
     }
-    tracing::warn!(database = %database.display(), "a write failed when this was open last: writing all of it again");
-    settle_path(database).map_err(|error| StorageError::io("write again", database, error))?;
+    tracing::warn!(database = %database.display(), "rewriting the database because a write failed in the previous run; check the disk");
+    settle_path(database).map_err(|error| StorageError::io("rewrite", database, error))?;
     if is_sticky {
         change_mode(&current, |mode| mode & !STICKY)
             .map_err(|error| StorageError::io("change the mode of", &current, error))?;
@@ -81,7 +84,7 @@ fn settle_path(path: &Path) -> io::Result<()> {
     }
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut at = 0;
-    // Where nothing was written nothing is taken.
+    // Skip holes, so that the rewrite allocates no space.
     while let Some(data) = found(seek(&file, SeekFrom::Data(at)))? {
         let Some(hole) = found(seek(&file, SeekFrom::Hole(data)))? else {
             break;
@@ -92,7 +95,7 @@ fn settle_path(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// None behind the last.
+/// Maps a seek past the last data to None.
 fn found(at: rustix::io::Result<u64>) -> io::Result<Option<u64>> {
     match at {
         Err(Errno::NXIO) => Ok(None),
@@ -112,7 +115,7 @@ mod tests {
         File::create(at("database")).unwrap();
         std::os::unix::fs::symlink("no/such/folder", at(WORD)).unwrap();
         leave_word(dir.path());
-        // A database that is not there shows whether it is looked at.
+        // A missing database fails only if the marker triggers a rewrite.
         settle(dir.path(), &at("missing")).unwrap_err();
         settle(dir.path(), &at("database")).unwrap();
         settle(dir.path(), &at("missing")).unwrap();
@@ -134,7 +137,7 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), before);
         let blocks = |file: &std::fs::Metadata| std::os::unix::fs::MetadataExt::blocks(file);
         assert!(blocks(&file.metadata().unwrap()) <= blocks(&old) + 64);
-        // Without word nothing is looked at.
+        // Without the marker, the database is not touched.
         settle(dir.path(), Path::new("nowhere")).unwrap();
     }
 }

@@ -1,12 +1,13 @@
-//! The write-ahead log: votes and entries of the replicated log, synced before anybody is told.
+//! The write-ahead log: syncs Raft votes and entries before they are acknowledged.
 //!
-//!     append, save_vote, ... --> queue --> writer thread: one write and one sync for all that waits --> callbacks
-//!     read <-- entries not yet written and the most recent ones, in memory; older ones from their segment
+//!     append, save_vote, ... --> queue --> writer: one write and sync per group --> callbacks
+//!     read <-- unwritten and recent entries from memory, older ones from their segment
 //!
-//! Promises: a callback's Ok means that the record and everything handed in before it is synced. What was acknowledged is there
-//! at the next open, or the open fails and names file and offset (`wal/recover.rs`). After a failed write or sync nothing is
-//! acknowledged any more.
-//! Not here: what an entry means (`server/src/raft`), when to purge (`server/src/raft/node.rs`).
+//! Promises: Ok in a callback means that the record and all earlier ones are synced. The next open
+//! finds every acknowledged record, or fails with file and offset (`wal/recover.rs`). Nothing is
+//! acknowledged after a failed write or sync.
+//!
+//! Not here: what an entry means and when to purge (`server/src/raft`).
 //!
 //! etcd: server/storage/wal, with marks that tell a torn tail from damage.
 
@@ -41,27 +42,27 @@ use crate::runner::{Runner, Threads};
 use record::{ENTRY_FIXED_BYTES, Record, Unreadable, record_bytes};
 use segment::Segment;
 
-/// A segment's size, as etcd's.
+/// The size of a segment, as in etcd.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Called once, from the writer's thread: the record is synced, or never will be.
+/// Called once when the record is synced, or with an error if it never will be.
 pub type Done = Box<dyn FnOnce(Result<(), Arc<StorageError>>) + Send>;
 
 type FailureCall = Box<dyn FnOnce(Arc<StorageError>) + Send>;
 
-/// What a member's metrics want to know. Called from the writer's thread.
+/// Hooks for the member's metrics, called on the writer's thread.
 pub trait WalObserver: Send + Sync + std::fmt::Debug {
-    /// Runs `sync`, which waits for the disk once: the place to time it.
+    /// Wraps one fsync, for example to time it.
     fn around_sync(&self, sync: &mut dyn FnMut()) {
         sync();
     }
 
-    /// Runs `write`, which hands a group to the operating system.
+    /// Wraps one write system call.
     fn around_write(&self, write: &mut dyn FnMut()) {
         write();
     }
 
-    /// A group was written: so many entries, so many bytes.
+    /// Reports the number of entries and bytes in a group.
     fn wrote(&self, _entries: usize, _bytes: usize) {}
 }
 
@@ -73,20 +74,20 @@ impl WalObserver for Unobserved {}
 
 #[derive(Clone, Debug)]
 pub struct WalOptions {
-    /// `member/wal`. Made when absent.
+    /// The log directory (`member/wal`), created if necessary.
     pub dir: PathBuf,
-    /// Refused when the log belongs to somebody else.
+    /// A log with a different identity is refused.
     pub identity: Identity,
-    /// Where a log made anew begins: entries up to here are in the engine.
+    /// The position after which a new log starts; entries up to it are in the engine.
     pub start: LogPosition,
     pub segment_bytes: u64,
-    /// Segments to keep at most, when what they hold is purged; 0 keeps all (etcd: max-wals).
+    /// Fully purged segments beyond this count are deleted; 0 keeps all (etcd: max-wals).
     pub max_wals: usize,
-    /// What one sync carries at most. Large, since a sync's cost hardly depends on it.
+    /// The most bytes per sync. Large, because the cost of a sync hardly depends on it.
     pub group_bytes_max: usize,
-    /// Written entries kept in memory for readers.
+    /// Bytes of written entries kept in memory for readers.
     pub cache_bytes: usize,
-    /// Acknowledge without syncing: for tests of speed, never for data.
+    /// Acknowledges without syncing. For benchmarks only: a power cut loses data.
     pub unsafe_no_fsync: bool,
     /// How long the queue must be empty before the log counts as idle and its last mark is synced.
     pub idle_after: Duration,
@@ -110,7 +111,7 @@ impl WalOptions {
     }
 }
 
-/// Where one entry's record is.
+/// An entry's term and, once it is written, its location.
 #[derive(Clone, Copy, Debug)]
 struct EntryRef {
     term: u64,
@@ -132,7 +133,7 @@ enum Job {
     Entries(Vec<WalEntry>, u64),
     Vote(WalVote),
     Snapshot(LogPosition),
-    /// The last entry that stays.
+    /// Holds the last entry to keep.
     Truncate(LogPosition),
 }
 
@@ -142,19 +143,19 @@ struct Queued {
     done: Option<Done>,
 }
 
-/// What readers, callers and the writer share.
+/// State shared by readers, appenders and the writer.
 struct State {
     queue: VecDeque<Queued>,
     /// Entries after `purged`, ascending without a gap.
     entries: VecDeque<EntryRef>,
-    /// The last so many of `entries`; all that are not written yet are among them.
+    /// A suffix of `entries` that includes all unwritten ones.
     cache: VecDeque<WalEntry>,
     cache_bytes: usize,
     serial: u64,
     purged: LogPosition,
     vote: Option<WalVote>,
     committed: LogPosition,
-    /// `committed` is newer than what the file says. It rides with the next group.
+    /// `committed` has changed and must be written with the next group.
     committed_unwritten: bool,
     /// Ascending by sequence; the last is being written.
     segments: VecDeque<Arc<Segment>>,
@@ -179,7 +180,7 @@ impl State {
         (slot < self.entries.len()).then_some(slot)
     }
 
-    /// Drops cached entries from the front while there are too many bytes and they can be read from their segment.
+    /// Evicts the oldest cached entries down to `bytes_max`, but never an unwritten one.
     fn shrink_cache(&mut self, bytes_max: usize) {
         while self.cache_bytes > bytes_max || self.cache.len() > self.entries.len() {
             let Some(front) = self.cache.front() else {
@@ -203,14 +204,14 @@ struct Shared {
     work: Condvar,
     /// Everything up to this index is synced.
     synced_index: AtomicU64,
-    /// There is space for more than what is queued.
+    /// See [`Wal::has_room`].
     room: AtomicBool,
 }
 
-/// An open log. Cheap calls, any thread; the disk is waited for on the writer's.
+/// An open log, usable from any thread. Writes are queued; only the writer waits for syncs.
 pub struct Wal {
     shared: Arc<Shared>,
-    /// None when somebody else takes the writer's steps, and after the end.
+    /// None in a simulation and after the close.
     writer: Mutex<Option<JoinHandle<()>>>,
     /// Holds the lock on the directory.
     _lock: File,
@@ -225,12 +226,12 @@ impl std::fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Opens the log of a directory, or begins one at `options.start` when there is none.
+    /// Opens the log, or creates one that starts after `options.start`.
     pub fn open(options: WalOptions) -> Result<Arc<Self>, StorageError> {
         Self::open_on(options, &Threads)
     }
 
-    /// As [`Self::open`]; `runner` takes the steps of the writer.
+    /// Like [`Self::open`], with `runner` driving the writer.
     pub fn open_on(options: WalOptions, runner: &dyn Runner) -> Result<Arc<Self>, StorageError> {
         foreign::check_wal_dir(&options.dir)?;
         crate::dirs::make(&options.dir, 0o700)?;
@@ -256,7 +257,8 @@ impl Wal {
         Ok(!segment::list(dir)?.is_empty())
     }
 
-    /// Appends entries; they must follow the last one. Readable on return, synced when `done` says so.
+    /// Appends entries, which must follow the last one. They are readable at once, and durable when
+    /// `done` is called with Ok.
     pub fn append(&self, entries: Vec<WalEntry>, done: Done) {
         let mut state = self.shared.state.lock();
         let next = state.last().index + 1;
@@ -284,7 +286,8 @@ impl Wal {
         self.enqueue(state, Job::Vote(vote), 64, Some(done));
     }
 
-    /// Remembers what is known to be committed. Written with the next group, or when the log goes idle; not waited for.
+    /// Records the commit index without waiting. It is written with the next group or when the log
+    /// is idle.
     pub fn save_committed(&self, committed: LogPosition) {
         let mut state = self.shared.state.lock();
         if committed > state.committed {
@@ -293,21 +296,21 @@ impl Wal {
         }
     }
 
-    /// Forgets the entries behind `index`.
+    /// Removes the entries after `index`.
     pub fn truncate_after(&self, index: u64, done: Done) {
         let mut state = self.shared.state.lock();
         let keep = index.saturating_sub(state.purged.index) as usize;
         state.entries.truncate(keep);
         while state.cache.back().is_some_and(|e| e.position.index > index) {
-            let entry = state.cache.pop_back().expect("it was just looked at");
+            let entry = state.cache.pop_back().expect("the cache is not empty");
             state.cache_bytes -= entry.payload.len();
         }
         let last = state.last();
         self.enqueue(state, Job::Truncate(last), 64, Some(done));
     }
 
-    /// Forgets the entries up to `upto`, which the engine holds durably, and deletes segments that hold nothing else. When the
-    /// log ends before `upto`, it goes on behind it.
+    /// Removes the entries up to `upto`, which must be durable in the engine, and deletes obsolete
+    /// segments. A log that ends before `upto` continues after it.
     pub fn purge(&self, upto: LogPosition, done: Done) {
         let mut state = self.shared.state.lock();
         if upto.index > state.purged.index {
@@ -320,7 +323,7 @@ impl Wal {
                 .front()
                 .is_some_and(|e| e.position.index <= upto.index)
             {
-                let entry = state.cache.pop_front().expect("it was just looked at");
+                let entry = state.cache.pop_front().expect("the cache is not empty");
                 state.cache_bytes -= entry.payload.len();
             }
         }
@@ -328,8 +331,8 @@ impl Wal {
         self.enqueue(state, Job::Snapshot(purged), 64, Some(done));
     }
 
-    /// The writer is woken when the lock is free: woken under it, the lock may be handed to a thread that waits for a core yet, and whoever appends
-    /// next would wait for that too.
+    /// Queues a job. Unlocks before waking the writer, which could otherwise get the lock while
+    /// waiting for a core and delay the next append.
     fn enqueue(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -358,8 +361,8 @@ impl Wal {
         }
     }
 
-    /// Entries from `first` to `last`, both included and as far as they exist; at least one if there is one, then as many as
-    /// fit into `bytes_max` of payload.
+    /// Reads the existing entries in `first..=last`, up to `bytes_max` of payload. The first entry
+    /// is returned regardless of its size.
     pub fn read(
         &self,
         first: u64,
@@ -370,7 +373,7 @@ impl Wal {
         let mut bytes = 0;
         let mut index = first;
         while index <= last {
-            // One lock for a stretch of cached entries, none while a file is read.
+            // Lock once per run of cached entries, and never during a file read.
             let found = {
                 let state = self.shared.state.lock();
                 let Some(slot) = state.slot(index) else {
@@ -421,7 +424,7 @@ impl Wal {
         state.slot(index).map(|slot| state.entries[slot].term)
     }
 
-    /// The last entry, or what was purged when there is none.
+    /// The last entry, or the purged position if the log is empty.
     pub fn last(&self) -> LogPosition {
         self.shared.state.lock().last()
     }
@@ -443,18 +446,19 @@ impl Wal {
         self.shared.synced_index.load(Ordering::Acquire)
     }
 
-    /// False while the next segment cannot be allocated and the present one is nearly full: new requests should be refused.
-    /// What was accepted before still fits.
+    /// False while the current segment is nearly full and the next cannot be allocated. The caller
+    /// should then refuse new requests; accepted ones still fit.
     pub fn has_room(&self) -> bool {
         self.shared.room.load(Ordering::Acquire)
     }
 
-    /// The error after which nothing is written any more. The node must stop.
+    /// The error that stopped the log, if any. The node must then stop.
     pub fn failure(&self) -> Option<Arc<StorageError>> {
         self.shared.state.lock().failed.clone()
     }
 
-    /// Called once when the log fails, from the thread that finds it; at once when it has failed already.
+    /// Calls back once when the log fails, on the thread that detects it, or at once if it has
+    /// already failed.
     pub fn on_failure(&self, call: Box<dyn FnOnce(Arc<StorageError>) + Send>) {
         let failed = {
             let mut state = self.shared.state.lock();
@@ -468,14 +472,14 @@ impl Wal {
         call(failed);
     }
 
-    /// Writes what is queued, marks the log as closed and stops the thread. Idempotent.
+    /// Writes all queued records, marks the log as cleanly closed and stops the thread. Idempotent.
     pub fn close(&self) -> Result<(), Arc<StorageError>> {
         self.shared.state.lock().stopping = true;
         self.shared.work.notify_one();
         if let Some(writer) = self.writer.lock().take()
             && writer.join().is_err()
         {
-            tracing::error!("the log's thread panicked");
+            tracing::error!("WAL writer thread panicked; please report this bug");
         }
         match self.failure() {
             Some(error) => Err(error),
@@ -486,7 +490,7 @@ impl Wal {
 
 impl Drop for Wal {
     fn drop(&mut self) {
-        // An error has been told to every waiting caller.
+        // Any error has already been passed to the waiting callbacks.
         drop(self.close());
     }
 }
@@ -499,7 +503,7 @@ fn read_entry(segment: &Segment, place: Place, index: u64) -> Result<WalEntry, S
         .map_err(|error| StorageError::io("read", &segment.path, error))?;
     let what = match record::decode(&bytes, place.crc_before) {
         Ok((Record::Entry(entry), _)) if entry.position.index == index => return Ok(entry),
-        Ok(_) | Err(Unreadable::Newer(_)) => "another record than was written here",
+        Ok(_) | Err(Unreadable::Newer(_)) => "the record is not the expected entry",
         Err(Unreadable::Bad(what)) => what,
     };
     Err(StorageError::Damaged {

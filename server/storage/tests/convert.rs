@@ -1,4 +1,4 @@
-//! From one engine to the other and back, by defragmentation.
+//! Tests conversion between engines by defragmentation.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -57,7 +57,7 @@ fn key_of(number: u64) -> Vec<u8> {
     number.to_string().into_bytes()
 }
 
-/// All that a replica is compared by.
+/// The state by which replicas are compared.
 fn picture(store: &Store) -> (HashKv, Vec<(bytes::Bytes, bytes::Bytes)>, LogPosition) {
     store.flush().unwrap();
     (
@@ -89,7 +89,7 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
     store.close().unwrap();
     drop(store);
     for (from, to) in [(Kind::Redb, Kind::Sled), (Kind::Sled, Kind::Redb)] {
-        // What is there is served, whatever the options name.
+        // An existing database opens with its own engine, whatever the options say.
         let store = open(dir.path(), to);
         assert_eq!((store.engine(), store.converts_to()), (from, Some(to)));
         assert_eq!(picture(&store), before);
@@ -105,7 +105,7 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
                 number += 1;
                 write(&store, number);
                 if number.is_multiple_of(20) {
-                    // As the log would: memory alone takes writes faster than any engine follows.
+                    // Throttle as the log would: in-memory writes outrun any engine.
                     store.flush().unwrap();
                 }
                 after += u64::from(done.load(Ordering::Relaxed));
@@ -117,7 +117,7 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
         before = picture(&store);
         store.close().unwrap();
         drop(store);
-        // From the disk alone.
+        // Reopen to verify the data on disk.
         let store = open(dir.path(), to);
         assert_eq!(picture(&store), before);
         store.close().unwrap();
@@ -125,7 +125,7 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
     assert_eq!(names(dir.path()), ["000003.redb", "CURRENT"]);
 }
 
-/// A close gives the conversion up, at whatever step it is: the next open finds one database, whole, and the log's writes come again.
+/// A close aborts the conversion at any step, and the next open finds one complete database.
 #[test]
 fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! What data and maintenance cost, in bytes and steps, which do not depend on the machine.
+//! Tests how much disk space data takes, compared with etcd.
 
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 
@@ -9,7 +9,7 @@ use ballast_storage::mvcc::{Pace, Store};
 use rand::prelude::*;
 use stores::{compact, open, pod, put};
 
-/// A snapshot is etcd's file with every page as full as it can be.
+/// A lower bound on etcd's database size: a snapshot is a bbolt file with full pages.
 fn etcds_bytes(store: &Store) -> u64 {
     store.snapshot(&|| true).unwrap().unwrap().size()
 }

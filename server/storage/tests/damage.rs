@@ -1,4 +1,6 @@
-//! Bits that turn over in a database's files: whatever is read afterwards is right, or the store says what is damaged. `SEED` replays a run.
+//! Flips bits in database files: every read must return correct data or report the damage.
+//!
+//! `SEED=n` replays a run.
 
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(clippy::print_stderr, reason = "a run is replayed by its seed")]
@@ -29,7 +31,7 @@ fn open(kind: Kind, dir: &Path) -> Result<Arc<Store>, StorageError> {
     let store = Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine: kind,
-        // Nothing is read from memory that could be read from the disk.
+        // Disable the caches, so that every read goes to the file.
         value_cache_bytes: 0,
         engine_cache_bytes: 0,
         compaction_batch_limit: 100,
@@ -59,7 +61,7 @@ fn fill(store: &Store) {
             let value = if number % 20 == round {
                 vec![b'l'; 9_000 + number]
             } else if number % 20 == 10 {
-                // Compressed, and enough for a dictionary.
+                // Compressible, and enough in total to train a dictionary.
                 format!("line {number} of {round}; ")
                     .repeat(300)
                     .into_bytes()
@@ -87,7 +89,7 @@ fn fill(store: &Store) {
     compaction.wait().unwrap();
 }
 
-/// Everything there is to read.
+/// Everything that can be read from a store.
 #[derive(Debug, PartialEq)]
 struct Contents {
     ranges: Vec<Vec<(Bytes, Bytes, i64)>>,
@@ -111,7 +113,7 @@ fn read(store: &Store) -> Result<Contents, ReadError> {
     let (events, next) = view.events(COMPACTED, usize::MAX)?;
     assert_eq!(next, view.revision() + 1);
     let mut snapshot = Vec::new();
-    let mut stream = store.snapshot(&|| true)?.expect("it is wanted");
+    let mut stream = store.snapshot(&|| true)?.expect("it is not cancelled");
     while let Some(chunk) = stream.next_chunk(1 << 20)? {
         snapshot.extend_from_slice(&chunk);
     }
@@ -127,7 +129,7 @@ fn read(store: &Store) -> Result<Contents, ReadError> {
     })
 }
 
-/// All files below, and their bytes.
+/// The paths and contents of all files under `dir`.
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -142,7 +144,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
-/// A byte of a sector that holds something.
+/// Picks a file and an offset in a sector that is not all zeros.
 fn somewhere(random: &mut StdRng, files: &[(PathBuf, Vec<u8>)]) -> (usize, usize) {
     loop {
         let file = random.random_range(0..files.len());
@@ -161,22 +163,25 @@ fn somewhere(random: &mut StdRng, files: &[(PathBuf, Vec<u8>)]) -> (usize, usize
     }
 }
 
-/// How a damaged database was found out.
+/// When the damage was detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     AtTheOpen,
     LaterOn,
     Never,
-    /// The engine panicked while it panicked, which ends the process.
+    /// The engine panicked during a panic, which aborts the process.
     ByTheEnd,
 }
 
 fn says_what(error: &dyn std::fmt::Display, dir: &Path) {
     let text = error.to_string();
-    assert!(text.contains(dir.to_str().unwrap()), "which file? {text}");
+    assert!(
+        text.contains(dir.to_str().unwrap()),
+        "the error has no path: {text}"
+    );
 }
 
-/// The directory that [`looks_into_a_directory`] is started for, and what all there should sum up to.
+/// Variables that pass the damaged directory and the expected checksum to the child process.
 const DIRECTORY: &str = "BALLAST_DAMAGED";
 const SUM: &str = "BALLAST_SOUND_SUM";
 
@@ -184,7 +189,7 @@ fn sum(contents: &Contents) -> u32 {
     crc32c::crc32c(format!("{contents:?}").as_bytes())
 }
 
-/// In a process of its own.
+/// Reads the database in a child process, because redb may abort on damage.
 fn find(dir: &Path, sound_sum: u32) -> Found {
     let output = Command::new(env::current_exe().unwrap())
         .args(["--exact", "looks_into_a_directory", "--nocapture"])
@@ -205,7 +210,7 @@ fn find(dir: &Path, sound_sum: u32) -> Found {
         .unwrap_or_else(|| panic!("{said}"))
 }
 
-/// Of [`find`]; nothing by itself.
+/// The entry point of the child process. Does nothing in a normal test run.
 #[test]
 fn looks_into_a_directory() {
     if let Some(dir) = env::var_os(DIRECTORY) {
@@ -229,10 +234,10 @@ fn look(kind: Kind, dir: &Path, sound_sum: u32) -> Found {
     });
     match all {
         Ok((first, second)) => {
-            assert!(sum(&first) == sound_sum, "what it gives is wrong");
+            assert!(sum(&first) == sound_sum, "the store returned wrong data");
             assert!(
                 sum(&second) == sound_sum,
-                "what it gives after a defragmentation is wrong"
+                "the store returned wrong data after a defragmentation"
             );
             Found::Never
         }
@@ -240,7 +245,7 @@ fn look(kind: Kind, dir: &Path, sound_sum: u32) -> Found {
             says_what(&error, dir);
             Found::LaterOn
         }
-        Err(error) => panic!("damage is no answer: {error}"),
+        Err(error) => panic!("expected a storage error: {error}"),
     }
 }
 
@@ -290,7 +295,7 @@ fn a_flipped_bit_is_never_given_to_anybody(kind: Kind) {
     assert!(times(Found::AtTheOpen) > 0);
 }
 
-/// The disk changes under an open store, which reads on.
+/// The file is damaged while the store is open.
 fn a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(kind: Kind) {
     let random = &mut StdRng::seed_from_u64(seed());
     let mut later = 0;
@@ -310,20 +315,21 @@ fn a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(kind: Kind) {
             disk.write_all_at(&[byte], at as u64).unwrap();
         }
         match read(&store) {
-            Ok(found) => assert!(found == expected, "what it gives is wrong"),
+            Ok(found) => assert!(found == expected, "the store returned wrong data"),
             Err(ReadError::Storage(error)) => {
                 says_what(&error, dir.path());
                 later += 1;
             }
-            Err(error) => panic!("damage is no answer: {error}"),
+            Err(error) => panic!("expected a storage error: {error}"),
         }
-        // redb writes as it closes, and over damage it may end the process: the other test has a process for that.
+        // Closing a damaged redb file may abort the process. The other test covers that in a child.
         std::mem::forget(store);
     }
     eprintln!("{kind}: {later} of {} noticed", FLIPS / 8);
 }
 
-// sled has checksums of its own, and a start that takes too long for so many: `e2e/tests/fault_flip.rs` turns its bits over.
+// sled has its own checksums and opens too slowly for this many rounds; `e2e/tests/fault_flip.rs`
+// covers it.
 #[test]
 fn redb_gives_no_flipped_bit_to_anybody() {
     a_flipped_bit_is_never_given_to_anybody(Kind::Redb);

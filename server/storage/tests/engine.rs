@@ -1,9 +1,9 @@
-//! What the engine trait promises, on each engine.
+//! Tests the promises of the engine trait on each engine.
 
 #![expect(
     clippy::unwrap_used,
     clippy::print_stderr,
-    reason = "a test may panic, and says its seed"
+    reason = "a test may panic, and prints its seed"
 )]
 
 mod engines;
@@ -19,7 +19,7 @@ use rand::prelude::*;
 use rand::rngs::StdRng;
 
 const CACHE_BYTES: u64 = 1 << 20;
-/// Beyond all keys.
+/// Sorts after all keys.
 const END: [u8; 1] = [OWN_PREFIX];
 
 fn open(kind: Kind, dir: &Path) -> Arc<dyn Engine> {
@@ -79,12 +79,13 @@ fn empty_values_are_values_and_the_last_write_of_a_batch_counts(kind: Kind) {
     }
 }
 
-/// The table of records, which an engine may keep apart, or one on either side of it.
+/// The prefix of the record table, which an engine may store separately, or of a table on either
+/// side.
 fn some_table(rng: &mut StdRng) -> char {
     *['a', 'k', 'k', 'k', 'l'].choose(rng).unwrap()
 }
 
-/// Of one byte, of a few, or of any: not all of them are compressed.
+/// A value with 1, 16 or 256 distinct bytes, so that only some values are compressed.
 fn some_value(rng: &mut StdRng, longest: usize) -> Bytes {
     let mask = *[0, 0x0f, 0xff].choose(rng).unwrap();
     let part: Vec<u8> = (0..251).map(|_| rng.random::<u8>() & mask).collect();
@@ -92,7 +93,7 @@ fn some_value(rng: &mut StdRng, longest: usize) -> Bytes {
     Bytes::from(part.repeat(len / part.len() + 1)).slice(..len)
 }
 
-/// Batches of all sizes against a map, with the database opened anew now and then.
+/// Compares batches of all sizes with a map, reopening the database now and then.
 fn random_batches_match_a_map(kind: Kind) {
     let seed = rand::rng().random();
     eprintln!("seed {seed}");
@@ -102,7 +103,7 @@ fn random_batches_match_a_map(kind: Kind) {
     let mut model: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     for round in 0..150 {
         let mut batch = Batch::default();
-        // Records come so: many, ascending, none of them there before. Here some are.
+        // Like records: a long ascending run of mostly new keys.
         if rng.random_ratio(1, 3) {
             let first = rng.random_range(0..400);
             let step = rng.random_range(1..4);
@@ -169,7 +170,7 @@ fn random_batches_match_a_map(kind: Kind) {
     }
 }
 
-/// However an engine stores what is longer than its pages.
+/// An overwrite must be atomic even if the engine splits the value.
 fn a_long_value_is_never_seen_in_parts(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(kind, dir.path());

@@ -1,4 +1,4 @@
-//! Formats of the database: an older one goes on and is converted, a newer one is refused and left as it is.
+//! Tests that an older database format is converted and a newer one is refused unchanged.
 
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(
@@ -152,7 +152,7 @@ fn a_newer_snapshot_is_refused_and_the_database_stays(kind: Kind) {
     }
 }
 
-/// An empty database as the first release made it.
+/// Creates an empty database in format 2.
 fn make_format_2(dir: &Path) {
     let (key, tally) = (b"\xfft", Tally::default().to_bytes());
     let seal = crc32c::crc32c(&[&key[..], &tally].concat()).to_le_bytes();
@@ -192,7 +192,7 @@ fn format_2_goes_on_until_a_defragmentation_brings_format_3() {
     assert_eq!((format(&store), contents(&store)), converted);
     store.close().unwrap();
 
-    // The way back to the first release is through sled.
+    // Converting to sled returns to format 2, which the first release can open.
     let store = open(Kind::Sled, dir).unwrap();
     assert_eq!((format(&store), contents(&store)), converted);
     assert_eq!(store.sizes().in_use, report.after.in_use);

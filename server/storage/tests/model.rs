@@ -1,11 +1,11 @@
-//! Random transactions, compactions, crashes and defragmentations against a naive map.
+//! Tests random transactions, compactions, crashes and defragmentations against a naive map.
 //!
-//! The seed is printed; `BALLAST_SEED=n` runs one again, `BALLAST_ROUNDS=n` runs more.
+//! The seed is printed. `BALLAST_SEED=n` replays a run, and `BALLAST_ROUNDS=n` runs more.
 
 #![expect(
     clippy::unwrap_used,
     clippy::print_stderr,
-    reason = "a test may panic, and says its seed"
+    reason = "a test may panic, and prints its seed"
 )]
 
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ struct ModelEvent {
     prev: Option<String>,
 }
 
-/// All states there ever were, by revision.
+/// The full state at every revision.
 struct Model {
     states: Vec<BTreeMap<String, Kv>>,
     events: Vec<ModelEvent>,
@@ -139,7 +139,7 @@ struct Run {
     model: Model,
     store: Arc<Store>,
     options: StoreOptions,
-    /// Each start names one of them: a defragmentation converts.
+    /// Each reopen configures one of these, and the next defragmentation converts to it.
     engines: &'static [Kind],
 }
 
@@ -211,7 +211,7 @@ impl Run {
         Entry::Txn(writes)
     }
 
-    /// What the apply path does with entry number `index` of the log.
+    /// Applies log entry `index` to the store.
     fn apply(&self, index: usize) {
         let mut txn = self.store.begin(LogPosition {
             term: 1,
@@ -256,7 +256,7 @@ impl Run {
         }
     }
 
-    /// Closes, or drops as a crash would, and applies from the log what did not reach the engine.
+    /// Closes or crashes the store, reopens it and replays the entries that the engine lacks.
     fn reopen(&mut self, clean: bool) {
         let synced = self.model.log.len() as u64;
         if clean {
@@ -264,7 +264,7 @@ impl Run {
             self.store.close().unwrap();
         }
         let before = self.store.durable();
-        // The old store must let go of the file first.
+        // Replace the old store first, so that it releases the file.
         let scratch = tempfile::tempdir().unwrap();
         self.store = open(&StoreOptions {
             dir: scratch.path().to_owned(),
@@ -273,7 +273,7 @@ impl Run {
         self.options.engine = self.engines[self.rng.random_range(0..self.engines.len())];
         self.store = open(&self.options);
         let applied = self.store.applied();
-        assert!(applied >= before, "the engine lost what it had");
+        assert!(applied >= before, "the engine lost durable entries");
         assert!(!clean || applied.index == synced);
         for index in applied.index as usize + 1..=self.model.log.len() {
             self.apply(index);
@@ -303,7 +303,8 @@ impl Run {
                 Err(ReadError::Mvcc(MvccError::Compacted { .. }))
             ));
         }
-        // However far a compaction is. 0 would be answered by what a compaction there left, if there was one.
+        // The hash must be stable while a compaction runs. Use -1, because 0 could match the stored
+        // hash of a compaction at revision 0.
         let hash = || self.store.hash_kv(-1).unwrap().hash;
         assert_eq!(hash(), hash());
     }
@@ -394,7 +395,7 @@ impl Run {
             .collect();
         assert_eq!(found.len(), expected.len(), "events from {start}");
         for (found, expected) in found.iter().zip(&mut expected) {
-            // A compaction may have taken what a put replaced.
+            // A compaction may have deleted the previous value.
             if found.prev.is_none()
                 && self.model.compact_revision >= start.min(expected.revision) - 1
             {

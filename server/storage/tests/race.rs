@@ -1,4 +1,4 @@
-//! Readers, a writer, compactions and defragmentations at the same time.
+//! Runs readers, a writer, compactions and defragmentations concurrently.
 
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 
@@ -15,7 +15,8 @@ use ballast_storage::{LogPosition, MvccError, ReadError};
 const KEYS: usize = 50;
 const ENTRIES: u64 = 800;
 
-/// Each entry writes the same number to all of some keys; so at any revision the keys of a group agree, and no key is ever missing.
+/// Each entry writes one value to all keys of a group, so at any revision a group is complete and
+/// uniform.
 fn write(store: &Store) {
     for index in 1..=ENTRIES {
         let mut txn = store.begin(LogPosition { term: 1, index });
@@ -70,7 +71,7 @@ fn read(store: &Store, stop: &AtomicBool, back: i64) -> u64 {
     reads
 }
 
-/// Every revision from `back` ago to the head has all events of its entry.
+/// Follows the events like a watcher, and checks that every revision is complete.
 fn follow(store: &Store, stop: &AtomicBool) -> u64 {
     let mut seen = 0;
     let mut next = 2;
@@ -91,7 +92,7 @@ fn follow(store: &Store, stop: &AtomicBool) -> u64 {
             }
             Err(error) => panic!("events from {next}: {error}"),
         }
-        // At the compact revision only the newest record of a key is sure to be there, so go on after it.
+        // Skip the compact revision: only each key's newest record is guaranteed to exist there.
         if view.compact_revision() == next {
             next += 1;
         }

@@ -1,4 +1,6 @@
-//! A sync of sled's that fails: an error, and nothing more is written. A process of its own, since the failure is the whole process's.
+//! Tests that a failed sled sync fails the write and all later ones.
+//!
+//! This is a separate test binary, because the injected failure affects the whole process.
 
 use ballast_storage::backend::{Batch, Kind};
 use bytes::Bytes;
@@ -12,7 +14,8 @@ fn batch(number: u8) -> Batch {
 
 #[test]
 fn a_failed_sync_ends_the_write_with_an_error_whichever_call_it_is() {
-    // A batch takes two or three syncs, on several threads: each of them, and none, fails in turn.
+    // A batch takes two or three syncs on several threads. Start the failure at each of them in
+    // turn.
     for skipped in 1..=4 {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("000001.sled");
@@ -28,13 +31,13 @@ fn a_failed_sync_ends_the_write_with_an_error_whichever_call_it_is() {
         }
         let (number, error) = failed.expect("no sync failed");
         assert!(error.contains("000001.sled"), "{error}");
-        // A sync that works again changes nothing: what the first lost is not known.
+        // Writes must keep failing when syncs work again: the failed sync may have lost data.
         ballast_sync_shim::fail_from(u64::MAX);
         engine.write(&batch(30)).unwrap_err();
         drop(engine);
         let engine = Kind::Sled.open(&path, 1 << 20).unwrap();
         let found = engine.get(b"number").unwrap().unwrap()[0];
-        // The batch that failed may be there or not, whole; none after it.
+        // The failed batch is either complete or absent, and no later batch exists.
         assert!(
             found == number - 1 || found == number,
             "{found} of {number}"

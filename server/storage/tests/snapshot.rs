@@ -1,4 +1,4 @@
-//! A store through etcd's snapshot file and back.
+//! Tests saving, restoring and installing snapshots.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -35,7 +35,7 @@ fn open(kind: Kind, dir: &Path) -> Arc<Store> {
     .unwrap()
 }
 
-/// Numbers the entries.
+/// Applies entries to a store with consecutive log indexes.
 struct Log {
     store: Arc<Store>,
     index: u64,
@@ -77,7 +77,7 @@ impl Log {
     }
 }
 
-/// Values of all sizes, deletes, a lease, a member, users; some compacted.
+/// Writes values of all sizes, deletes, a lease, a member and a user, and compacts part of them.
 fn fill(store: &Arc<Store>) -> Log {
     let mut log = Log::new(store);
     for i in 0..2_000_usize {
@@ -126,7 +126,7 @@ fn member(id: u64) -> Member {
     }
 }
 
-/// Saves as a client does; gives the bytes of the database alone.
+/// Saves a snapshot as a client would. Returns its size without the hash.
 fn save(store: &Store, path: &Path, chunk_bytes: usize) -> u64 {
     let mut stream = store.snapshot(&|| true).unwrap().unwrap();
     let mut file = Vec::new();
@@ -135,7 +135,7 @@ fn save(store: &Store, path: &Path, chunk_bytes: usize) -> u64 {
         last = chunk.len();
         file.extend_from_slice(&chunk);
     }
-    assert_eq!(last, 32, "the hash comes alone");
+    assert_eq!(last, 32, "the last chunk is the hash");
     assert_eq!(file.len() as u64, stream.size() + 32);
     fs::write(path, file).unwrap();
     stream.size()
@@ -187,7 +187,7 @@ fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: Kind) {
     assert!(report.auth_enabled);
     assert_eq!(report.leases, 1);
     let restored = open(kind, &to);
-    // At 900 the store answers what its compaction left, which no other process has.
+    // Skip 900: there the source returns its compaction's stored hash, which the copy lacks.
     for revision in [901, 1_500, 0] {
         let (ours, theirs) = (hash_at(&restored, revision), hash_at(&store, revision));
         assert_eq!(ours.hash, theirs.hash, "{revision}");
@@ -202,7 +202,7 @@ fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: Kind) {
         restored.table(Table::AuthUser).unwrap(),
         store.table(Table::AuthUser).unwrap()
     );
-    // And on: the same write gives the same hash again.
+    // The hashes stay equal after the same write.
     Log::new(&store).put("after", b"x", 0);
     Log::new(&restored).put("after", b"x", 0);
     assert_eq!(hash_at(&restored, 0).hash, hash_at(&store, 0).hash);
@@ -220,7 +220,7 @@ fn a_snapshot_is_of_one_moment_whatever_is_written_and_compacted_meanwhile(kind:
     }
     let revision = store.view().revision();
     let compaction = log.entry(|txn| txn.compact(revision)).unwrap();
-    // The rows that the compaction is about to delete are still to come.
+    // The stream has yet to read the records that the compaction will delete.
     while let Some(chunk) = stream.next_chunk(64 << 10).unwrap() {
         bytes.extend_from_slice(&chunk);
     }
@@ -251,7 +251,7 @@ fn a_snapshot_that_nobody_wants_any_more_is_not_made_and_holds_nothing_up(kind: 
     compaction.wait().unwrap();
 }
 
-/// The index has given up records that the engine still has.
+/// The index has dropped records that the engine still has.
 fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
@@ -278,7 +278,7 @@ fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: Kind) {
     }
 }
 
-/// The hash of members whose compactions are not equally far.
+/// Members whose compactions have progressed differently must still agree.
 fn where_every_key_is_deleted_the_hash_does_not_depend_on_how_far_a_compaction_is(kind: Kind) {
     for compact_at in 3..=7 {
         let dir = tempfile::tempdir().unwrap();
@@ -313,7 +313,8 @@ fn a_store_closes_while_a_snapshot_holds_up_a_compaction(kind: Kind) {
     drop(stream);
 }
 
-/// kubernetes/kubernetes#107457: after a restore no client may see a revision again that it saw before.
+/// After a restore, a revision that a client has seen must not be reused
+/// (kubernetes/kubernetes#107457).
 fn a_bump_compacts_everything_before_it_and_keeps_the_keys(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
@@ -346,7 +347,7 @@ fn a_bump_compacts_everything_before_it_and_keeps_the_keys(kind: Kind) {
     assert_eq!(after.count, before.count);
     Log::new(&restored).put("after", b"x", 0);
     assert_eq!(restored.view().revision(), report.revision + 1);
-    // A snapshot of it carries the jump on.
+    // A snapshot of the restored store keeps the bump.
     save(&restored, &path, 1 << 20);
     assert_eq!(status(&path).unwrap().revision, report.revision + 1);
 }
@@ -354,7 +355,7 @@ fn a_bump_compacts_everything_before_it_and_keeps_the_keys(kind: Kind) {
 /// A key with its create and mod revisions and its version.
 type Told = (Bytes, i64, i64, i64);
 
-/// What the index says: what every revision sees, without reading values, and how many bytes are live.
+/// The live bytes, and the keys at sampled revisions, read from the index alone.
 fn told_by_index(store: &Store) -> (u64, Vec<Vec<Told>>) {
     let view = store.view();
     let revisions = view.compact_revision().max(1)..=view.revision();
@@ -371,8 +372,8 @@ fn told_by_index(store: &Store) -> (u64, Vec<Vec<Told>>) {
     (store.sizes().in_use, seen.collect())
 }
 
-/// The first open takes the index from the file beside the database, the second from the records. A file that is torn, or is of the
-/// database before the last write, is passed over.
+/// The first open loads the index file. A torn or stale index file is ignored in favour of the
+/// records.
 fn a_filled_database_opens_the_same_by_its_index_file_and_without(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
@@ -459,14 +460,14 @@ fn a_database_of_something_else_is_not_restored(kind: Kind) {
     assert!(!to.exists());
 }
 
-/// How a snapshot comes.
+/// How a snapshot is transferred.
 #[derive(Clone, Copy, Debug)]
 enum Comes {
     InPages,
     FrontToBack,
 }
 
-/// Another member's snapshot on its way to `to`.
+/// Transfers a snapshot from `from` to `to` without installing it.
 fn arrived(
     from: &Store,
     to: &Store,
@@ -541,7 +542,7 @@ fn pages_are_the_file_with_its_first_two_last(kind: Kind) {
     }
 }
 
-/// Its records as they come, or all of it as a file.
+/// Covers both kinds of transfer.
 fn a_snapshot_of_another_member_takes_the_databases_place(kind: Kind) {
     takes_the_databases_place(kind, 64 << 10, Comes::InPages);
     takes_the_databases_place(kind, 1_000, Comes::InPages);
@@ -566,10 +567,10 @@ fn takes_the_databases_place(kind: Kind, chunk_bytes: usize, comes: Comes) {
     store.install(received, &options).unwrap();
     assert!(!dir.path().join("snapshot.received").exists());
     assert!(behind.join("000002.index").exists());
-    // What is in memory is of the past, and makes no database any more.
+    // The store is obsolete: it keeps its old state and cannot create another database.
     assert!(store.defragment(Pace::Background).is_err());
     assert_eq!(store.view().revision(), 2);
-    // As a crash right afterwards.
+    // Simulate a crash right after the installation.
     drop(store);
     let store = open(kind, &behind);
     assert_eq!(store.applied(), leader.applied());
@@ -594,7 +595,7 @@ fn takes_the_databases_place(kind: Kind, chunk_bytes: usize, comes: Comes) {
     );
     assert_eq!(meta_of(meta::RAFT_MEMBERSHIP).unwrap(), options.membership);
     assert!(meta_of(meta::INSTALLED).is_some());
-    // It goes on as any other.
+    // The installed database accepts writes.
     let mut log = Log::new(&store);
     log.put("new", b"y", 0);
     assert_eq!(store.view().revision(), revision + 1);
@@ -613,10 +614,11 @@ fn a_snapshot_that_is_not_what_it_was_sent_as_changes_nothing(kind: Kind) {
     elsewhere.applied.index += 1;
     let refused = store.install(received, &elsewhere).unwrap_err();
     assert!(
-        refused.to_string().contains("was sent as that at"),
+        refused.to_string().contains("but the sender announced"),
         "{refused}"
     );
-    // A page of records among the others; one left out; one twice; no end; less than a page; a page that is no page.
+    // A page of records that is mislabelled, missing, duplicated, truncated or garbage, and a
+    // stream without meta pages.
     let pages = all_pages(&leader, 4096);
     let of_records = |pages: &Pages| matches!(pages, Pages::Records(_));
     let first = pages.iter().position(of_records).unwrap();
@@ -632,11 +634,11 @@ fn a_snapshot_that_is_not_what_it_was_sent_as_changes_nothing(kind: Kind) {
     let mut grows = pages.clone();
     grows[first] = Pages::Records(Bytes::from(vec![0xff; 4096]));
     for (what, pages) in [
-        ("did not come as such", as_others),
+        ("do not match the file's branches", as_others),
         ("before page", left_out),
-        ("of another file", doubled),
+        ("do not match the file length", doubled),
         ("damaged at byte 0", endless),
-        ("its key is no revision", cut),
+        ("its key is not a revision", cut),
         ("overflow pages", grows),
     ] {
         let refused = install_of(&store, dir.path(), &pages, &options).unwrap_err();

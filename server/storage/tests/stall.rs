@@ -1,4 +1,4 @@
-//! What a put waits while a compaction goes through a large index.
+//! Tests that compacting a large index delays puts only briefly.
 
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(clippy::print_stdout, reason = "the figures are worth seeing")]
@@ -13,9 +13,10 @@ use ballast_storage::mvcc::{Store, StoreOptions};
 use ballast_storage::observer::StoreObserver;
 
 const KEYS: u64 = 200_000;
-/// Keys of one entry while the store is filled.
+/// Keys per entry while the store is filled.
 const ENTRY_KEYS: u64 = 2_000;
-/// The index is compacted in thousands of steps. Were it one, a put would wait for all of it, on a fast machine or a busy one.
+/// No put may wait for half of the index compaction. A relative bound holds on any machine, and
+/// fails if the compaction runs in one step.
 const SHARE_OF_INDEX_MAX: u32 = 2;
 
 /// How long the compaction of the index took.
@@ -92,7 +93,7 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
     let started = clock::now();
     while index_time.0.get().is_none() {
         let at = waits.len() as u64 * 7919 % KEYS;
-        // A slow disk is not what is measured.
+        // Exclude waits for a slow disk from the measurement.
         store.wait_for_room();
         let before = clock::now();
         writer.entry(at..at + 1, "third");

@@ -1,4 +1,4 @@
-//! The store's promises, one by one, through its public face.
+//! Tests the store's promises through its public interface.
 
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 
@@ -33,7 +33,7 @@ fn open(kind: Kind, dir: &Path) -> Arc<Store> {
     store
 }
 
-/// Runs one entry.
+/// Applies one log entry.
 fn apply<T>(store: &Store, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
     let at = LogPosition {
         term: 1,
@@ -67,7 +67,7 @@ fn compact(store: &Store, revision: i64) {
         .unwrap();
 }
 
-/// "key=value@mod" of everything at a revision.
+/// All pairs at a revision, as "key=value@mod_revision".
 fn dump(view: &View, revision: i64) -> Vec<String> {
     let options = RangeOptions {
         revision,
@@ -184,7 +184,7 @@ fn a_dropped_transaction_changes_nothing(kind: Kind) {
     assert_eq!(dump(&store.view(), 0), ["a=1@2"]);
     assert_eq!(store.view().compact_revision(), -1);
     assert_eq!(store.applied().index, 1);
-    assert!(compaction.wait().is_err(), "nobody may wait for ever");
+    assert!(compaction.wait().is_err(), "the waiter must be released");
 }
 
 fn limit_count_and_keys_only_answer_as_etcd(kind: Kind) {
@@ -333,7 +333,7 @@ fn wait_until(deadline: Duration, holds: impl Fn() -> bool) {
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let watchdog = std::thread::spawn(move || ended.recv_timeout(deadline).is_ok());
     while !holds() {
-        assert!(!watchdog.is_finished(), "it did not happen in {deadline:?}");
+        assert!(!watchdog.is_finished(), "timed out after {deadline:?}");
         std::thread::yield_now();
     }
     drop(done);
@@ -391,7 +391,7 @@ fn history_is_the_same_from_memory_and_from_the_engine(kind: Kind) {
     for (revision, expected) in (1..).zip(&dumps) {
         assert_eq!(&dump(&store.view(), revision), expected);
     }
-    // In pieces, whole revisions each.
+    // Read in small chunks; each must hold one whole revision.
     let view = store.view();
     let mut next = 10;
     let mut pieces = Vec::new();
@@ -458,7 +458,7 @@ fn an_unknown_format_and_a_lost_current_are_refused(kind: Kind) {
     assert!(error.to_string().contains("no CURRENT"), "{error}");
 }
 
-/// The numbers are those of etcd v3.7.3 for the same requests.
+/// The expected hashes come from etcd v3.7.3 for the same requests.
 fn hash_kv_is_etcds_before_during_and_after_compactions(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
@@ -519,11 +519,11 @@ fn a_damaged_record_stops_the_open_and_is_named(kind: Kind) {
             vec![0x0a, 0xff],
             "record 3_0",
         ),
-        (b"no revision".to_vec(), Vec::new(), "no revision"),
+        (b"no revision".to_vec(), Vec::new(), "not a revision"),
         (
             Revision::new(3, 0).to_bytes().to_vec(),
             vec![0x0a, 1, b'k'],
-            "says revision 0",
+            "has revision 0",
         ),
     ] {
         let dir = tempfile::tempdir().unwrap();
@@ -605,7 +605,7 @@ fn a_close_ends_a_defragmentation_and_leaves_no_orphan(kind: Kind) {
         begun.recv().unwrap();
         let deadline = Duration::from_secs(10);
         let copying = || std::fs::read_dir(dir.path()).unwrap().count() > 2;
-        // The last round closes as soon as it can, the others in the middle.
+        // The last round closes at once; the others close during the copy.
         if round < 2 && !running.is_finished() {
             wait_until(deadline, || copying() || running.is_finished());
         }

@@ -1,8 +1,9 @@
-//! What kinds of things a database holds, so that a database of a newer release is refused before anything is written to it.
+//! Detects data from a newer release, so that the database is refused before any write.
 //!
-//! A kind has a label: "format 3", "the table k", "the meta entry applied", "a field in the table l".
+//! Each kind of data has a label: "format 3", "the table k", "the meta entry applied", "a field in
+//! the table l".
 //!
-//! Not here: the format that CURRENT names (current.rs), which is looked at first.
+//! Not here: the format in CURRENT (current.rs), which is checked first.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,7 +19,8 @@ use super::{Batch, Engine, OWN_PREFIX};
 use crate::error::StorageError;
 use crate::schema::{FORMAT_VERSION, Table, meta};
 
-/// Whether a pair is the message of its table and has more than this release decodes. Anything else that is wrong with it is damage.
+/// Whether the pair is a valid message of its table with a field that this release does not know.
+/// Any other defect counts as damage.
 fn has_unknown_field(key: &[u8], value: &[u8]) -> bool {
     fn shortened<M: Message + Default>(bytes: &[u8]) -> Option<M> {
         M::decode(bytes)
@@ -36,7 +38,7 @@ fn has_unknown_field(key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Refuses the file at `path` if this pair of it has a field that this release does not know.
+/// Refuses the file at `path` if this pair has a field that this release does not know.
 pub(crate) fn refuse_unknown_field(
     key: &[u8],
     value: &[u8],
@@ -62,7 +64,7 @@ fn label(key: &[u8], value: &[u8]) -> String {
     }
 }
 
-/// The labels of all that this release and those before it write.
+/// The labels of everything that this release or an earlier one writes.
 fn known() -> BTreeSet<String> {
     let tables = Table::SMALL.into_iter().chain([Table::Key]);
     let keys = tables.map(|table| table.key(b""));
@@ -72,14 +74,15 @@ fn known() -> BTreeSet<String> {
     keys.map(|key| label(&key, b"")).chain(formats).collect()
 }
 
-/// Refuses a database with a format, table or meta entry that this release does not know. Reads the meta entries and one pair of each other table.
+/// Refuses a database with a format, table or meta entry that this release does not know. Reads the
+/// meta entries and one pair of each other table.
 pub(crate) fn refuse_unknown(engine: &dyn Engine, path: &Path) -> Result<(), StorageError> {
     let known = known();
     let check = |key: &[u8], value: &[u8]| match label(key, value) {
         label if known.contains(&label) => Ok(()),
         label => Err(StorageError::newer(path, &label)),
     };
-    // First, since it says how to read the rest.
+    // Check the format first: it determines how to read the rest.
     let format = Table::Meta.key(meta::FORMAT);
     if let Some(value) = engine.get(&format)? {
         check(&format, &value)?;
@@ -98,8 +101,8 @@ pub(crate) fn refuse_unknown(engine: &dyn Engine, path: &Path) -> Result<(), Sto
 
 const LIST: &str = "contents";
 
-/// A file with the label of each kind that was ever written, a line each, in the directory of an engine that cannot be opened without writing.
-/// It is a hint: an unknown line is a reason to look at a copy of the database, which decides.
+/// A file that lists every label written so far, for an engine that cannot open read-only. It is
+/// only a hint: if it has an unknown label, a copy of the database is inspected.
 #[derive(Debug)]
 pub(super) struct List {
     file: File,
@@ -123,7 +126,7 @@ impl List {
         labels.is_ok_and(|labels| !labels.is_subset(&known()))
     }
 
-    /// Before the batch is written.
+    /// Adds the batch's new labels. Call this before writing the batch.
     pub(super) fn add(&mut self, batch: &Batch) -> io::Result<()> {
         let mut new = String::new();
         for (key, value) in &batch.ops {

@@ -1,6 +1,4 @@
-//! A database opened in a copy of it, for engines that write as soon as they open. The copy goes with the handle.
-//!
-//! Not here: engines.
+//! Opens a temporary copy of a database, for engines that write as soon as they open.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -11,16 +9,16 @@ use bytes::Bytes;
 use super::{Batch, Engine, EngineSize, Pairs, Tally};
 use crate::error::StorageError;
 
-/// The engine on the copy.
+/// An engine opened on a copy. Dropping it removes the copy.
 #[derive(Debug)]
 pub(super) struct Copied<E> {
-    /// None while it is dropped: it must be closed before its files go.
+    /// None only during drop: the engine must close before its files are removed.
     engine: Option<E>,
     dir: PathBuf,
 }
 
 impl<E> Copied<E> {
-    /// Copies the database at `path`, a directory, to where temporary files go, and opens it there.
+    /// Copies the database directory `path` to the temporary directory and opens the copy.
     pub(super) fn open(
         path: &Path,
         open: impl FnOnce(&Path) -> Result<E, StorageError>,
@@ -36,12 +34,12 @@ impl<E> Copied<E> {
     }
 
     fn engine(&self) -> &E {
-        self.engine.as_ref().expect("it is there until the drop")
+        self.engine.as_ref().expect("only drop takes the engine")
     }
 }
 
 fn copy_dir(from: &Path, to: &Path) -> Result<(), StorageError> {
-    // What only the owner may read stays so.
+    // Like the original, the copy is readable only by its owner.
     DirBuilder::new()
         .mode(0o700)
         .create(to)
@@ -62,7 +60,7 @@ impl<E> Drop for Copied<E> {
     fn drop(&mut self) {
         drop(self.engine.take());
         if let Err(error) = fs::remove_dir_all(&self.dir) {
-            tracing::warn!(path = %self.dir.display(), %error, "a temporary copy stays");
+            tracing::warn!(path = %self.dir.display(), %error, "failed to remove temporary database copy; remove it by hand");
         }
     }
 }

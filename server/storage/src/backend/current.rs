@@ -1,23 +1,26 @@
-//! Which database of the directory is the live one, and how another takes its place, of the same engine or another.
+//! Tracks which database in the directory is live, and replaces it atomically.
 //!
-//!     db/CURRENT            "format 3\n000001.redb\n": the live database, whose ending names the engine. Format 2 has no first line
-//!     db/000001.redb        the live database: a file, or a directory (sled)
-//!     db/000002.sled.new    one being made: by the first open, or by a defragmentation
-//!     db/000001.index       what its first open saves time by (mvcc/index_file.rs), or nothing
-//!     db/UNSYNCED           a write of it failed (unsynced.rs)
+//!     db/CURRENT            names the live database; from format 3 on, after a line "format 3"
+//!     db/000001.redb        the live database, a file or directory; the extension is the engine
+//!     db/000002.sled.new    a database being built by the first open or a defragmentation
+//!     db/000001.index       optional; speeds up the first open (mvcc/index_file.rs)
+//!     db/UNSYNCED           marks a failed write (unsynced.rs)
 //!
-//! To publish: the new database is complete and synced, then CURRENT is replaced (write aside, sync, rename, sync the directory):
-//! that is the moment it counts. Only then does it lose the ending `.new`. So at open
+//! To publish a database, complete and sync it, then replace CURRENT (write a temporary file, sync,
+//! rename, sync the directory). That is the commit point. Only then is the `.new` suffix dropped.
+//! An open therefore recovers as follows:
 //!
-//!     CURRENT names X, X.new exists  -> published, not yet renamed: rename it
-//!     a `.new` nobody names          -> a crash before publishing: removed
-//!     another database               -> the predecessor, whose removal a crash cut short: removed
-//!     an index of another database   -> a crash before publishing: removed
-//!     a database but no CURRENT      -> somebody removed CURRENT: refused, never taken for an empty store
+//!     CURRENT names X, X.new exists  -> published but not renamed: rename it
+//!     any other `.new`               -> crash before publishing: remove it
+//!     another database               -> crash before the predecessor was removed: remove it
+//!     an index of another database   -> crash before publishing: remove it
+//!     a database but no CURRENT      -> CURRENT was deleted: refuse, never start empty
 //!
-//! An engine that is open while its database is renamed or removed goes on with what it has open; none looks a name up later.
+//! An open engine keeps working when its database is renamed or removed: it uses only its open file
+//! descriptors.
 //!
-//! etcd has one file, renamed over at the end of a defragmentation (server/storage/backend/backend.go).
+//! etcd: one file, replaced by a rename at the end of a defragmentation
+//! (server/storage/backend/backend.go).
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -31,13 +34,13 @@ use crate::schema::{FIRST_FORMAT, FORMAT_VERSION};
 
 pub(crate) const CURRENT: &str = "CURRENT";
 const CURRENT_ASIDE: &str = "CURRENT.new";
-/// What a database is called besides until it is published. An open removes those that a crash left.
+/// The suffix of a database that is not published yet.
 pub const UNPUBLISHED: &str = ".new";
 
-/// The extension of the file with a new database's index.
+/// The extension of a new database's index file.
 const INDEX: &str = "index";
 
-/// A database's engine and number. Numbers grow, whatever the engine.
+/// A database's engine and number. Numbers keep increasing when the engine changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
     pub kind: Kind,
@@ -45,12 +48,12 @@ pub struct Name {
 }
 
 impl Name {
-    /// The database of an empty directory.
+    /// The name of a directory's first database.
     pub const fn first(kind: Kind) -> Self {
         Self { kind, id: 1 }
     }
 
-    /// The one after it.
+    /// The name of this database's successor.
     #[must_use]
     pub const fn next(self, kind: Kind) -> Self {
         Self {
@@ -68,12 +71,12 @@ impl Name {
         (name_again.to_string() == name).then_some(name_again)
     }
 
-    /// Where it lies in `dir`.
+    /// The database's path once it is published.
     pub fn path(self, dir: &Path) -> PathBuf {
         dir.join(self.to_string())
     }
 
-    /// Where it is built before it is published.
+    /// The database's path while it is being built.
     pub fn unpublished_path(self, dir: &Path) -> PathBuf {
         dir.join(self.unpublished())
     }
@@ -98,9 +101,9 @@ pub enum Found {
     Nothing,
 }
 
-/// The database that the text of CURRENT names, unless its format is newer than this release.
+/// Parses the contents of CURRENT. Refuses a format newer than this release.
 fn named_in(text: &str, current: &Path) -> Result<Name, StorageError> {
-    // It may have been written by hand.
+    // An administrator may have written the file by hand.
     let text = text.trim_start_matches('\u{feff}').trim();
     let with_format = text.strip_prefix("format ").and_then(|rest| {
         let (format, name) = rest.split_once('\n')?;
@@ -112,11 +115,11 @@ fn named_in(text: &str, current: &Path) -> Result<Name, StorageError> {
     }
     Name::parse(name).ok_or_else(|| StorageError::Refused {
         path: current.to_owned(),
-        why: format!("it names {name:?}, which is no database of an engine of ours: a newer release wrote it, or it is damaged"),
+        why: format!("it names {name:?}, which is not a database of a known engine: a newer release wrote it, or it is damaged"),
     })
 }
 
-/// Finds the live database and clears what a crash left.
+/// Finds the live database and cleans up after a crash.
 pub fn recover(dir: &Path) -> Result<Found, StorageError> {
     let current = dir.join(CURRENT);
     let named = match fs::read_to_string(&current) {
@@ -147,7 +150,7 @@ pub fn recover(dir: &Path) -> Result<Found, StorageError> {
         return Err(StorageError::Refused {
             path: dir.to_owned(),
             why: format!(
-                "{CURRENT} names {name}, which is not there; restore the directory or the member"
+                "{CURRENT} names {name}, which does not exist; restore the directory or the member"
             ),
         });
     }
@@ -159,14 +162,17 @@ pub fn recover(dir: &Path) -> Result<Found, StorageError> {
             file != named && (file.ends_with(UNPUBLISHED) || is_database(&file))
         };
         if is_left {
-            tracing::info!(file, "removing what an interrupted change of database left");
+            tracing::info!(
+                file,
+                "removing leftover of an interrupted database replacement"
+            );
             remove(&dir.join(&file))?;
         }
     }
     Ok(Found::Database(name))
 }
 
-/// The live database and where it lies, for looking at it: nothing is cleared or renamed.
+/// Returns the live database's engine and path without changing the directory.
 pub fn find(dir: &Path) -> Result<(Kind, PathBuf), StorageError> {
     let current = dir.join(CURRENT);
     let refused = |why: String| StorageError::Refused {
@@ -175,20 +181,21 @@ pub fn find(dir: &Path) -> Result<(Kind, PathBuf), StorageError> {
     };
     let text = fs::read_to_string(&current).map_err(|e| StorageError::io("read", &current, e))?;
     let name = named_in(&text, &current)?;
-    // The first: a crash came between the two steps of publishing.
+    // The unpublished path exists after a crash between the two steps of publishing.
     let path = [name.unpublished_path(dir), name.path(dir)]
         .into_iter()
         .find(|path| path.exists())
-        .ok_or_else(|| refused(format!("it names {name}, which is not there")))?;
+        .ok_or_else(|| refused(format!("it names {name}, which does not exist")))?;
     Ok((name.kind, path))
 }
 
-/// Makes the database, complete and synced at its unpublished path, the live one. An error leaves everything as it was.
+/// Points CURRENT at a database that is complete and synced at its unpublished path. On error the
+/// old database stays live.
 pub fn publish(dir: &Path, name: Name) -> Result<Published<'_>, StorageError> {
     let aside = dir.join(CURRENT_ASIDE);
     let current = dir.join(CURRENT);
     let published = Published::new(dir, name)?;
-    published.sync()?; // the new database's name must outlive CURRENT's pointing to it
+    published.sync()?; // the new database's name must be durable before CURRENT refers to it
     let mut file = File::create(&aside).map_err(|e| StorageError::io("create", &aside, e))?;
     let text = match name.kind.format() {
         FIRST_FORMAT => format!("{name}\n"),
@@ -201,12 +208,13 @@ pub fn publish(dir: &Path, name: Name) -> Result<Published<'_>, StorageError> {
     Ok(published)
 }
 
-/// A database that CURRENT names, though a power cut may still bring back the name before.
+/// A database that CURRENT names, but not yet durably: a power cut may restore the old name.
 #[must_use = "until it is finished, either database may be the live one after a power cut"]
 #[derive(Debug)]
 pub struct Published<'a> {
     dir: &'a Path,
-    /// Open before CURRENT is replaced: a process out of descriptors must find out while nothing has happened.
+    /// The directory. It is opened before CURRENT is replaced, so that running out of file
+    /// descriptors fails while nothing has changed.
     opened: File,
     name: Name,
 }
@@ -217,8 +225,8 @@ impl<'a> Published<'a> {
         Ok(Self { dir, opened, name })
     }
 
-    /// Makes that last. After an error nobody knows which database a power cut would leave: neither may be removed or written, and the
-    /// next open goes on here.
+    /// Makes the switch durable. After an error a power cut could leave either database live, so
+    /// neither may be removed or written; the next open completes the switch.
     pub fn finish(self) -> Result<(), StorageError> {
         self.sync()?;
         let path = self.name.path(self.dir);
@@ -233,20 +241,21 @@ impl<'a> Published<'a> {
     }
 }
 
-/// Removes a database, published or not. One that is not there is no error.
+/// Removes a database, published or not, if it exists.
 pub fn remove_database(dir: &Path, name: Name) -> Result<(), StorageError> {
     remove(&name.unpublished_path(dir))?;
     remove(&name.path(dir))
 }
 
-/// As `remove_database`, of one that nobody has open, and slowly: `rest` says whether to go on so.
+/// Removes a closed database and frees its blocks gradually. `pause` sleeps between steps, and
+/// returns false to free the remainder at once.
 pub fn remove_slowly(
     dir: &Path,
     name: Name,
     rest: impl FnMut(Duration) -> bool,
 ) -> Result<(), StorageError> {
     let path = name.path(dir);
-    // A database of several files, as sled's, has small ones.
+    // A database that is a directory (sled) is removed in one step.
     let file = path
         .is_file()
         .then(|| File::options().write(true).open(&path));
@@ -264,7 +273,7 @@ fn is_database(file: &str) -> bool {
         .is_some()
 }
 
-/// The file of its index, for a database at this path, published or not.
+/// The path of the index file that belongs to a database, published or not.
 pub fn index_path(database: &Path) -> PathBuf {
     let mut path = database.to_owned();
     let name = database.file_name().unwrap_or_default().to_string_lossy();
@@ -299,7 +308,7 @@ fn names(dir: &Path) -> Result<Vec<String>, StorageError> {
     Ok(names)
 }
 
-/// A file or a directory, or neither.
+/// Removes a file or directory if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), StorageError> {
     let removed = if path.is_dir() {
         fs::remove_dir_all(path)
@@ -316,7 +325,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), StorageError> {
 mod tests {
     use super::*;
 
-    /// A file for redb, a directory for sled.
+    /// Creates a file for redb or a directory for sled.
     fn make(dir: &Path, name: &str) {
         let path = dir.join(name);
         if name.contains("sled") {
@@ -333,7 +342,7 @@ mod tests {
         names
     }
 
-    /// For both engines and from one to the other.
+    /// Runs `test` for every combination of old and new engine.
     fn everywhere(test: impl Fn(&dyn Fn(&str) -> String, [Name; 2])) {
         for first in Kind::ALL {
             for second in Kind::ALL {
@@ -352,7 +361,7 @@ mod tests {
     #[test]
     fn a_crash_at_any_step_leaves_the_old_or_the_new_database_and_no_orphan() {
         everywhere(|text, [one, two]| {
-            // What is there when it crashes, what is live afterwards.
+            // (files at the crash, contents of CURRENT, live database after recovery)
             let cases: [(&[&str], &str, Found); 7] = [
                 (&["ONE.new"], "", Found::Nothing),
                 (&["ONE.new"], "ONE\n", Found::Database(one)),

@@ -1,6 +1,6 @@
-//! A file that can be written to without being changed: what is written stays in memory.
+//! A copy-on-write view of a file: writes stay in memory and the file is never changed.
 //!
-//! For looking at a database whose engine insists on repairing it first. Not here: engines.
+//! Used to inspect a database whose engine repairs it on open.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 const PAGE_BYTES: u64 = 4096;
 
-/// A file opened for reading, and what was written over it.
+/// A read-only file and the pages written over it.
 #[derive(Debug)]
 pub(super) struct Overlay {
     file: File,
@@ -25,7 +25,7 @@ struct State {
     len: u64,
     /// Changed pages, by number.
     pages: HashMap<u64, Vec<u8>>,
-    /// Below it the file counts; a length that was once less leaves zeros behind.
+    /// The file is visible below this offset. Bytes that were truncated away read as zeros.
     valid_bytes: u64,
 }
 
@@ -104,7 +104,7 @@ impl Overlay {
     }
 }
 
-/// The stretches of pages that `len` bytes from `offset` touch: page, offset in it, offset in the bytes, count.
+/// Splits a byte range at page boundaries into (page, offset in page, offset in range, length).
 fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize, usize)> {
     let mut at = 0;
     std::iter::from_fn(move || {

@@ -1,23 +1,30 @@
-//! redb as the engine: only this file and its folder name it.
+//! Implements the engine trait on redb. Only this file and its folder use redb directly.
 //!
 //!     key          the engine key, whose first byte is below 0xff
-//!       -> value   and four bytes more: CRC32C over key and value, little-endian
-//!     0xff 't'     the tally of all pairs: in every batch
-//!     0xff 's'     the bytes that compression saved, u64 big-endian; absent until it has saved some
+//!       -> value   followed by a CRC32C over key and value, little-endian
+//!     0xff 't'     the tally of all pairs, written with every batch
+//!     0xff 's'     bytes saved by compression, u64 big-endian; absent until some are saved
 //!
-//! In format 2 that is all. In format 3, which new files have, the revisioned records lie in tables of their own (redb/records.rs).
+//! That is all of format 2. New files have format 3, which keeps the revision records in separate
+//! tables (redb/records.rs).
 //!
-//! Promises: each batch is one transaction, with immediate durability unless it is written lazily, the tally inside; `quick_repair` keeps the open after a crash
-//! short (its allocator state is saved with each commit) and makes the commit two-phase, so that a torn
-//! commit is never taken for a whole one (a database that is not published yet does without). What redb lacks is made up for here:
+//! Promises: each batch is one transaction that includes the tally, and is durable unless written
+//! lazily. `quick_repair` saves the allocator state with each commit, which keeps crash recovery
+//! short, and commits in two phases, so that a torn commit is never accepted. It is off for
+//! unpublished databases.
 //!
-//! - It checks its pages' sums only when it repairs a file, never when it reads: each value has a sum of its own, and whoever reads all
-//!   pairs compares them with the tally. So a bit that turned over in a value or a key is found when that is read, one in redb's own
-//!   pages when a pair is not found or is found twice.
-//! - It follows its pages wherever they lead: a scan whose keys do not ascend is damage, and so is one that gives a key it was not asked for.
-//! - It may panic over damage: a panic becomes an error, and the engine answers nothing from then on. So it may as it closes, which writes.
+//! This file adds the checks that redb lacks:
 //!
-//! After an I/O error redb refuses further use of the handle, which suits us: a failed write stops the node.
+//! - redb verifies page checksums only during repair. So each value carries a checksum, and full
+//!   scans are compared with the tally. A flipped bit in a key or value is detected on read; one in
+//!   redb's own structures shows as a missing or duplicate pair.
+//! - redb trusts its page pointers. A scan that yields keys out of order or out of range is
+//!   reported as damage.
+//! - redb may panic on a damaged file, even while closing. The panic becomes an error, and all
+//!   later operations fail.
+//!
+//! After an I/O error redb refuses further use of the handle. That is fine: a failed write stops
+//! the node.
 
 #![expect(
     clippy::disallowed_types,
@@ -50,61 +57,62 @@ use super::{Batch, Engine, EngineSize, LongRead, OWN_PREFIX, Pairs, Tally};
 use crate::error::StorageError;
 use crate::schema::{self, Table};
 
-/// One table for all of ours, which their prefix byte tells apart.
+/// One redb table holds all of the store's tables, distinguished by their prefix byte.
 const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("ballast");
 
 const TALLY_KEY: [u8; 2] = [OWN_PREFIX, b't'];
 const SAVED_KEY: [u8; 2] = [OWN_PREFIX, b's'];
-/// Of the sum behind each value.
+/// Length of the checksum that follows each value.
 const SEAL_BYTES: usize = 4;
 
-/// Puts in a row whose keys ascend go in by a cursor, which fills pages and changes those above them once. For fewer, the search for each is cheaper.
+/// At least this many consecutive puts with ascending keys are inserted through a cursor, which
+/// fills pages and updates their parents once. Shorter runs are cheaper to insert one by one.
 const RUN_MIN: usize = 8;
 
-/// What a commit promises.
+/// The durability of a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Commit {
-    /// It is on the disk, and the open after a crash is short.
+    /// Durable, with fast crash recovery.
     Synced,
-    /// Nothing yet.
+    /// Not durable until the next synced commit.
     Lazy,
-    /// Nothing, not even that the database is sound after a crash.
+    /// Not durable; a crash may leave the database unusable.
     Unpublished,
 }
 
-/// `st_blocks` counts these, whatever the file system's block is.
+/// The unit of `st_blocks`, regardless of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
-/// What redb keeps for itself: a file that holds next to nothing grows to about this within a few commits (header, two roots, what it
-/// knows of its free pages). It does not count towards the quota, or a quota of a few pages, as etcd's own tests set, would be used
-/// up by an empty database.
+/// The size that a nearly empty file reaches within a few commits (header, two roots, allocator
+/// state). It does not count towards the quota: otherwise an empty database would exceed the quota
+/// of a few pages that etcd's tests set.
 const OWN_BYTES: u64 = 96 * 1024;
-/// A database never has no size: etcdctl divides by it.
+/// The smallest size reported: etcdctl divides by the database size.
 const PAGE_BYTES: u64 = 4096;
 
-/// A synced commit saves the allocator's state, which takes a byte for about so many of the file.
+/// A synced commit saves the allocator state, about one byte per this many bytes of file.
 const FILE_BYTES_PER_STATE_BYTE: u64 = 8 << 10;
 
-/// What the batches so far come to.
+/// Running totals over all batches.
 #[derive(Clone, Copy)]
 struct Written {
     tally: Tally,
-    /// Bytes, by compression.
+    /// Bytes saved by compression.
     saved: u64,
 }
 
 pub(super) struct Redb {
     path: PathBuf,
     file: File,
-    /// None once it is closed: in the drop.
+    /// None only during drop.
     database: Option<Database>,
-    /// Of one that is being filled: whether what is synced now is relied on.
+    /// During a bulk load: whether the current commit needs a real sync.
     relies: Option<Arc<AtomicBool>>,
     /// As of the last batch.
     tally: Mutex<Tally>,
     saved: AtomicU64,
     /// None in format 2.
     records: Option<Records>,
-    /// Why nothing is answered any more.
+    /// The panic message after which all operations fail.
     broken: OnceLock<String>,
 }
 
@@ -125,11 +133,11 @@ impl Redb {
         } else {
             engine.loaded()
         }?;
-        engine.write(&Batch::default())?; // the table, and the tally, so that no database is without
+        engine.write(&Batch::default())?; // creates the table and the tally in a new database
         Ok(engine)
     }
 
-    /// Makes a database that counts for nothing before the last write.
+    /// Creates a database for bulk loading. It is not valid until the final synced write.
     pub(super) fn create_to_fill(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
         let relies = Arc::new(AtomicBool::new(true));
         let filling = Filling::create(path, Arc::clone(&relies))
@@ -141,7 +149,7 @@ impl Redb {
         engine.with_new_tables()
     }
 
-    /// Checks every page's checksum, and repairs in memory what an unclean end left.
+    /// Verifies every page checksum. Any repair after an unclean shutdown happens in memory.
     pub(super) fn open_unchanged(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
         let overlay = overlay_of("check", path)?;
         Self::new("check", path, cache_bytes, |builder| {
@@ -152,7 +160,7 @@ impl Redb {
         .loaded()
     }
 
-    /// Opens it without changing the file, and without reading all of it.
+    /// Opens the database without changing the file or reading all of it.
     pub(super) fn peek(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
         let overlay = overlay_of("open", path)?;
         Self::new("open", path, cache_bytes, |builder| {
@@ -177,7 +185,7 @@ impl Redb {
             })?;
         Ok(Self {
             path: path.to_owned(),
-            // A second handle for the size alone: it goes on to name our file after a rename.
+            // A second descriptor, used only for the size. It stays valid after a rename.
             file: File::open(path).map_err(|e| StorageError::io("open", path, e))?,
             database: Some(database),
             relies: None,
@@ -188,7 +196,7 @@ impl Redb {
         })
     }
 
-    /// Gives a new file the tables of format 3. They are on the disk with its first batch.
+    /// Creates the tables of format 3. They become durable with the first batch.
     fn with_new_tables(mut self) -> Result<Self, StorageError> {
         let create = || {
             let mut txn = self.database().begin_write()?;
@@ -201,7 +209,7 @@ impl Redb {
         Ok(self)
     }
 
-    /// Reads what the engine keeps in memory of a file.
+    /// Loads the totals and dictionaries of an existing file. Refuses unknown tables.
     fn loaded(mut self) -> Result<Self, StorageError> {
         let tables: Vec<String> = self.run("open", || {
             let txn = self.database().begin_read()?;
@@ -234,7 +242,9 @@ impl Redb {
     }
 
     fn database(&self) -> &Database {
-        self.database.as_ref().expect("only the drop takes it")
+        self.database
+            .as_ref()
+            .expect("only drop takes the database")
     }
 
     fn read_tally(&self) -> Result<Tally, StorageError> {
@@ -243,7 +253,8 @@ impl Redb {
             .as_deref()
             .and_then(|bytes| Some(Tally::from_bytes(bytes.try_into().ok()?)))
             .ok_or_else(|| {
-                let what = "it has no tally of its pairs: it is of a version before the first release, or damaged";
+                let what =
+                    "the tally is missing: the database is damaged or predates the first release";
                 self.error("open", &what)
             })
     }
@@ -277,12 +288,12 @@ impl Redb {
         }
     }
 
-    /// Whether the pair of this key lies in a block.
+    /// Whether this key is stored in the table of blocks.
     fn is_packed(&self, key: &[u8]) -> bool {
         self.records.is_some() && Table::Key.has(key)
     }
 
-    /// The transaction of a batch, ready for its commit.
+    /// Applies a batch to a new transaction, without committing it.
     fn prepare(
         &self,
         batch: &Batch,
@@ -326,7 +337,7 @@ impl Redb {
 
     fn write_with(&self, batch: &Batch, commit: Commit) -> Result<(), StorageError> {
         if batch.ops.iter().any(|(key, _)| !is_of_store(key)) {
-            return Err(self.error("write", &"a key lies outside of what is the store's"));
+            return Err(self.error("write", &"key is empty or has the reserved prefix"));
         }
         let mut tally = self.tally.lock();
         let mut after = Written {
@@ -385,7 +396,7 @@ impl Redb {
                 ControlFlow::Break(())
             }
         };
-        // Before the records, the records, behind them.
+        // Scan three ranges: the keys before the records, the records, and the keys after them.
         let borders: [&[u8]; 4] = [
             &[],
             &[Table::Key.prefix()],
@@ -413,8 +424,8 @@ impl Drop for Redb {
     fn drop(&mut self) {
         let database = self.database.take();
         if let Err(reason) = caught(move || drop(database)) {
-            // All that was acknowledged was synced before; the next open sees to the rest.
-            tracing::error!(path = %self.path.display(), reason, "closing the database");
+            // All acknowledged writes are already synced; the next open repairs the file.
+            tracing::error!(path = %self.path.display(), reason, "failed to close the database; the next start repairs it");
         }
     }
 }
@@ -478,8 +489,9 @@ impl Engine for Redb {
         self.run("scan", || self.pairs(start, end, bytes_max, each))
     }
 
-    /// redb reclaims pages after each durable commit, in a commit that waits in its write buffer. Until the next one, whatever its cache lacks costs a look
-    /// at all parts of that buffer, empty or not: a third of what it takes to read all records. Beside a reader there is nothing to reclaim.
+    /// After each durable commit, redb reclaims pages in a second commit that stays in its write
+    /// buffer. Until the next commit, every cache miss then checks all stripes of that buffer,
+    /// which costs a third of a full scan. An open reader leaves nothing to reclaim.
     fn begin_long_read(&self) -> Result<LongRead, StorageError> {
         self.run("scan", || {
             Ok(Box::new(self.database().begin_read()?) as LongRead)
@@ -517,7 +529,7 @@ fn overlay_of(op: &'static str, path: &Path) -> Result<Overlay, StorageError> {
     Ok(overlay)
 }
 
-/// Gives `each` the pairs of [`TABLE`] with `start <= key < end` until it breaks, and says whether it did.
+/// Calls `each` for the pairs of [`TABLE`] with `start <= key < end`, until it breaks.
 fn visit_plain(
     txn: &ReadTransaction,
     (start, end): (&[u8], &[u8]),
@@ -538,7 +550,7 @@ fn visit_plain(
     Ok(ControlFlow::Continue(()))
 }
 
-/// One by one, whatever is there.
+/// Applies puts and deletes one at a time.
 fn change(
     tree: &mut Tree<'_, &[u8], &[u8]>,
     ops: &[(&[u8], Option<&Bytes>)],
@@ -561,7 +573,8 @@ fn change(
     Ok(())
 }
 
-/// Puts a run between two keys of the tree. Answers how many had room there: where one is there already, it ends.
+/// Inserts ascending pairs into one gap of the tree, stopping at the next existing key. Returns how
+/// many were inserted.
 fn append(
     tree: &mut Tree<'_, &[u8], &[u8]>,
     run: &[(&[u8], Option<&Bytes>)],
@@ -589,7 +602,7 @@ fn seal_of(key: &[u8], value: &[u8]) -> [u8; SEAL_BYTES] {
     crc32c_append(crc32c(key), value).to_le_bytes()
 }
 
-/// The value in what is stored under `key`.
+/// Verifies the checksum of a stored value and returns the value without it.
 fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Fault> {
     match stored.split_last_chunk() {
         Some((value, seal)) if *seal == seal_of(key, value) => Ok(value),
@@ -597,7 +610,7 @@ fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Fault> {
     }
 }
 
-/// What is stored for a value, in `out`.
+/// Replaces the contents of `out` with the value and its checksum.
 fn seal(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(value);

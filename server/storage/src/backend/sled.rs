@@ -1,24 +1,28 @@
-//! sled as the engine: the only file that names it.
+//! Implements the engine trait on sled. Only this file uses sled directly.
 //!
 //!     key                 the engine key, whose first byte is below 0xff
 //!       -> value 0        a value of up to [`CHUNK_BYTES`], and a zero byte
-//!       -> head 1         of a longer one: set number, length, CRC32C
+//!       -> head 1         for a longer value: set number, length, CRC32C
 //!     0xff 'c' set index  a chunk of a longer value
-//!     0xff 't'            the tally of all pairs, and the next set number: in every batch
+//!     0xff 't'            the tally of all pairs and the next set number, in every batch
 //!
-//! Promises: each batch is one sled batch, the tally inside, and is flushed when `write` returns. What sled lacks is made up for here:
+//! Promises: each batch is one sled batch that includes the tally, and is flushed when `write`
+//! returns.
 //!
-//! - Its sync is none: the crate linked below replaces it, and an open that finds it not called fails.
-//! - It syncs neither its settings nor directories: done after each open.
-//! - Records above a quarter of a segment go to files of their own, which it never syncs. A leaf holds about 16 values, so segments are
-//!   16 MiB and values are cut at 100 KiB.
-//! - Its recovery skips what it cannot read and may call the rest a database. Whoever reads all pairs compares them with the tally.
-//! - It writes as it opens: a list beside its files says what kinds of pairs it holds (contents.rs).
-//! - It panics over damage: a panic becomes an error, and the engine answers nothing from then on.
-//! - A flush that waits while a background write fails may never be told: the failure is looked for while it waits.
+//! This file works around sled's gaps:
 //!
-//! A set of chunks is never changed: an overwrite makes a new set and deletes the old one in the same batch, so a reader between two
-//! batches sees a head whose chunks are there, or a chunk missing and another head.
+//! - sled's sync is not durable. `ballast-sync-shim` replaces it, and the open fails if the shim is
+//!   not called.
+//! - sled syncs neither its settings nor its directories. Each open does.
+//! - sled puts records above a quarter of a segment into separate files that it never syncs. A leaf
+//!   holds about 16 values, so segments are 16 MiB and values are split at 100 KiB.
+//! - sled's recovery silently skips unreadable data. Full scans are compared with the tally.
+//! - sled writes on open. A file next to its own lists the kinds of data stored (contents.rs).
+//! - sled panics on damage. The panic becomes an error, and all later operations fail.
+//! - A flush can hang when a background write fails, so the caller polls for that failure.
+//!
+//! A set of chunks is immutable: an overwrite creates a new set and deletes the old one in the same
+//! batch. A reader that finds a chunk missing therefore finds a new head when it retries.
 
 #![expect(
     clippy::disallowed_types,
@@ -45,57 +49,57 @@ use super::tally::Digest;
 use super::{Batch, Engine, EngineSize, OWN_PREFIX, Pairs, Tally};
 use crate::error::StorageError;
 
-/// Of sled's log. Fixed when the database is made; sled takes no more.
+/// The segment size of sled's log: the largest it allows. Fixed when the database is created.
 const SEGMENT_BYTES: usize = 16 << 20;
-/// What sled writes about itself into `conf`, a checksum of four bytes behind it.
+/// The expected contents of sled's `conf` file, before its four-byte checksum.
 const CONF: &[u8] = b"segment_size: 16777216\nuse_compression: false\nversion: 0.34\n";
 const CONF_CHECKSUM_BYTES: usize = 4;
-/// Values above it are stored in pieces of it.
+/// Longer values are split into chunks of this size.
 const CHUNK_BYTES: usize = 100 << 10;
 
 const TALLY_KEY: [u8; 2] = [OWN_PREFIX, b't'];
 const CHUNK_PREFIX: [u8; 2] = [OWN_PREFIX, b'c'];
 
-/// The last byte of what is stored under a key: the value, or a head.
+/// The last stored byte tells a whole value from the head of a chunked one.
 const WHOLE: u8 = 0;
 const HEAD: u8 = 1;
 
-/// `st_blocks` counts these, whatever the file system's block is.
+/// The unit of `st_blocks`, regardless of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
-/// What sled keeps for itself when it holds nothing: at each open it fills the last segment of its log with zeros.
+/// The size of an empty database: each open fills the last log segment with zeros.
 const OWN_BYTES: u64 = SEGMENT_BYTES as u64;
-/// A database never has no size: etcdctl divides by it.
+/// The smallest size reported: etcdctl divides by the database size.
 const SIZE_MIN: u64 = 4096;
 
-/// How often a flush that waits looks for a failed write.
+/// How often a waiting flush checks for a failed background write.
 const FLUSH_CHECK: Duration = Duration::from_millis(50);
-/// A handle dropped a moment ago may still have a write of its own to end; the file is locked until then.
+/// A handle that was just dropped keeps the file locked until its last write finishes.
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 const LOCK_RETRIES_MAX: usize = 2_500;
-/// A reader who finds chunks missing looks at the head again. Each time somebody must have overwritten the value.
+/// How often a reader retries after a concurrent overwrite removed the chunks it was reading.
 const READ_RETRIES_MAX: usize = 1_000;
 
 pub(super) struct Sled {
     path: PathBuf,
     db: Db,
-    /// A handle of our own for the size.
+    /// A second descriptor, used only for the size.
     file: File,
-    /// Bytes of the small files, which change at an open only.
+    /// Bytes in the files other than the log. They change only on open.
     small_files: u64,
     written: Mutex<Written>,
     contents: Mutex<List>,
-    /// Why nothing is answered any more.
+    /// The panic message after which all operations fail.
     broken: OnceLock<String>,
 }
 
-/// As of the last batch.
+/// Running totals as of the last batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Written {
     tally: Tally,
     next_set: u64,
 }
 
-/// What is stored under a key.
+/// A parsed sled value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored<'a> {
     Whole(&'a [u8]),
@@ -160,10 +164,10 @@ impl Sled {
             engine.written = Mutex::new(engine.read_written()?);
         }
         let calls = ballast_sync_shim::calls();
-        engine.write(&Batch::default())?; // the tally, so that no database is without
+        engine.write(&Batch::default())?; // creates the tally in a new database
         if ballast_sync_shim::calls() == calls {
             return Err(fail(
-                "this program was linked without the replacement of sled's sync".to_owned(),
+                "this binary was linked without ballast-sync-shim, so sled cannot sync".to_owned(),
             ));
         }
         engine.sync_names()?;
@@ -176,15 +180,10 @@ impl Sled {
         bytes
             .as_deref()
             .and_then(Written::from_bytes)
-            .ok_or_else(|| {
-                self.error(
-                    "open",
-                    "it has no tally of its pairs, so the last batches are lost",
-                )
-            })
+            .ok_or_else(|| self.error("open", "the tally is missing, so the last batches are lost"))
     }
 
-    /// What sled made and did not sync.
+    /// Syncs the settings file and the directories, which sled does not.
     fn sync_names(&self) -> Result<(), StorageError> {
         let parent = self.path.parent().unwrap_or(Path::new("."));
         for path in [
@@ -228,12 +227,12 @@ impl Sled {
         }
     }
 
-    /// Waits until all of the log is synced.
+    /// Waits until sled's log is synced.
     fn flush(&self) -> Result<(), sled::Error> {
         let (send, done) = channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // Nobody is there to take the answer when the failure was found first.
+                // The result is not needed if the poll found the failure first.
                 let _ = send.send(catch_unwind(AssertUnwindSafe(|| self.db.flush())));
             });
             loop {
@@ -242,7 +241,7 @@ impl Sled {
                     Ok(Err(panic)) => std::panic::resume_unwind(panic),
                     Err(RecvTimeoutError::Timeout) => {
                         if let Err(error) = self.db.context.global_error() {
-                            // Fails at once, and wakes the flush that waits.
+                            // This flush fails at once and wakes the waiting one.
                             let _ = self.db.flush();
                             return Err(error);
                         }
@@ -255,7 +254,7 @@ impl Sled {
         })
     }
 
-    /// The value under `key`, whole.
+    /// Reads a value, reassembling it from its chunks if necessary.
     fn read(&self, op: &'static str, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let mut seen = None;
         for _ in 0..READ_RETRIES_MAX {
@@ -277,7 +276,7 @@ impl Sled {
         Err(self.damaged(op, key, "a piece of its value is missing or changed"))
     }
 
-    /// The value of a head; None when its chunks are not, or no more, as it says.
+    /// Reassembles a chunked value; None if a chunk is missing or the digest does not match.
     fn chunks(&self, op: &'static str, head: Head) -> Result<Option<Bytes>, StorageError> {
         let Ok(len) = usize::try_from(head.digest.len) else {
             return Ok(None);
@@ -298,7 +297,7 @@ impl Sled {
         key: &[u8],
         stored: &'a [u8],
     ) -> Result<Stored<'a>, StorageError> {
-        Stored::parse(stored).ok_or_else(|| self.damaged(op, key, "it has no form of ours"))
+        Stored::parse(stored).ok_or_else(|| self.damaged(op, key, "unknown encoding"))
     }
 
     fn damaged(&self, op: &'static str, key: &[u8], what: &str) -> StorageError {
@@ -308,7 +307,7 @@ impl Sled {
         )
     }
 
-    /// Adds what makes `key` hold `value` to the batch.
+    /// Adds a put or delete of `key` to the batch and updates the totals.
     fn put(
         &self,
         batch: &mut sled::Batch,
@@ -359,7 +358,7 @@ impl Sled {
 }
 
 impl Drop for Sled {
-    /// sled flushes when its last handle goes; after a panic it might wait for ever.
+    /// Leaks a broken database: sled flushes on its last drop, which can hang after a panic.
     fn drop(&mut self) {
         if self.broken.get().is_some() {
             std::mem::forget(self.db.clone());
@@ -380,7 +379,7 @@ impl Engine for Sled {
         let mut ops = sled::Batch::default();
         for (key, value) in latest {
             if key.first().is_none_or(|first| *first == OWN_PREFIX) {
-                return Err(self.error("write", "a key lies outside of what is the store's"));
+                return Err(self.error("write", "key is empty or has the reserved prefix"));
             }
             self.put(&mut ops, &mut after, key, value)?;
         }
@@ -417,7 +416,7 @@ impl Engine for Sled {
                 Stored::Whole(value) => Some(Bytes::copy_from_slice(value)),
                 Stored::Chunked(_) => self.read("scan", &key)?,
             };
-            // Deleted since it was found.
+            // The key was deleted after the iterator returned it.
             let Some(value) = value else { continue };
             bytes += key.len() + value.len();
             out.push((Bytes::copy_from_slice(&key), value));
@@ -431,7 +430,7 @@ impl Engine for Sled {
             .metadata()
             .map_err(|e| StorageError::io("stat", &self.path, e))?;
         let allocated = meta.blocks() * STAT_BLOCK_BYTES + self.small_files;
-        // The pairs may lie in the segment that is not counted.
+        // The data may be in the segment that `OWN_BYTES` excludes.
         let pairs = self.written.lock().tally.bytes;
         Ok(EngineSize {
             allocated: allocated.saturating_sub(OWN_BYTES).max(pairs).max(SIZE_MIN),
@@ -508,7 +507,7 @@ fn chunk_keys(head: Head) -> impl Iterator<Item = [u8; 14]> {
     })
 }
 
-/// sled would make anew what it does not find.
+/// Checks that the database's files exist, because sled would silently recreate them.
 fn check_files(path: &Path) -> Result<(), StorageError> {
     let conf = path.join("conf");
     let found = fs::read(&conf).map_err(|e| StorageError::io("read", &conf, e))?;
@@ -516,7 +515,7 @@ fn check_files(path: &Path) -> Result<(), StorageError> {
         return Err(StorageError::Damaged {
             path: conf,
             offset: 0,
-            what: "it holds other settings than this store makes".to_owned(),
+            what: "unexpected sled settings".to_owned(),
         });
     }
     for name in ["db", "blobs"] {
@@ -543,7 +542,7 @@ fn wait_for_lock(path: &Path) -> Result<(), StorageError> {
     ))
 }
 
-/// Bytes allocated beside the log.
+/// Bytes allocated to the files other than the log.
 fn small_files(path: &Path) -> Result<u64, StorageError> {
     let fail = |e| StorageError::io("list", path, e);
     let mut bytes = 0;

@@ -1,23 +1,23 @@
-//! A sum over all pairs of a database, by which whoever reads them all finds that one is missing, doubled or changed.
+//! A checksum over a whole database that reveals missing, duplicate or changed pairs.
 //!
-//! The sum is a number of 64 bits per pair, added up: the order does not matter, and a pair leaves as it came. It is no defence against
-//! somebody who means to deceive.
+//! The tally adds up a 64-bit hash per pair, so order does not matter and a pair can be subtracted
+//! again. It does not protect against deliberate tampering.
 //!
 //! etcd: none; bbolt trusts the disk.
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 
-/// What a set of pairs sums up to.
+/// The count, size and checksum of a set of pairs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub pairs: u64,
-    /// Of keys and values.
+    /// Total length of keys and values.
     pub bytes: u64,
     pub sum: u64,
 }
 
-/// What a value contributes, so that a pair can leave without its value being read again.
+/// A value's length and CRC: enough to subtract its pair without reading the value again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
     pub len: u64,
@@ -49,7 +49,7 @@ impl Tally {
         }
     }
 
-    /// That of both sets of pairs.
+    /// The tally of both sets together.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl Tally {
         self.sum = self.sum.wrapping_sub(number_of(key, value));
     }
 
-    /// Says that this is what was written and that what can be read.
+    /// Describes a mismatch between this tally of written pairs and that of the pairs read.
     pub fn differs_from(self, read: Self) -> String {
         format!(
             "{} pairs of {} bytes were written and {} of {} bytes can be read, or their contents differ",
@@ -98,7 +98,7 @@ impl Tally {
     }
 }
 
-/// Two checksums that a change in key or value must both leave as they are, mixed so that changes in two pairs do not cancel out.
+/// Hashes a pair. The CRCs are mixed so that changes in two pairs do not cancel out.
 fn number_of(key: &[u8], value: Digest) -> u64 {
     let key_crc = crc32c(key);
     let both = crc32c_append(key_crc, &value.crc.to_be_bytes());

@@ -1,8 +1,10 @@
-//! A file of ours as it arrives: leaves of records are handed on, all else goes to the file.
+//! Receives a snapshot page by page, streaming records to a callback and other pages to a file.
 //!
-//! What was handed on is a hole in the file. The branches above it are there, and say afterwards whether it was all: `BoltFile::has_leaves`.
+//! Streamed leaves become holes in the file. Their parent branches are stored, so
+//! `BoltFile::has_leaves` can verify afterwards that every leaf arrived.
 //!
-//! Promises: no more than a page with its overflow pages is held; a number of the stream is checked before it is used as a length.
+//! Promises: at most one page with its overflow pages is buffered, and every length from the stream
+//! is validated before use.
 //!
 //! etcd: none; it renames the file.
 
@@ -18,25 +20,25 @@ use super::{
 };
 use crate::error::StorageError;
 
-/// Takes a record's key and value.
+/// A callback for a record's key and value.
 pub type Each<'a> = &'a mut dyn FnMut(&Bytes, Bytes) -> Result<(), StorageError>;
 
-/// More than a leaf of one element needs.
+/// More overflow pages than the largest single element needs.
 const OVERFLOW_MAX: usize = (KEY_LEN_MAX + VALUE_LEN_MAX) / PAGE_SIZE + 1;
 
-/// Pages of a file that is being received.
+/// The receiving side of a snapshot file.
 #[derive(Debug)]
 pub struct Arriving {
     file: File,
     path: PathBuf,
-    /// Where what comes next belongs.
+    /// The file offset of the next bytes.
     at: u64,
-    /// Of a page of records, what has come of it.
+    /// A partly received page of records.
     begun: BytesMut,
     handed_on: Handed,
 }
 
-/// The leaves that were handed on.
+/// The leaves that went to the callback instead of the file.
 #[derive(Debug, Default)]
 pub struct Handed {
     seen: PageSet,
@@ -65,34 +67,34 @@ impl Arriving {
         })
     }
 
-    /// What comes next belongs behind the meta pages.
+    /// Leaves a gap for the meta pages, which arrive last.
     pub fn skip_metas(&mut self) {
         self.at = META_PAGES * PAGE_SIZE as u64;
     }
 
-    /// Takes the meta pages, which were left out at first.
+    /// Writes the meta pages into their gap.
     pub fn take_metas(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if bytes.len() as u64 != META_PAGES * PAGE_SIZE as u64 {
-            return Err(self.damaged("meta pages of another length".to_owned()));
+            return Err(self.damaged("meta pages have the wrong length".to_owned()));
         }
         self.write(bytes, 0)
     }
 
-    /// Takes the next bytes, none of a leaf of records.
+    /// Appends bytes that contain no record leaves.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if !self.begun.is_empty() {
-            return Err(self.damaged("a page of records that ends before its end".to_owned()));
+            return Err(self.damaged("incomplete page of records".to_owned()));
         }
         self.write(bytes, self.at)?;
         self.at += bytes.len() as u64;
         Ok(())
     }
 
-    /// Takes the next bytes: pages of the bucket of records, maybe a few of the root bucket.
+    /// Consumes pages of the `key` bucket, possibly mixed with a few of the root bucket.
     pub fn take_records(&mut self, bytes: &Bytes, each: Each<'_>) -> Result<(), StorageError> {
         let mut bytes = bytes.clone();
         while !bytes.is_empty() {
-            // A page with its overflow pages rarely comes in two parts: only such a one is copied.
+            // Copy a page only in the rare case that it is split across chunks.
             let page = if self.begun.is_empty() {
                 match self.whole_page(&bytes)? {
                     Some(len) => bytes.split_to(len),
@@ -119,7 +121,7 @@ impl Arriving {
         Ok(())
     }
 
-    /// The length of the page that `bytes` begin with, with its overflow pages, if they are all there.
+    /// The length of the first page with its overflow pages; None if `bytes` has only part of it.
     fn whole_page(&self, bytes: &[u8]) -> Result<Option<usize>, StorageError> {
         if bytes.len() < PAGE_SIZE {
             return Ok(None);
@@ -132,7 +134,7 @@ impl Arriving {
         Ok((bytes.len() >= len).then_some(len))
     }
 
-    /// False for a leaf of buckets, which the root bucket may have among them.
+    /// Passes a leaf's records to `each`. Returns false for a leaf of the root bucket.
     fn hand_on(&mut self, id: u64, bytes: Bytes, each: Each<'_>) -> Result<bool, StorageError> {
         let page = Page::parse(bytes, self.at).map_err(|what| self.damaged(what))?;
         for index in 0..page.count() {
@@ -161,21 +163,21 @@ impl Arriving {
         }
     }
 
-    /// The file, and which of its leaves are holes.
+    /// Opens the received file, and returns it with the set of streamed leaves.
     pub fn finish(self) -> Result<(BoltFile, Handed), StorageError> {
         if !self.begun.is_empty() {
             return Err(self.damaged("it ends within a page".to_owned()));
         }
-        // What was handed on is a hole at the end too.
+        // Extend the file in case it ends in a hole.
         self.file
             .set_len(self.at)
             .map_err(|e| StorageError::io("write", &self.path, e))?;
         let file = BoltFile::from_file(self.file, &self.path)?;
         if file.page_size() as usize != PAGE_SIZE {
-            return Err(file.damaged(0, "it has pages of another size"));
+            return Err(file.damaged(0, "unexpected page size"));
         }
         if file.size() != self.at {
-            return Err(file.damaged(self.at, "its meta pages are of another file"));
+            return Err(file.damaged(self.at, "meta pages do not match the file length"));
         }
         Ok((file, self.handed_on))
     }

@@ -1,6 +1,6 @@
-//! The whole-file check: each page reached once or free once, keys in order.
+//! Checks a whole bbolt file: every page is either used once or free, and keys are in order.
 //!
-//! Not here: checks of one page, which every reader makes (`read.rs`).
+//! Not here: checks of a single page, which every read performs (`read.rs`).
 //!
 //! etcd: bbolt's tx_check.go.
 
@@ -9,10 +9,10 @@ use std::cell::RefCell;
 use super::read::{BoltFile, Bucket, PageSet, Value};
 use crate::error::StorageError;
 
-/// Buckets within buckets; etcd has none.
+/// The limit on nested buckets; etcd nests none.
 const NESTING_MAX: usize = 32;
 
-/// Walks every bucket and accounts for every page. The first thing found wrong is the error.
+/// Walks every bucket and accounts for every page. Returns the first problem found.
 pub fn check(file: &BoltFile) -> Result<(), StorageError> {
     let seen = RefCell::new(PageSet::default());
     let mut free = PageSet::default();
@@ -23,12 +23,12 @@ pub fn check(file: &BoltFile) -> Result<(), StorageError> {
         }
         for id in &list.ids {
             if !(2..file.high_water()).contains(id) || !free.insert(*id) {
-                return Err(file.damaged(0, format!("page {id}: already freed or no page")));
+                return Err(file.damaged(0, format!("page {id}: already freed or out of bounds")));
             }
         }
     }
     check_bucket(file, &file.root(), &seen, 0)?;
-    // Without a free list every page that nothing reaches is free.
+    // Without a free list, every unreachable page is free.
     let has_freelist = freelist.is_some();
     for page in 2..file.high_water() {
         let offset = page * u64::from(file.page_size());

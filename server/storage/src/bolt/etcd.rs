@@ -1,15 +1,16 @@
-//! etcd's buckets, and how their entries become records of our tables and back.
+//! Converts between etcd's buckets and the store's tables.
 //!
-//!     key             revision -> record               = our table of the same bytes
-//!     lease, alarm    as ours
-//!     auth*           as ours
+//!     key             revision -> record, same bytes as in the store
+//!     lease, alarm    same bytes as in the store
+//!     auth*           same bytes as in the store
 //!     meta            consistent_index, term, confState, storageVersion, the compact revisions
 //!     cluster         clusterVersion
 //!     members         hex id -> JSON                   members_removed   hex id -> "removed"
 //!
-//! Promises: pure functions of bytes. A value that cannot be what its bucket holds is named, not guessed at.
-//! Not here: the file's form (`read.rs`, `write.rs`), where the records come from and go (`mvcc/snapshot.rs`,
-//! `mvcc/restore.rs`).
+//! Promises: all functions are pure. An invalid value is reported, never guessed at.
+//!
+//! Not here: the file layout (`read.rs`, `write.rs`), the source and destination of the records
+//! (`mvcc/snapshot.rs`, `mvcc/restore.rs`).
 //!
 //! etcd: server/storage/schema, server/etcdserver/api/membership/member.go.
 
@@ -32,7 +33,7 @@ pub const MEMBERS: &str = "members";
 pub const MEMBERS_REMOVED: &str = "members_removed";
 pub const AUTH: &str = "auth";
 
-/// Every bucket etcd makes, ascending.
+/// Every bucket that etcd creates, ascending.
 pub const BUCKETS: [&str; 10] = [
     "alarm",
     AUTH,
@@ -46,7 +47,7 @@ pub const BUCKETS: [&str; 10] = [
     META,
 ];
 
-/// The storage version that the file's fields are those of.
+/// The etcd storage version whose schema written files follow.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
 /// Names in the bucket `meta`.
@@ -63,7 +64,7 @@ const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 const DOWNGRADE: &[u8] = b"downgrade";
 const AUTH_ENABLED: &[u8] = b"authEnabled";
 
-/// The bucket of a table that etcd has with the same keys and values.
+/// The etcd bucket with the same keys and values as `table`, if there is one.
 pub fn bucket_of(table: Table) -> Option<&'static str> {
     match table {
         Table::Key => Some(KEY),
@@ -85,10 +86,10 @@ pub fn table_of(bucket: &[u8]) -> Option<Table> {
 /// A bucket's name and its entries, ascending.
 pub type SmallBucket = (&'static str, Vec<(Bytes, Bytes)>);
 
-/// What the small buckets hold, in the order of [`BUCKETS`]; `key` is there and empty.
+/// Builds all buckets in the order of [`BUCKETS`], leaving `key` empty.
 ///
-/// `tables` holds the small tables by engine key, `finished_compact` is -1 when nothing was compacted. The error names the
-/// record that is no value of its table.
+/// `tables` holds the small tables by engine key. `finished_compact` is -1 if nothing was
+/// compacted. The error names the invalid record.
 pub fn small_buckets(
     tables: &BTreeMap<Bytes, Bytes>,
     position: LogPosition,
@@ -103,7 +104,7 @@ pub fn small_buckets(
     };
     let mut members = Vec::new();
     for (_, value) in table(Table::Member) {
-        members.push(Member::decode(value).map_err(|error| format!("a member: {error}"))?);
+        members.push(Member::decode(value).map_err(|error| format!("invalid member: {error}"))?);
     }
     let mut out: BTreeMap<&'static str, Vec<(Bytes, Bytes)>> =
         BUCKETS.iter().map(|name| (*name, Vec::new())).collect();
@@ -132,7 +133,7 @@ pub fn small_buckets(
     let mut removed = Vec::new();
     for (key, _) in table(Table::MemberRemoved) {
         let id = <[u8; 8]>::try_from(&key[..])
-            .map_err(|_| format!("a removed member of {} bytes", key.len()))?;
+            .map_err(|_| format!("invalid removed member id of {} bytes", key.len()))?;
         removed.push((
             hex_id(u64::from_be_bytes(id)),
             Bytes::from_static(b"removed"),
@@ -142,7 +143,7 @@ pub fn small_buckets(
     Ok(out.into_iter().collect())
 }
 
-/// Hexadecimal names sort otherwise than the numbers, having no leading zeros.
+/// Sorts by key. Hexadecimal ids have no leading zeros, so they do not sort numerically.
 fn sorted(entries: impl IntoIterator<Item = (Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
     entries
         .into_iter()
@@ -181,7 +182,7 @@ fn meta_bucket(
     }
     if let Some(scheduled) = tables.get(&Table::Meta.key(meta::SCHEDULED_COMPACT)[..]) {
         let main = <[u8; 8]>::try_from(&scheduled[..])
-            .map_err(|_| format!("a compact revision of {} bytes", scheduled.len()))?;
+            .map_err(|_| format!("invalid compact revision of {} bytes", scheduled.len()))?;
         let main = i64::from_be_bytes(main);
         entries.push((meta_key::SCHEDULED_COMPACT, revision_bytes(main)));
     }
@@ -199,12 +200,12 @@ fn revision_bytes(main: i64) -> Bytes {
     Bytes::copy_from_slice(&Revision::new(main, 0).to_bytes())
 }
 
-/// What an entry of the bucket `meta` tells a restore.
+/// The meaning of an entry of the `meta` bucket for a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetaEntry {
     ScheduledCompact(i64),
     FinishedCompact(i64),
-    /// Of the old cluster's log or members: a restore makes these anew.
+    /// Describes the old cluster's log or members; a restore replaces it.
     Replaced,
     Unknown,
 }
@@ -213,7 +214,7 @@ pub enum MetaEntry {
 pub fn meta_entry(key: &[u8], value: &[u8]) -> Result<MetaEntry, String> {
     let revision = || match Revision::from_bytes(value) {
         Some((revision, false)) => Ok(revision.main),
-        _ => Err(format!("a compact revision of {} bytes", value.len())),
+        _ => Err(format!("invalid compact revision of {} bytes", value.len())),
     };
     Ok(match key {
         meta_key::SCHEDULED_COMPACT => MetaEntry::ScheduledCompact(revision()?),
@@ -226,17 +227,17 @@ pub fn meta_entry(key: &[u8], value: &[u8]) -> Result<MetaEntry, String> {
     })
 }
 
-/// True for the entry of `auth` that says requests need a user.
+/// Whether this is the entry of `auth` that enables authentication.
 pub fn enables_auth(bucket: &[u8], key: &[u8], value: &[u8]) -> bool {
     bucket == AUTH.as_bytes() && key == AUTH_ENABLED && value == [1]
 }
 
-/// True for the entry of `cluster` that is the cluster version.
+/// Whether this key of `cluster` holds the cluster version.
 pub fn is_cluster_version(key: &[u8]) -> bool {
     key == CLUSTER_VERSION
 }
 
-/// True for the entry of `cluster` that tells of a downgrade.
+/// Whether this key of `cluster` holds the downgrade state.
 pub fn is_downgrade(key: &[u8]) -> bool {
     key == DOWNGRADE
 }
@@ -245,7 +246,7 @@ fn hex_id(id: u64) -> Bytes {
     format!("{id:x}").into()
 }
 
-/// etcd's raftpb.ConfState, as Go's JSON has it.
+/// etcd's raftpb.ConfState in its JSON form.
 #[derive(Debug, Serialize)]
 struct ConfState {
     voters: Vec<u64>,
@@ -254,7 +255,7 @@ struct ConfState {
     auto_leave: bool,
 }
 
-/// etcd's membership.Member, as Go's JSON has it: null for a list that was never set.
+/// etcd's membership.Member in its JSON form. Go writes null for an unset list.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct MemberJson {
@@ -289,7 +290,7 @@ fn member_json(member: &Member) -> Bytes {
 pub fn removed_id(key: &[u8]) -> Result<u64, String> {
     let text = std::str::from_utf8(key).ok();
     text.and_then(|text| u64::from_str_radix(text, 16).ok())
-        .ok_or_else(|| format!("a removed member {}", key.escape_ascii()))
+        .ok_or_else(|| format!("invalid removed member id {}", key.escape_ascii()))
 }
 
 /// The fields of a value of the bucket `members` that [`member`] leaves out.
@@ -301,7 +302,7 @@ pub fn unknown_member_fields(value: &[u8]) -> impl Iterator<Item = String> {
 /// Reads a value of the bucket `members`.
 pub fn member(value: &[u8]) -> Result<Member, String> {
     let json: MemberJson =
-        serde_json::from_slice(value).map_err(|error| format!("a member: {error}"))?;
+        serde_json::from_slice(value).map_err(|error| format!("invalid member: {error}"))?;
     Ok(Member {
         id: json.id,
         name: json.name,

@@ -1,9 +1,10 @@
-//! A reader of any bbolt file, page by page.
+//! Reads any bbolt file, page by page.
 //!
-//! Promises: every number read from the file is checked before it is used as a place or a length; an error names the file
-//! and the byte. Keys come in strictly ascending order within the bounds their branches give, or there is an error: so a
-//! loop among pages ends too. At most one page of each level is held (a page with its overflow pages).
-//! Not here: pages that nothing reaches (`check.rs`).
+//! Promises: every offset and length in the file is validated before use, and an error names the
+//! file and byte. Keys must ascend strictly within the bounds set by their branches, which also
+//! catches cycles. At most one page per tree level is in memory, with its overflow pages.
+//!
+//! Not here: unreachable pages (`check.rs`).
 //!
 //! etcd: bbolt's page.go and cursor.go, without the memory map.
 
@@ -20,9 +21,10 @@ use super::{
 };
 use crate::error::StorageError;
 
-/// A tree with two children a branch and 2^64 pages is lower than this.
+/// Even a binary tree of 2^64 pages is shallower than this.
 const DEPTH_MAX: usize = 64;
-/// bbolt's own list of page sizes to look for the second meta page at: 1 KiB to 32 MiB, of which we allow up to 1 MiB.
+/// The page sizes, 512 bytes to 1 MiB, at which to look for the second meta page if the first is
+/// damaged.
 const PAGE_SIZE_SHIFTS: std::ops::RangeInclusive<u32> = 9..=20;
 
 /// A database open for reading.
@@ -33,7 +35,7 @@ pub struct BoltFile {
     meta: Meta,
 }
 
-/// A bucket's place in the file.
+/// A bucket's location in the file.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     place: Place,
@@ -43,14 +45,14 @@ pub struct Bucket {
 #[derive(Clone, Debug)]
 enum Place {
     Page(u64),
-    /// A leaf page inside of an element, and where in the file.
+    /// A leaf page embedded in its parent's element, and its file offset.
     Inline {
         page: Bytes,
         offset: u64,
     },
 }
 
-/// What a key holds.
+/// The value of a key: bytes or a nested bucket.
 #[derive(Clone, Debug)]
 pub enum Value {
     Bytes(Bytes),
@@ -63,7 +65,7 @@ impl Bucket {
         self.sequence
     }
 
-    /// Its first page; None when it lies inline.
+    /// The bucket's root page; None for an inline bucket.
     pub(super) fn root_page(&self) -> Option<u64> {
         match self.place {
             Place::Page(page) => Some(page),
@@ -79,7 +81,7 @@ impl BoltFile {
         Self::from_file(file, path)
     }
 
-    /// `path` is for messages.
+    /// Like [`Self::open`] for an open file. `path` is used only in errors.
     pub fn from_file(file: File, path: &Path) -> Result<Self, StorageError> {
         let len = file
             .metadata()
@@ -101,10 +103,16 @@ impl BoltFile {
         }
         let is_page = |page| (2..meta.high_water).contains(&page);
         if !is_page(meta.root) {
-            return Err(damaged(0, format!("root bucket at page {}", meta.root)));
+            return Err(damaged(
+                0,
+                format!("invalid root bucket page {}", meta.root),
+            ));
         }
         if meta.freelist != NO_FREELIST && !is_page(meta.freelist) {
-            return Err(damaged(0, format!("free list at page {}", meta.freelist)));
+            return Err(damaged(
+                0,
+                format!("invalid free list page {}", meta.freelist),
+            ));
         }
         Ok(Self {
             file,
@@ -113,7 +121,7 @@ impl BoltFile {
         })
     }
 
-    /// Bytes of the database, without whatever follows it in the file.
+    /// The size of the database, excluding any trailer in the file.
     pub fn size(&self) -> u64 {
         self.meta.high_water * u64::from(self.meta.page_size)
     }
@@ -122,7 +130,7 @@ impl BoltFile {
         self.meta.page_size
     }
 
-    /// Of the newest transaction in the file.
+    /// The id of the newest transaction in the file.
     pub fn txid(&self) -> u64 {
         self.meta.txid
     }
@@ -163,7 +171,7 @@ impl BoltFile {
         }
     }
 
-    /// As [`cursor`](Self::cursor), and notes each page it visits; a page noted before is an error.
+    /// Like [`Self::cursor`], but adds each visited page to `seen`. A second visit is an error.
     pub(super) fn cursor_noting<'a>(
         &'a self,
         bucket: &Bucket,
@@ -175,8 +183,8 @@ impl BoltFile {
         }
     }
 
-    /// Whether the leaves of a bucket are those that were handed on, all of them and in their order. Reads its branches alone. None when the
-    /// bucket lies inline.
+    /// Whether the bucket's leaves are exactly the streamed ones, in order. Reads only branches.
+    /// Returns None for an inline bucket.
     pub(crate) fn has_leaves(
         &self,
         bucket: &Bucket,
@@ -198,10 +206,10 @@ impl BoltFile {
         depth: usize,
     ) -> Result<bool, StorageError> {
         if !(2..self.meta.high_water).contains(&id) || depth == DEPTH_MAX {
-            return Err(self.damaged(0, format!("a reference to page {id}")));
+            return Err(self.damaged(0, format!("invalid reference to page {id}")));
         }
         if handed.contains(id) {
-            // Ascending, so each is met once and a loop ends.
+            // Requiring ascending ids rules out duplicates and cycles.
             let ascends = id > walk.last;
             walk.last = id;
             walk.count += 1;
@@ -225,26 +233,26 @@ impl BoltFile {
         self.meta.high_water
     }
 
-    /// None when the file has none.
+    /// Reads the free list; None if the file has none.
     pub(super) fn freelist(&self) -> Result<Option<FreeList>, StorageError> {
         if self.meta.freelist == NO_FREELIST {
             return Ok(None);
         }
         let page = self.page(self.meta.freelist)?;
         if page.flags != FLAG_FREELIST {
-            return Err(self.damaged(page.offset, "a page that is no free list"));
+            return Err(self.damaged(page.offset, "expected a free list page"));
         }
-        // 0xFFFF says that the count did not fit: it is the first number then.
+        // 0xFFFF means that the count overflowed and is stored as the first element.
         let (count, start) = if page.count == 0xFFFF {
             if page.bytes.len() < PAGE_HEADER + 8 {
-                return Err(self.damaged(page.offset, "a free list beyond its pages"));
+                return Err(self.damaged(page.offset, "free list exceeds its pages"));
             }
             (u64_at(&page.bytes, PAGE_HEADER), PAGE_HEADER + 8)
         } else {
             (page.count as u64, PAGE_HEADER)
         };
         if count > ((page.bytes.len() - start) / 8) as u64 {
-            return Err(self.damaged(page.offset, "a free list beyond its pages"));
+            return Err(self.damaged(page.offset, "free list exceeds its pages"));
         }
         let ids = (0..count as usize)
             .map(|i| u64_at(&page.bytes, start + i * 8))
@@ -256,11 +264,11 @@ impl BoltFile {
         }))
     }
 
-    /// A page with its overflow pages. Checks the header only.
+    /// Reads a page with its overflow pages. Validates only the header.
     fn page(&self, id: u64) -> Result<Page, StorageError> {
         let size = u64::from(self.meta.page_size);
         if !(2..self.meta.high_water).contains(&id) {
-            return Err(self.damaged(0, format!("a reference to page {id}")));
+            return Err(self.damaged(0, format!("invalid reference to page {id}")));
         }
         // The high-water mark lies within the file, so neither product overflows.
         let offset = id * size;
@@ -297,21 +305,21 @@ impl BoltFile {
     }
 }
 
-/// Leaves met on a walk over branches.
+/// The last leaf seen while walking the branches, and the number of leaves so far.
 struct Walk {
     last: u64,
     count: u64,
 }
 
-/// The meta page of the later transaction, of those that are whole.
+/// Finds the valid meta page with the later transaction.
 fn find_meta(file: &File, len: u64) -> Result<Meta, &'static str> {
     let read = |offset: u64| {
         let mut bytes = [0; META_BYTES];
         if offset + (PAGE_HEADER + META_BYTES) as u64 > len {
-            return Err("a file too short for a database");
+            return Err("file too short for a database");
         }
         file.read_exact_at(&mut bytes, offset + PAGE_HEADER as u64)
-            .map_err(|_| "a meta page that cannot be read")?;
+            .map_err(|_| "cannot read the meta page")?;
         Meta::from_bytes(&bytes)
     };
     let second = |page_size: u64| {
@@ -319,7 +327,7 @@ fn find_meta(file: &File, len: u64) -> Result<Meta, &'static str> {
             if u64::from(meta.page_size) == page_size {
                 Ok(meta)
             } else {
-                Err("a meta page of another page size")
+                Err("meta page has a different page size")
             }
         })
     };
@@ -338,20 +346,20 @@ fn find_meta(file: &File, len: u64) -> Result<Meta, &'static str> {
 /// The free list as written.
 #[derive(Debug)]
 pub(super) struct FreeList {
-    /// The pages it lies on.
+    /// The pages that store the list.
     pub(super) own: std::ops::Range<u64>,
-    /// The pages free by it.
+    /// The free pages.
     pub(super) ids: Vec<u64>,
 }
 
-/// Pages visited: a bit for each up to the last of them.
+/// A growable bit set of page ids.
 #[derive(Debug, Default)]
 pub(super) struct PageSet {
     bits: Vec<u64>,
 }
 
 impl PageSet {
-    /// True when it was not there.
+    /// Returns true if the page was not yet in the set.
     pub(super) fn insert(&mut self, page: u64) -> bool {
         let (word, bit) = ((page / 64) as usize, 1 << (page % 64));
         if word >= self.bits.len() {
@@ -367,11 +375,11 @@ impl PageSet {
     }
 }
 
-/// A page in memory, its header read.
+/// A page in memory, with its header parsed.
 #[derive(Clone, Debug)]
 pub(super) struct Page {
     bytes: Bytes,
-    /// In the file.
+    /// The page's offset in the file.
     offset: u64,
     flags: u16,
     count: usize,
@@ -386,11 +394,11 @@ pub(super) struct LeafElement {
 }
 
 impl Page {
-    /// `bytes` holds a header; checks that the element table of a branch or leaf fits.
+    /// Checks that the element table of a branch or leaf fits. `bytes` must hold at least a header.
     pub(super) fn parse(bytes: Bytes, offset: u64) -> Result<Self, String> {
         let (flags, count) = (u16_at(&bytes, 8), usize::from(u16_at(&bytes, 10)));
         if flags != FLAG_FREELIST && PAGE_HEADER + count * ELEMENT > bytes.len() {
-            return Err(format!("a page of {count} elements, more than it can hold"));
+            return Err(format!("page is too small for its {count} elements"));
         }
         Ok(Self {
             bytes,
@@ -404,7 +412,7 @@ impl Page {
         match self.flags {
             FLAG_LEAF => Ok(true),
             FLAG_BRANCH => Ok(false),
-            flags => Err(format!("a page of type {flags:#x} in a bucket")),
+            flags => Err(format!("unexpected page type {flags:#x} in a bucket")),
         }
     }
 
@@ -417,7 +425,7 @@ impl Page {
                 Ok(self.bytes.slice(start..end))
             }
             _ => Err(format!(
-                "an element of {len} bytes at {start} of a page of {}",
+                "element of {len} bytes at offset {start} is outside its page of {} bytes",
                 self.bytes.len()
             )),
         }
@@ -443,7 +451,7 @@ impl Page {
         })
     }
 
-    /// Key and child.
+    /// Returns the key and child page of a branch element.
     fn branch(&self, index: usize) -> Result<(Bytes, u64), String> {
         let at = PAGE_HEADER + index * ELEMENT;
         let pos = u32_at(&self.bytes, at) as usize;
@@ -467,13 +475,13 @@ struct Frame {
     page: Page,
     is_leaf: bool,
     next: usize,
-    /// What the branches above say of the keys below: `min <= key < max`.
+    /// The bounds set by the parent branches: `min <= key < max`.
     min: Option<Bytes>,
     max: Option<Bytes>,
 }
 
 impl Cursor<'_> {
-    /// The next key and what it holds. After an error the cursor is at its end.
+    /// Returns the next entry. After an error the cursor is exhausted.
     #[expect(
         clippy::should_implement_trait,
         reason = "an iterator of results would have to say what follows an error"
@@ -495,7 +503,7 @@ impl Cursor<'_> {
                     let page = Page::parse(page, offset)
                         .map_err(|what| self.file.damaged(offset, what))?;
                     if page.flags != FLAG_LEAF {
-                        let what = "an inline bucket that is no leaf page";
+                        let what = "inline bucket is not a leaf page";
                         return Err(self.file.damaged(offset, what));
                     }
                     self.stack.push(Frame {
@@ -524,7 +532,7 @@ impl Cursor<'_> {
         Ok(None)
     }
 
-    /// The child at `index` of the branch on top, with the bounds of its keys.
+    /// Returns child `index` of the current branch, with the bounds of its keys.
     fn child(&self, index: usize) -> Result<(u64, Bytes, Option<Bytes>), StorageError> {
         let frame = self.top();
         let damaged = |what: String| self.file.damaged(frame.page.offset, what);
@@ -534,12 +542,12 @@ impl Cursor<'_> {
         } else {
             frame.max.clone()
         };
-        // The keys below bound the rest: `min` is passed down and `max` of one child is `min` of the next.
+        // Two checks suffice, because one child's `max` is the next child's `min`.
         if max.as_ref().is_some_and(|max| key >= *max) {
             return Err(damaged(format!("branch key {index} out of order")));
         }
         if index == 0 && frame.min.as_ref().is_some_and(|min| key < *min) {
-            return Err(damaged("a branch key below its parent's".to_owned()));
+            return Err(damaged("branch key sorts before its parent's".to_owned()));
         }
         Ok((id, key, max))
     }
@@ -563,12 +571,12 @@ impl Cursor<'_> {
         let is_leaf = page
             .is_leaf()
             .map_err(|what| self.file.damaged(page.offset, what))?;
-        // Only a bucket's root may be empty: then it is a leaf.
+        // Only a bucket's root leaf may be empty.
         if page.count == 0 && !(is_leaf && self.stack.is_empty()) {
-            return Err(self.file.damaged(page.offset, "an empty page in a tree"));
+            return Err(self.file.damaged(page.offset, "empty page in a tree"));
         }
         if self.stack.len() == DEPTH_MAX {
-            return Err(self.file.damaged(page.offset, "a loop among branch pages"));
+            return Err(self.file.damaged(page.offset, "cycle among branch pages"));
         }
         self.stack.push(Frame {
             page,
@@ -605,12 +613,12 @@ impl Cursor<'_> {
 
     fn bucket(&self, leaf: &LeafElement) -> Result<Bucket, StorageError> {
         if leaf.value.len() < BUCKET_HEADER {
-            let what = "a bucket's element too short for its header";
+            let what = "bucket element is too short for its header";
             return Err(self.file.damaged(leaf.value_offset, what));
         }
         let place = match u64_at(&leaf.value, 0) {
             0 if leaf.value.len() < BUCKET_HEADER + PAGE_HEADER => {
-                let what = "an inline bucket too short for its page";
+                let what = "inline bucket is too short for its page";
                 return Err(self.file.damaged(leaf.value_offset, what));
             }
             0 => Place::Inline {

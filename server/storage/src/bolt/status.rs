@@ -1,4 +1,4 @@
-//! What a snapshot file is: its hash, revision, keys and size, and whether its trailing SHA-256 is right.
+//! Computes a snapshot file's hash, revision, key count and size, and verifies its SHA-256.
 //!
 //! Promises: the figures equal those of `etcdutl snapshot status` for the same file.
 //! Not here: printing (`server/src/cli/snapshot.rs`).
@@ -21,20 +21,20 @@ use crate::mvcc::revision::Revision;
 
 /// Bytes of the hash at the end of a snapshot.
 pub const SHA256_BYTES: u64 = 32;
-/// etcd takes a file for hashed when its length is this over a multiple of a disk's sector.
+/// etcd assumes a trailing hash if the file is 32 bytes longer than a multiple of this.
 const SECTOR_BYTES: u64 = 512;
 const COPY_BYTES: usize = 1 << 20;
 
-/// The figures of a snapshot file.
+/// The output of `snapshot status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
     /// CRC32C of all buckets' names, keys and values.
     pub hash: u32,
     pub revision: i64,
-    /// Keys that live at that revision.
+    /// The number of keys that exist at `revision`.
     pub total_keys: usize,
     pub total_size: u64,
-    /// Empty when the file says none (etcd before 3.6).
+    /// The storage version; empty for etcd before 3.6.
     pub version: String,
 }
 
@@ -53,14 +53,14 @@ pub fn status(path: &Path) -> Result<SnapshotStatus, StorageError> {
     let mut buckets = file.cursor(&file.root());
     while let Some((name, value)) = buckets.next()? {
         let Value::Bucket(bucket) = value else {
-            let what = format!("{} is no bucket", name.escape_ascii());
+            let what = format!("{} is not a bucket", name.escape_ascii());
             return Err(file.damaged(0, what));
         };
         out.hash = crc32c::crc32c_append(out.hash, &name);
         let mut entries = file.cursor(&bucket);
         while let Some((key, value)) = entries.next()? {
             out.hash = crc32c::crc32c_append(out.hash, &key);
-            // A bucket within the bucket has no value for bbolt's reader.
+            // bbolt reports no value for a nested bucket.
             let Value::Bytes(value) = value else { continue };
             out.hash = crc32c::crc32c_append(out.hash, &value);
             if name == etcd::KEY {
@@ -68,13 +68,13 @@ pub fn status(path: &Path) -> Result<SnapshotStatus, StorageError> {
                     file.damaged(0, format!("record {}: {what}", key.escape_ascii()))
                 };
                 let (revision, tombstone) = Revision::from_bytes(&key)
-                    .ok_or_else(|| record("its key is no revision".to_owned()))?;
+                    .ok_or_else(|| record("its key is not a revision".to_owned()))?;
                 let kv = KeyValue::decode(value).map_err(|error| record(error.to_string()))?;
                 out.revision = revision.main;
                 if tombstone {
                     live.remove(&kv.key);
                 } else if !live.contains(&kv.key) {
-                    // A slice of the page would keep the page.
+                    // Copy the key: a slice would keep its whole page in memory.
                     live.insert(Bytes::copy_from_slice(&kv.key));
                 }
             } else if name == etcd::META && key == etcd::meta_key::STORAGE_VERSION {
@@ -86,10 +86,10 @@ pub fn status(path: &Path) -> Result<SnapshotStatus, StorageError> {
     Ok(out)
 }
 
-/// What the end of a file says of the rest.
+/// The result of checking a file's trailing SHA-256.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trailer {
-    /// No hash, by the file's length.
+    /// The file's length shows that it has no hash.
     Missing,
     Good,
     Bad {

@@ -1,4 +1,4 @@
-//! Round trips, and damage that must end in an error.
+//! Tests that bbolt files round-trip and that damaged files yield errors.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -40,7 +40,7 @@ fn open(bytes: &[u8]) -> Result<BoltFile, StorageError> {
     BoltFile::from_file(file, std::path::Path::new("test.db"))
 }
 
-/// Everything in the file, nested buckets refused.
+/// Reads the whole file. Nested buckets are an error.
 fn dump(file: &BoltFile) -> Result<Buckets, StorageError> {
     let mut out = Buckets::new();
     let mut names = file.cursor(&file.root());
@@ -222,7 +222,8 @@ proptest! {
         prop_assert_eq!(dump(&file).unwrap(), buckets);
     }
 
-    /// Damage of structure is an error or other data, never a panic, a loop or a huge allocation.
+    /// Structural damage may yield an error or wrong data, but never a panic, a loop or a huge
+    /// allocation.
     #[test]
     fn damage_never_panics(
         buckets in any_buckets(),

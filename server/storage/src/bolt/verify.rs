@@ -1,8 +1,8 @@
-//! Everything that can be wrong with a snapshot file, without restoring it: `ballast snapshot verify`.
+//! Verifies a snapshot file without restoring it: `ballast snapshot verify`.
 //!
-//!     the SHA-256 at its end -> the pages, as bbolt's own check -> each record -> the story they tell
+//!     trailing SHA-256 -> pages (like bbolt's check) -> each record -> the history as a whole
 //!
-//! Not here: figures (`status.rs`), the rules of records (`mvcc/history.rs`).
+//! Not here: statistics (`status.rs`), the rules for records (`mvcc/history.rs`).
 //!
 //! etcd: etcdutl snapshot status, which checks the pages' order only.
 
@@ -21,20 +21,20 @@ use crate::check::Problems;
 use crate::error::StorageError;
 use crate::mvcc::history::History;
 
-/// What was checked.
+/// A summary of the verified file.
 #[derive(Clone, Debug, Default)]
 pub struct Verified {
     /// The file has its SHA-256.
     pub hashed: bool,
     pub revision: i64,
-    /// -1 when nothing was ever compacted.
+    /// -1 if nothing was ever compacted.
     pub compact_revision: i64,
     pub records: u64,
     pub keys: u64,
     pub leases: u64,
 }
 
-/// Reads all of the file. A file whose pages cannot be read is an error; what is wrong with its records is told in `problems`.
+/// Reads the whole file. Unreadable pages are an error; invalid records are added to `problems`.
 pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageError> {
     let mut out = Verified {
         compact_revision: -1,
@@ -57,7 +57,7 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
         if file.bucket(name.as_bytes())?.is_none() {
             told(
                 name,
-                "the bucket is not there, so it is no snapshot of etcd",
+                "the bucket is missing, so this is not an etcd snapshot",
             );
         }
     }
@@ -78,7 +78,7 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
         match (id, Lease::decode(value)) {
             (Ok(id), Ok(lease)) if lease.id == id => drop(leases.insert(id)),
             (_, Err(error)) => told(&record("lease", key), &error.to_string()),
-            _ => told(&record("lease", key), "its value is another lease's"),
+            _ => told(&record("lease", key), "its id does not match its key"),
         }
     })?;
     each(&file, "alarm", &mut |key, _| {
@@ -95,7 +95,7 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
     for (key, newest) in history.live() {
         out.keys += 1;
         if newest.lease != 0 && !leases.contains(&newest.lease) {
-            let what = format!("it hangs on lease {:x}, which is not there", newest.lease);
+            let what = format!("attached to lease {:x}, which does not exist", newest.lease);
             told(&format!("key {}", key.escape_ascii()), &what);
         }
     }
@@ -105,7 +105,7 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
     Ok(out)
 }
 
-/// `key 512_0t`, `lease 2a`: a record as people name it.
+/// Formats a record's name for a report, such as `key 512_0t`.
 fn record(bucket: &str, key: &[u8]) -> String {
     match crate::Revision::from_bytes(key) {
         Some((revision, tombstone)) => {

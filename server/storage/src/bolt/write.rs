@@ -1,15 +1,17 @@
-//! A sorted bulk writer of bbolt files that streams.
+//! Writes a bbolt file as a stream, from sorted entries.
 //!
 //!     lengths --> Planner --> Plan (file length, root page) --+
 //!     keys and values --------------------------------------> Writer --> bytes, first to last
 //!
-//! Both passes run the same tree builder, the first over lengths alone, so that they cannot disagree about a page. The
-//! meta pages come first in the file and need the root's page and the high-water mark: hence two passes and no seek. A writer without a plan
-//! gives the meta pages at its end instead, for a reader that can put them in their place.
+//! The meta pages come first but need the root page and the high-water mark, so writing without
+//! seeking takes two passes. Both run the same tree builder, the first on lengths alone, so they
+//! cannot disagree. A writer without a plan returns the meta pages last, for a receiver that can
+//! seek.
 //!
-//! Promises: memory is one page per level of the tree (and one entry, if it is larger); each branch page has two children
-//! or more, since bbolt panics when it later deletes below a branch with one.
-//! Not here: changing a file in place.
+//! Promises: memory use is one page per tree level, plus one entry if that is larger. Every branch
+//! has at least two children, because bbolt panics when it deletes below a branch with one.
+//!
+//! Not here: modifying a file in place.
 //!
 //! etcd: bbolt's node.go (spill) and bucket.go (inline buckets).
 
@@ -20,16 +22,16 @@ use super::{
     KEY_LEN_MAX, Meta, PAGE_HEADER, PAGE_SIZE, VALUE_LEN_MAX,
 };
 
-/// A bucket of one leaf no larger than this lies inside its parent's element, as bbolt has it.
+/// As in bbolt, a single-leaf bucket up to this size is stored inline in its parent.
 const INLINE_MAX: usize = PAGE_SIZE / 4;
-/// A file begins with so many.
+/// The number of meta pages at the start of a file.
 pub const META_PAGES: u64 = 2;
 const FREELIST_PAGE: u64 = META_PAGES;
-/// Of the trees.
+/// The first page available to buckets.
 const FIRST_PAGE: u64 = FREELIST_PAGE + 1;
-/// Room made at once for the pages that come.
+/// The step by which the output buffer grows.
 const RESERVE_BYTES: usize = 256 * 1024;
-/// Of the number of further pages, in a page's header.
+/// The offset of the overflow count in a page header.
 const OVERFLOW_AT: usize = 12;
 
 /// Why a file could not be written.
@@ -37,18 +39,18 @@ const OVERFLOW_AT: usize = 12;
 pub enum WriteError {
     #[error("{what} is not greater than the one before")]
     Order { what: &'static str },
-    #[error("a key of {0} bytes, allowed are 1 to {KEY_LEN_MAX}")]
+    #[error("key has {0} bytes; the allowed range is 1 to {KEY_LEN_MAX}")]
     KeyLen(usize),
-    #[error("a value of {0} bytes, allowed are {VALUE_LEN_MAX}")]
+    #[error("value has {0} bytes; the limit is {VALUE_LEN_MAX}")]
     ValueLen(usize),
-    #[error("an entry outside of a bucket")]
+    #[error("entry is outside of any bucket")]
     NoBucket,
-    /// The second pass was given other lengths than the first.
-    #[error("the data changed between the two passes: {pages} pages against {planned} planned")]
+    /// The second pass saw different lengths than the first.
+    #[error("the data changed between the two passes: {pages} pages written, {planned} planned")]
     Changed { pages: u64, planned: u64 },
 }
 
-/// What the first pass found.
+/// The result of the first pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     root: u64,
@@ -83,7 +85,7 @@ impl Planner {
         }
     }
 
-    /// Ends the bucket before. Names ascend.
+    /// Ends the previous bucket and starts the next. Names must ascend.
     pub fn begin_bucket(&mut self, name_len: usize) -> Result<(), WriteError> {
         self.builder.begin_bucket(Len(name_len), &mut self.counter)
     }
@@ -109,7 +111,7 @@ pub struct Writer {
     sink: PageSink,
     /// None when the meta pages come last.
     plan: Option<Plan>,
-    /// The order is checked here, since lengths have none.
+    /// Only this pass can check the order; the first sees just lengths.
     last_bucket: Option<Bytes>,
     last_key: Bytes,
 }
@@ -122,7 +124,7 @@ impl Writer {
         Self::behind_metas(sink, Some(plan))
     }
 
-    /// Begins behind the meta pages, which [`finish_with_metas`](Self::finish_with_metas) gives.
+    /// Starts after the meta pages, which [`Self::finish_with_metas`] returns at the end.
     pub fn without_plan() -> Self {
         Self::behind_metas(PageSink::default(), None)
     }
@@ -139,7 +141,7 @@ impl Writer {
         }
     }
 
-    /// Ends the bucket before. Names ascend.
+    /// Ends the previous bucket and starts the next. Names must ascend.
     pub fn begin_bucket(&mut self, name: Bytes) -> Result<(), WriteError> {
         if self.last_bucket.as_ref().is_some_and(|last| *last >= name) {
             return Err(WriteError::Order { what: "a bucket" });
@@ -149,7 +151,7 @@ impl Writer {
         self.builder.begin_bucket(name, &mut self.sink)
     }
 
-    /// Keys ascend within their bucket.
+    /// Adds an entry. Keys must ascend within a bucket.
     pub fn entry(&mut self, key: Bytes, value: Bytes) -> Result<(), WriteError> {
         // The empty key sorts before all others and is refused by its length.
         if self.last_key >= key && !key.is_empty() {
@@ -159,17 +161,17 @@ impl Writer {
         self.builder.entry(key, value, &mut self.sink)
     }
 
-    /// What has been written so far is here: a caller that pulls takes it out between entries.
+    /// The output so far. A streaming caller drains it between entries.
     pub fn out_mut(&mut self) -> &mut BytesMut {
         &mut self.sink.out
     }
 
-    /// The last pages.
+    /// Returns the remaining pages.
     pub fn finish(self) -> Result<BytesMut, WriteError> {
         Ok(self.end()?.0)
     }
 
-    /// The last pages, and the [`META_PAGES`] that belong before all.
+    /// Returns the remaining pages, and the meta pages that belong at the start of the file.
     pub fn finish_with_metas(self) -> Result<(BytesMut, Bytes), WriteError> {
         let (rest, plan) = self.end()?;
         let mut first = PageSink::default();
@@ -193,7 +195,7 @@ impl Writer {
     }
 }
 
-/// Bytes, or only how many.
+/// A key or value: its length in the first pass, its bytes in the second.
 trait Piece: Clone {
     fn len(&self) -> usize;
     /// The value of a bucket's element.
@@ -257,13 +259,13 @@ fn branch_bytes<T: Piece>(branches: &[Branch<T>]) -> usize {
             .sum::<usize>()
 }
 
-/// Where finished pages go; gives the page's number.
+/// Accepts finished pages and returns their ids.
 trait Pages<T> {
     fn leaf(&mut self, leaves: &[Leaf<T>]) -> u64;
     fn branch(&mut self, branches: &[Branch<T>]) -> u64;
 }
 
-/// The first pass's pages.
+/// Counts pages in the first pass.
 #[derive(Debug)]
 struct Counter {
     next: u64,
@@ -286,7 +288,7 @@ impl Pages<Len> for Counter {
     }
 }
 
-/// The second pass's pages.
+/// Encodes pages in the second pass.
 #[derive(Debug)]
 struct PageSink {
     next: u64,
@@ -330,7 +332,7 @@ impl PageSink {
         put_header(&mut self.out, id, flags, count, 0);
     }
 
-    /// Pads the page and notes its overflow. Gives how many pages it takes.
+    /// Pads the page and sets its overflow count. Returns the number of pages used.
     fn end_page(&mut self) -> u64 {
         let pages = (self.out.len() - self.begun).div_ceil(PAGE_SIZE);
         self.out.resize(self.begun + pages * PAGE_SIZE, 0);
@@ -339,7 +341,7 @@ impl PageSink {
         pages as u64
     }
 
-    /// The same for a page of a tree, whose number it gives.
+    /// Ends a leaf or branch page and returns its id.
     fn end_numbered(&mut self) -> u64 {
         let id = self.next;
         self.next += self.end_page();
@@ -392,7 +394,7 @@ fn put_leaves(out: &mut BytesMut, leaves: &[Leaf<Bytes>]) {
     }
 }
 
-/// Buckets one after the other, and the root bucket of their names.
+/// Builds the buckets one after another, and the root bucket that lists them.
 #[derive(Debug)]
 struct Builder<T> {
     root: Tree<T>,
@@ -428,7 +430,8 @@ impl<T: Piece> Builder<T> {
         tree.add(leaf, out)
     }
 
-    /// The root bucket's pages interleave with its buckets' when there are many: page numbers are given as pages are done.
+    /// Page ids are assigned as pages fill, so with many buckets the root bucket's pages interleave
+    /// with theirs.
     fn end_bucket(&mut self, out: &mut impl Pages<T>) -> Result<(), WriteError> {
         let Some((name, tree)) = self.open.take() else {
             return Ok(());
@@ -460,7 +463,7 @@ fn check_key(len: usize) -> Result<(), WriteError> {
     Ok(())
 }
 
-/// One bucket's pages from the leaves up: each level holds the page it is filling.
+/// Builds one bucket bottom-up. Each level holds the page that it is filling.
 #[derive(Debug)]
 struct Tree<T> {
     leaf: Vec<Leaf<T>>,
@@ -487,7 +490,8 @@ impl<T: Piece> Tree<T> {
         Ok(())
     }
 
-    /// A leaf is flushed when another entry follows or at the end after such a flush: levels 0 has two children at least.
+    /// The first flush happens only when another entry follows, so level 0 gets at least two
+    /// children.
     fn flush_leaf(&mut self, out: &mut impl Pages<T>) -> Result<(), WriteError> {
         let child = out.leaf(&self.leaf);
         let key = self.leaf[0].key.clone();
@@ -496,7 +500,7 @@ impl<T: Piece> Tree<T> {
         self.add_branch(0, Branch { key, child }, out)
     }
 
-    /// A full branch leaves its last child to the next one, so that neither ever has fewer than two.
+    /// A full branch passes its last child to the next branch, so that both have at least two.
     fn add_branch(
         &mut self,
         level: usize,
@@ -519,7 +523,7 @@ impl<T: Piece> Tree<T> {
         Ok(())
     }
 
-    /// The page of the bucket's root.
+    /// Writes the remaining pages and returns the id of the root.
     fn finish(mut self, out: &mut impl Pages<T>) -> Result<u64, WriteError> {
         if self.levels.is_empty() {
             return Ok(out.leaf(&self.leaf));

@@ -1,4 +1,4 @@
-//! The rules of durability, against an engine in memory.
+//! Tests the committer's durability rules against an in-memory engine.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::*;
 use crate::backend::{EngineSize, Pairs, Tally};
 
-/// Remembers its batches; fails when told to.
+/// An engine that records its batches, and fails while `broken` is set.
 #[derive(Debug, Default)]
 struct Memory {
     batches: Mutex<Vec<Batch>>,
@@ -80,7 +80,7 @@ fn entry(index: u64) -> Pending {
     }
 }
 
-/// Runs `test` beside the committer's thread.
+/// Runs `test` while the committer runs on its own thread.
 fn with_committer(limits: Limits, test: impl FnOnce(&Committer, &Memory)) {
     let engine = Arc::new(Memory::default());
     let committer = Committer::new(
@@ -125,7 +125,7 @@ fn a_batch_says_how_far_it_goes_and_never_passes_the_synced_log() {
             3i64.to_be_bytes()[..]
         );
         assert_eq!(contents.keys().filter(|key| key[0] == b'k').count(), 4);
-        // The third is still found in the overlay, the others are not.
+        // Only the third entry is still in the overlay.
         let found = committer.records(&[
             Revision::new(4, 1),
             Revision::new(3, 0),
@@ -176,7 +176,7 @@ fn a_large_database_takes_a_batch_once_it_outweighs_the_overhead() {
         committer.size.store(Arc::new(size));
         committer.set_log_synced(u64::MAX);
         for index in 1..=7 {
-            // Time for a committer that is too eager.
+            // Give the committer a chance to write too early.
             std::thread::sleep(Duration::from_millis(5));
             committer.push(Pending {
                 bytes: 1 << 20,

@@ -1,7 +1,8 @@
-//! Which records there are, as two numbers: by them a reader of all records knows whether it was given all.
+//! Verifies that a full scan of the engine returned every record that the index knows.
 //!
-//! An engine whose own pages are damaged may leave records out of a scan and not know it. The index knows them all. While a compaction is at
-//! work the engine still has older ones that the index gave up: of those it must have at least what the index knows.
+//! An engine with damaged pages may silently omit records from a scan. During a compaction the
+//! engine also holds old records that the index has dropped, so up to the compact revision extra
+//! records are allowed.
 //!
 //! etcd: none; bbolt trusts the disk.
 
@@ -15,7 +16,7 @@ use crate::mvcc::sorted::{Revisions, Sorter};
 use crate::mvcc::store::Picture;
 use crate::mvcc::tree::Tree;
 
-/// Of a set of revisions, in any order.
+/// The count and order-independent checksum of a set of revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Census {
     pub(super) count: u64,
@@ -23,7 +24,7 @@ pub(super) struct Census {
 }
 
 impl Census {
-    /// Of those with a main revision greater than `main`.
+    /// Sums the indexed records whose main revision is greater than `main`.
     fn behind(tree: &Tree<KeyIndex>, main: i64) -> Self {
         let mut census = Self::default();
         for (_, index) in tree.from(b"") {
@@ -37,7 +38,7 @@ impl Census {
     }
 
     pub(super) fn add(&mut self, revision: Revision) {
-        // The finalizer of splitmix64, so that one record missing and another doubled do not cancel out.
+        // Mix the bits, so that a missing record and a duplicate do not cancel out.
         let mut x = revision.main.cast_unsigned() ^ revision.sub.cast_unsigned().rotate_left(40);
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -46,18 +47,18 @@ impl Census {
     }
 }
 
-/// Whether a reader of all records, ascending, is given all that a picture knows.
+/// Compares an ascending scan of all records with the index.
 #[derive(Debug)]
 pub(super) struct Attendance {
-    /// Up to here a compaction is at work.
+    /// The revision of the compaction in progress, or `i64::MIN`.
     compacting: i64,
-    /// What the index knows up to there and the reader was not given yet, ascending.
+    /// Indexed revisions up to `compacting` that the scan has not returned yet, ascending.
     older: Peekable<Revisions>,
     newer: Census,
 }
 
 impl Attendance {
-    /// `settled`: no compaction is at work.
+    /// `settled` means that no compaction is in progress.
     pub(super) fn new(picture: &Picture, settled: bool, sorter: &Sorter) -> Self {
         let gather = |older: &mut Vec<Revision>| {
             for (_, index) in picture.tree.from(b"") {
@@ -88,7 +89,7 @@ impl Attendance {
         }
     }
 
-    /// Once the reader has come to the end. The error names what is missing.
+    /// Call at the end of the scan. The error describes the missing records.
     pub(super) fn check(&mut self, picture: &Picture, dir: &Path) -> Result<(), StorageError> {
         let damaged = |record, what| StorageError::DamagedRecord {
             path: dir.to_owned(),
@@ -97,7 +98,7 @@ impl Attendance {
         };
         if let Some(missing) = self.older.peek() {
             let record = format!("{}_{}", missing.main, missing.sub);
-            let what = "the index knows it, and it cannot be read";
+            let what = "it is in the index but cannot be read";
             return Err(damaged(record, what.to_owned()));
         }
         let known = Census::behind(&picture.tree, self.compacting);
@@ -105,7 +106,7 @@ impl Attendance {
             return Ok(());
         }
         let what = format!(
-            "the index knows {} records and {} can be read, or others",
+            "records do not match the index: {} indexed, {} read",
             known.count, self.newer.count
         );
         Err(damaged("unknown".to_owned(), what))
@@ -119,7 +120,7 @@ mod tests {
     use crate::mvcc::read::record_key;
     use crate::mvcc::testing::{next, open, put};
 
-    /// The engine loses a record while a compaction has begun and does not come to its end.
+    /// The engine loses a record while a compaction is blocked.
     #[test]
     fn a_record_that_is_lost_during_a_compaction_is_missed() {
         for lost in [None, Some(3), Some(5)] {

@@ -1,15 +1,18 @@
-//! Compaction: forgetting history.
+//! Compaction: removes old revisions from the index and then from the engine.
 //!
-//!     WriteTxn::compact   readers are told at once: the view's compact revision; `scheduledCompactRev` in the entry's batch
-//!     the thread          1 the index, some keys that have a history at a time, between the writer's transactions
-//!                         2 the garbage, some at a time, in order of revision, as batches between the committer's
-//!                         3 `finishedCompactRev` with the last of them
+//!     WriteTxn::compact   sets the view's compact revision and writes `scheduledCompactRev`
+//!     the thread          1 prunes the index, a few keys at a time, between transactions
+//!                         2 deletes the garbage records in small batches, in revision order
+//!                         3 writes `finishedCompactRev` with the last batch
 //!
-//! Promises: the deletes reach the engine after the entry that ordered the compaction. They go in order of
-//! revision, so that a crash between two steps leaves no key with its tombstone gone and its value there. What was not finished goes
-//! on at the next open. A tombstone exactly at the revision stays (etcd#18089).
-//! Compactions that wait are run as one, and the work follows the garbage, not the database.
-//! Not here: what of one key goes (key_index.rs), finding and hashing the records (sweep.rs).
+//! Promises: deletes reach the engine after the entry that scheduled the compaction. They go in
+//! revision order, so a crash never leaves a value whose tombstone is gone. An unfinished
+//! compaction resumes at the next open. A tombstone exactly at the compact revision stays
+//! (etcd#18089). Queued compactions run as one, and the work is proportional to the garbage, not to
+//! the database.
+//!
+//! Not here: which revisions of a key are dropped (key_index.rs), finding and hashing the records
+//! (sweep.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore_compaction.go.
 
@@ -31,21 +34,23 @@ use crate::mvcc::sweep::{Garbage, Sweep};
 use crate::schema::{Table, meta};
 use crate::sums::Sums;
 
-/// Keys whose history is cut in one go: about a tenth of a millisecond during which no transaction begins.
+/// Keys pruned per step. A step blocks transactions for about 0.1 ms.
 const KEYS_PER_STEP: usize = 64;
-/// Keys looked at in one step, however few of them have garbage.
+/// Keys examined per step, with or without garbage.
 const LOOKS_PER_STEP: usize = 1024;
-/// After so many steps the walk over the index rests for as long as they took: a million keys are seconds of one core.
+/// After this many steps the index walk pauses for as long as they took: a million keys take
+/// seconds of CPU.
 const STEPS_PER_REST: usize = 16;
-/// Bytes of records read in one step, however few they are: what a core hashes and the disk takes in some milliseconds.
+/// Record bytes read per step: a few milliseconds of hashing and disk time.
 const STEP_BYTES_MAX: usize = 512 << 10;
-/// One step in so many is synced by itself. The others are synced with it, or sooner with a batch of the committer's: what a power cut takes
-/// back is deleted again at the next open.
+/// Only one in this many steps syncs. Deletes that a power cut undoes are repeated after the next
+/// open.
 const STEPS_PER_SYNC: usize = 8;
-/// Jobs that wait. An older one would leave a hash that is dropped at once, so the one after it does its work.
+/// The limit on queued jobs. An older job's hash would be evicted at once, so it is merged into its
+/// successor.
 const JOBS_MAX: usize = STORED_MAX + 1;
 
-/// A compaction under way.
+/// A handle to wait for a scheduled compaction.
 #[derive(Clone, Debug)]
 pub struct Compaction {
     ticket: Arc<Ticket>,
@@ -58,14 +63,14 @@ impl Compaction {
     pub fn wait(&self) -> Result<(), StorageError> {
         let (told, done) = std::sync::mpsc::sync_channel(1);
         self.on_done(Box::new(move |result| {
-            // The receiver is in this function.
+            // This function holds the receiver, so the send cannot fail.
             let _ = told.send(result);
         }));
         done.recv().unwrap_or_else(|_| Err(stopped(INTERRUPTED)))
     }
 
-    /// Calls once the records are gone from the engine, or it is known that they will not be; at once if that is so
-    /// already. A compaction can wait long, for a snapshot's reader, so that nobody's thread should.
+    /// Calls back when the compaction has finished or failed, at once if it already has. Prefer
+    /// this to [`Self::wait`]: a snapshot reader can delay a compaction for a long time.
     pub fn on_done(&self, call: DoneCall) {
         let mut state = self.ticket.state.lock();
         match state.done.clone() {
@@ -78,7 +83,7 @@ impl Compaction {
     }
 }
 
-const INTERRUPTED: &str = "the compaction was interrupted and goes on at the next start";
+const INTERRUPTED: &str = "the compaction was interrupted and resumes at the next start";
 
 fn stopped(first: &str) -> StorageError {
     StorageError::Stopped {
@@ -118,15 +123,15 @@ impl Ticket {
     }
 }
 
-/// An order to the compaction's thread. Whoever drops it leaves nobody waiting.
+/// A job for the compaction thread. Dropping it fails its waiters.
 #[derive(Debug)]
 pub(super) struct CompactJob {
     revision: i64,
-    /// The compact revision before.
+    /// The previous compact revision.
     previous: i64,
-    /// The number in the committer's queue of the entry that ordered it.
+    /// The committer's sequence number of the entry that scheduled this job.
     after: u64,
-    /// Its own, and those of the jobs whose work it took over.
+    /// This job's ticket and those of the jobs merged into it.
     tickets: Vec<Arc<Ticket>>,
 }
 
@@ -147,7 +152,7 @@ impl CompactJob {
         )
     }
 
-    /// Takes over the work of the job before it, and the callers that can still ask for its end.
+    /// Merges the preceding job into this one, keeping only tickets that still have a waiter.
     fn absorb(&mut self, mut older: Self) {
         let is_awaited = |ticket: &Arc<Ticket>| {
             Arc::strong_count(ticket) > 1 || !ticket.state.lock().calls.is_empty()
@@ -174,7 +179,7 @@ impl Drop for CompactJob {
     }
 }
 
-/// What the thread has to do, in order.
+/// The compaction thread's job queue.
 #[derive(Debug, Default)]
 pub(super) struct CompactQueue {
     state: Mutex<QueueState>,
@@ -184,7 +189,7 @@ pub(super) struct CompactQueue {
 #[derive(Debug, Default)]
 struct QueueState {
     jobs: VecDeque<CompactJob>,
-    /// Since when the thread works on the jobs that it has.
+    /// When the thread started its current jobs.
     running: Option<Instant>,
     stopped: bool,
 }
@@ -217,7 +222,7 @@ impl CompactQueue {
         state.running.map(|since| since.elapsed()).or(waiting)
     }
 
-    /// All jobs that wait, at least one. None when the thread has to end.
+    /// Waits for a job and returns all queued ones; None when the thread must exit.
     fn next(&self) -> Option<Vec<CompactJob>> {
         let mut state = self.state.lock();
         while !state.stopped {
@@ -230,7 +235,7 @@ impl CompactQueue {
         None
     }
 
-    /// Sleeps. False when the thread has to end.
+    /// Sleeps for `pause`. Returns false, early, if the store is closing.
     pub(super) fn pause(&self, pause: Duration) -> bool {
         let mut state = self.state.lock();
         let until = crate::clock::now() + pause;
@@ -244,7 +249,7 @@ impl CompactQueue {
 }
 
 impl Shared {
-    /// The compaction's thread. `sums` are those of the records that the open found.
+    /// The compaction thread's loop. `sums` covers the records found at open.
     pub(super) fn run_compactions(&self, mut sums: Sums) {
         while let Some(jobs) = self.compact_queue.next() {
             let result = self.compact(&jobs, &mut sums).map_err(|error| match error {
@@ -312,7 +317,7 @@ impl Shared {
         goes_on.then_some(()).ok_or_else(|| stopped(INTERRUPTED))
     }
 
-    /// Cuts the history of every key, and tells `gone` which records nobody can see any more.
+    /// Prunes the history of every key, and calls `gone` for each dropped record.
     fn compact_index(
         &self,
         revision: i64,
@@ -322,7 +327,7 @@ impl Shared {
         let mut dropped = Vec::new();
         let mut begun = crate::clock::now();
         for steps in 1.. {
-            // For one step only: an old picture keeps alive every node that is written meanwhile.
+            // Reload for each step: an old tree keeps every node alive that is replaced meanwhile.
             let picture = self.newest.load_full();
             let mut walk = picture.tree.with_history_from(&from);
             let keys: Vec<&[u8]> = (&mut walk)
@@ -358,7 +363,7 @@ impl Shared {
             }
         }
         self.newest.store(Arc::new(picture));
-        // To a transaction that waits, rather than to the next step.
+        // Let a waiting transaction go before the next step.
         MutexGuard::unlock_fair(writer);
     }
 
@@ -381,7 +386,7 @@ impl Shared {
             if sweep.is_done() {
                 batch.put(finished_key.clone(), finished.clone());
                 self.committer.write_now(&batch, false)?;
-                // Within the step, so that a holder sees it here and in the engine, or in neither.
+                // Update within the step, so that a holder sees memory and engine agree.
                 self.small.lock().insert(&finished_key, finished.clone());
             } else if !batch.ops.is_empty() {
                 self.committer

@@ -1,21 +1,27 @@
-//! Defragmentation without a pause: the live records are copied into a fresh database, which then takes the old one's place. It is of
-//! the engine that the options name, in its newest format, so this is also how engines and formats are converted.
+//! Online defragmentation: copies the live records into a new database and swaps it in.
 //!
-//!     1 follow   from here on the committer notes which keys it writes to the old database
-//!     2 copy     all pairs that the old database had then, in order, in chunks; when many keys are noted, step 3 in between
-//!     3 catch up the noted keys: their present value in the old database, or a delete; again until few are left, in a higher gear
-//!                after each round that did not halve them
-//!     4 swap     between two batches of the committer: the last noted keys, then CURRENT
+//! The new database uses the configured engine and its newest format, so this also converts between
+//! engines and formats.
 //!
-//! Reads go on throughout (an old database that was removed stays readable while it is open), writes wait in the overlay for
-//! step 4 only, and the apply path touches neither. A key that changes while it is copied is among the noted ones, so that what the new
-//! one holds at step 4 is what the old one holds; before it, it counts for nothing. A crash leaves one or the other
-//! (backend/current.rs). An error while writing the new one, a full disk say, removes it and leaves the store as it was; so does a close. One
-//! while reading the old one, or a copy that lacks what was written, is damage and stops the store; so does one after CURRENT was replaced, and
-//! then both databases stay for the next open.
-//! It does not begin, nor go on, when the disk lacks the room: a log or a database that finds its disk full stops the member.
+//!     1 track     the committer starts to record which keys it writes to the old database
+//!     2 copy      all existing pairs, in order and in chunks; step 3 cuts in if many keys change
+//!     3 catch up  copy or delete the changed keys, in rounds, until few are left;
+//!                 a round that fails to halve them escalates the mode
+//!     4 swap      between two batches: copy the last changed keys, then replace CURRENT
 //!
-//! etcd: server/storage/backend/backend.go's defrag, which stops everything.
+//! Promises: reads and apply continue throughout (a removed database stays readable while it is
+//! open); during step 4 writes wait in the overlay. A key that changes during the copy is tracked,
+//! so both databases are equal at the swap. A crash leaves one or the other (backend/current.rs).
+//!
+//! Failures:
+//!
+//! - A close, or an error writing the copy, removes the copy and leaves the store unchanged.
+//! - So does low disk space, which is checked throughout because a full disk stops the member.
+//! - An error reading the old database, or a tally mismatch, is damage and stops the store.
+//! - An error after CURRENT was replaced stops the store and keeps both databases for the next
+//!   open.
+//!
+//! etcd: defrag in server/storage/backend/backend.go, which blocks reads and writes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -34,31 +40,32 @@ use crate::mvcc::store::{Shared, Sizes, Store};
 use crate::schema::{Table, meta};
 use crate::space;
 
-/// Bytes copied per batch of the new database: what the disk takes in a millisecond or two, since the log's syncs wait behind it (and
-/// while sled takes a batch, it lets nobody read, from none of its databases).
+/// Bytes copied per batch: a millisecond or two of disk time. Log syncs queue behind the batch, and
+/// sled blocks reads of all its databases while it applies one.
 const COPY_BYTES: usize = 128 << 10;
-/// One batch in so many is synced, and the others with it: the new database counts for nothing before the last one.
+/// Only one in this many batches syncs: the copy need not be durable until it is complete.
 const BATCHES_PER_SYNC: usize = 4;
-/// Bytes copied per batch when nobody waits.
+/// Bytes copied per batch in an offline command.
 const COPY_BYTES_OFFLINE: usize = 4 << 20;
-/// The copy rests after each batch for as long as the batch took, so that requests have half of the disk and of a core; but no longer than
-/// this.
+/// After each batch the copy pauses for as long as the batch took, up to this limit. That leaves
+/// requests half of the disk and half of a core.
 const REST_MAX: Duration = Duration::from_millis(100);
 /// How long the swap waits for reads that began before it to end.
 const READERS_WAIT_MAX: Duration = Duration::from_secs(2);
 const READERS_WAIT_STEP: Duration = Duration::from_millis(5);
-/// Bytes caught up per batch, which has one sync: while it rests in between, and after that.
+/// Bytes per synced catch-up batch, at background and at urgent pace.
 const CATCH_UP_BYTES: usize = 256 << 10;
 const CATCH_UP_BYTES_URGENT: usize = 4 << 20;
-/// Bytes caught up for each batch of the committer's in the highest gear: so many more that a round halves what is left.
+/// Bytes caught up per committer batch in alternating mode: enough to halve the backlog each round.
 const TURN_BYTES: usize = 3 * BATCH_BYTES_MAX;
-/// What a key counts for beside its value; more for a delete, whose value's size is not known.
+/// The estimated cost of a key, excluding its value. A delete is charged more, because the size of
+/// the deleted value is unknown.
 const PUT_BYTES: usize = 128;
 const DELETE_BYTES: usize = 1 << 10;
-/// So much is left for the swap, during which the committer waits.
+/// The backlog that may be left for the swap, which blocks the committer.
 const SWAP_BYTES_MAX: usize = 1 << 20;
-/// Noted keys for which the copy is interrupted, and after how many of its batches it looks. Not for fewer: what is copied afterwards lies
-/// between keys that are there, in pages less full.
+/// The copy stops to catch up when more keys than this have changed. The threshold is high because
+/// pairs copied afterwards land between existing keys, in emptier pages.
 const NOTED_KEYS: usize = 1 << 18;
 const BATCHES_PER_LOOK: usize = 64;
 
@@ -66,13 +73,13 @@ const BATCHES_PER_LOOK: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Gear {
     Paced(Pace),
-    /// In turns with the committer, which slows down writers that are as fast as the copy.
+    /// Alternates with the committer, which throttles writers that are as fast as the copy.
     InTurns,
 }
 
 impl Gear {
-    /// After a round that caught up `done` bytes while `left` were written. None when it is time for the swap. Each round halves what is
-    /// left or shifts up, so the rounds come to an end.
+    /// The mode after a round that copied `done` bytes while `left` more were written; None when it
+    /// is time to swap. Each round halves the backlog or escalates, so the rounds terminate.
     fn after(self, done: usize, left: usize) -> Option<Self> {
         match self {
             _ if left <= SWAP_BYTES_MAX => None,
@@ -84,12 +91,12 @@ impl Gear {
     }
 }
 
-/// How it shares the machine.
+/// How a defragmentation shares CPU and disk with requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// Copying on a thread of lower priority, and resting as long as it works: nobody needs the space at once.
+    /// Runs at low priority and pauses half of the time.
     Background,
-    /// Without either: requests wait for the space.
+    /// Runs at full speed, because requests are waiting for the space.
     Urgent,
 }
 
@@ -100,12 +107,12 @@ pub struct DefragReport {
     pub from: Kind,
     pub to: Kind,
     pub took: Duration,
-    /// A compaction was at work meanwhile: the new database may have unused space already.
+    /// A compaction ran concurrently, so the new database may already have unused space.
     pub met_compaction: bool,
 }
 
 impl Store {
-    /// Rewrites the database into a fresh one and swaps it in. Blocking for the caller only.
+    /// Copies the database and swaps the copy in. Blocks only the caller.
     pub fn defragment(&self, pace: Pace) -> Result<DefragReport, StorageError> {
         let shared = &self.shared;
         let _one_at_a_time = shared.defragmenting.lock();
@@ -118,7 +125,7 @@ impl Store {
         shared.committer.observer().defragmenting();
         let result = shared.rewrite(next, pace);
         shared.committer.observer().defragmented(started.elapsed());
-        // Whatever happened, nobody follows any more.
+        // Stop tracking changes, also after a failure.
         shared.committer.between_batches(|follow, _| *follow = None);
         let dir = &shared.options.dir;
         let is_let_go = match result {
@@ -137,7 +144,7 @@ impl Store {
             current::remove_database(dir, old)
         };
         if let Err(error) = removed {
-            tracing::warn!(%error, "the old database stays until the next start");
+            tracing::warn!(%error, "failed to remove the old database; the next start removes it");
         }
         Ok(DefragReport {
             before,
@@ -151,10 +158,10 @@ impl Store {
 }
 
 impl Shared {
-    /// Whether nobody reads the old database any more.
+    /// Copies and swaps the database. Returns whether all readers have released the old one.
     fn rewrite(&self, name: Name, pace: Pace) -> Result<bool, StorageError> {
         let dir = &self.options.dir;
-        current::remove_database(dir, name)?; // of an earlier attempt in this run
+        current::remove_database(dir, name)?; // left over from an earlier attempt
         let decompressed = match name.kind {
             Kind::Redb => 0,
             Kind::Sled => self.committer.size().saved,
@@ -166,8 +173,9 @@ impl Shared {
             *follow = Some(Follow::default());
             self.committer.engine()
         });
-        // Later records are noted. Without an end a writer that is faster would be followed for ever. A transaction is in the old database before
-        // it is the newest: behind its writer both are so.
+        // Copy only up to the current revision, or a faster writer would be chased forever; later
+        // records are tracked. Take the writer lock because a transaction can reach the old
+        // database before its revision is published.
         let newest = {
             let _writer = self.writer.lock();
             self.newest.load().revision
@@ -191,7 +199,8 @@ impl Shared {
             swap(Arc::clone(&fresh));
             Ok::<_, StorageError>(())
         })?;
-        // Whoever lets go of the old file last frees it on the disk, gigabytes at once: better here than in the middle of a read.
+        // The last close of the old file frees gigabytes at once. Wait for readers, so that this
+        // cost does not fall on a read.
         let give_up = crate::clock::now() + READERS_WAIT_MAX;
         while Arc::strong_count(&old) > 1 && crate::clock::now() < give_up {
             if !self.compact_queue.pause(READERS_WAIT_STEP) {
@@ -203,19 +212,19 @@ impl Shared {
         Ok(readers.strong_count() == 0)
     }
 
-    /// A store that serves nobody (an offline command) has no pauses.
+    /// False for offline commands, which have no requests to yield to.
     const fn pauses(&self) -> bool {
         !self.options.compaction_sleep.is_zero()
     }
 
     fn rest(&self, worked: Duration, pace: Pace) {
         if self.pauses() && pace == Pace::Background {
-            // Cut short when the store is closed, which the next step finds out.
+            // A close cuts the pause short; the next step then fails.
             self.compact_queue.pause(worked.min(REST_MAX));
         }
     }
 
-    /// Asked between any two batches: an error when the store is being closed, which waits for us, and when the disk has filled up.
+    /// Called between batches. Fails if the disk is nearly full or a close is waiting.
     fn go_on(&self) -> Result<(), StorageError> {
         if self.committer.is_closing() {
             return Err(StorageError::Stopped {
@@ -239,7 +248,7 @@ impl Shared {
             Pace::Background => background::run("defragment", Priority::Lowest, &mut copy),
             Pace::Urgent => copy(),
         }?;
-        // From here on with the writers' priority, or it would fall ever further behind while they have the cores.
+        // Continue at normal priority, or busy writers would leave the copy ever further behind.
         while !is_done {
             self.catch_up(old, fresh, &self.noted()?, Pace::Urgent)?;
             is_done = copy()?;
@@ -247,7 +256,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Copies from `next` on, and moves that. False when it stops before `end` because many keys are noted.
+    /// Copies from `next` and advances it. Returns false if it stopped before `end` because too
+    /// many keys have changed.
     fn copy_until_behind(
         &self,
         old: &dyn Engine,
@@ -265,7 +275,7 @@ impl Shared {
             self.go_on()?;
             let begun = crate::clock::now();
             let pairs = old.scan_as_one(next, end, chunk_bytes);
-            // The database in use cannot be read: that is no failure of the copy.
+            // Failing to read the live database is fatal for the store, not just for the copy.
             let pairs = pairs.map_err(|error| self.committer.stop(error))?;
             let Some((last, _)) = pairs.last() else {
                 break;
@@ -287,7 +297,7 @@ impl Shared {
                 let noted = self
                     .committer
                     .between_batches(|follow, _| follow.as_ref().and_then(Follow::noted));
-                // None is an error, told by the next call.
+                // None means an overflow, which the caller's next step reports.
                 if noted.is_none_or(|noted| noted > NOTED_KEYS) {
                     return Ok(false);
                 }
@@ -296,7 +306,7 @@ impl Shared {
         Ok(true)
     }
 
-    /// Catches up round by round, and answers what is left for the swap.
+    /// Catches up in rounds, and returns the keys left for the swap.
     fn close_in(
         &self,
         old: &dyn Engine,
@@ -330,7 +340,7 @@ impl Shared {
             .between_batches(|follow, _| take(follow, dir))
     }
 
-    /// Gives the new database what the old one holds under the noted keys.
+    /// Copies the current values of the changed keys to the new database.
     fn catch_up(
         &self,
         old: &dyn Engine,
@@ -357,7 +367,7 @@ impl Shared {
         Ok(())
     }
 
-    /// A copy of damage would pass for sound: the copy must hold all that was ever written, and nothing else.
+    /// Compares the two tallies. Otherwise the copy of a damaged database would look intact.
     fn check_copy(&self, old: &dyn Engine, fresh: &dyn Engine) -> Result<(), StorageError> {
         let (written, copied) = (old.tally()?, fresh.tally()?);
         let (Some(written), Some(copied)) = (written, copied) else {
@@ -374,18 +384,18 @@ impl Shared {
     }
 }
 
-/// What was written since the last call.
+/// Returns the keys written since the last call.
 fn take(follow: &mut Option<Follow>, dir: &Path) -> Result<Vec<Noted>, StorageError> {
     let Some(follow) = follow else {
         return Ok(Vec::new());
     };
     follow.take().ok_or_else(|| StorageError::Refused {
         path: dir.to_owned(),
-        why: "more was written than the copy of the database could follow; defragment when there is less to do".to_owned(),
+        why: "defragmentation cannot keep up with writes; retry under less load".to_owned(),
     })
 }
 
-/// About the bytes that it takes to catch up a key.
+/// The estimated cost of catching up a key, in bytes.
 fn weight(noted: &Noted) -> usize {
     match noted.value_bytes {
         0 => DELETE_BYTES,
@@ -393,7 +403,7 @@ fn weight(noted: &Noted) -> usize {
     }
 }
 
-/// Cuts into batches of at most `bytes_max`, or of one key.
+/// Splits into batches of at most `bytes_max`, with at least one key each.
 fn batches_of(mut noted: &[Noted], bytes_max: usize) -> impl Iterator<Item = &[Noted]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
@@ -410,7 +420,7 @@ mod tests {
     use super::*;
     use crate::mvcc::testing::{next, open, put};
 
-    /// Waits until the defragmentation has begun its copy, and keeps it there while `work` is done.
+    /// Starts a defragmentation and holds it at the start of its copy while `work` runs.
     fn while_it_begins(
         store: &Store,
         copy: &Path,
@@ -421,7 +431,7 @@ mod tests {
                 let running = scope.spawn(|| store.defragment(Pace::Urgent));
                 let deadline = crate::clock::now() + Duration::from_mins(1);
                 while !copy.exists() {
-                    assert!(crate::clock::now() < deadline, "it does not begin");
+                    assert!(crate::clock::now() < deadline, "the copy did not start");
                     std::thread::yield_now();
                 }
                 work();
@@ -446,7 +456,7 @@ mod tests {
         let (enter, entered) = std::sync::mpsc::channel();
         let (leave, left) = std::sync::mpsc::channel::<()>();
         std::thread::scope(|scope| {
-            // Whoever counts holds up the transaction between its two halves.
+            // Holding the lock in `growth` stalls the commit between queueing and publishing.
             let shared = &store.shared;
             scope.spawn(move || {
                 shared.values.growth(1, 2, |_| {
@@ -477,16 +487,16 @@ mod tests {
         let store = open(dir.path());
         put(&store, "before", "value");
         store.flush().unwrap();
-        // A folder where the copy is to lie: CURRENT names it, and it cannot get its name.
+        // A directory at the final path makes the rename fail after CURRENT is replaced.
         let result = while_it_begins(&store, &at("000002.redb.new"), || {
             std::fs::create_dir(at("000002.redb")).unwrap();
         });
         assert!(matches!(result, Err(StorageError::Stopped { .. })));
         assert!(store.failure().is_some());
-        // Somebody who waited for this one to end begins the next.
+        // A second defragmentation must fail without removing either database.
         store.defragment(Pace::Urgent).unwrap_err();
         assert!(at("000001.redb").exists() && at("000002.redb.new").exists());
-        // What is applied while the store stops goes into neither.
+        // Entries applied while the store stops must reach neither database.
         put(&store, "after", "value");
         store.flush().unwrap_err();
         drop(store);
@@ -513,7 +523,7 @@ mod tests {
 
     #[test]
     fn the_gears_leave_little_for_the_swap_however_fast_the_writers_are() {
-        // Bytes written for each hundred that the copy takes without rests.
+        // The write rate, as a percentage of the copy's full speed.
         for percent in [1, 30, 60, 100, 300] {
             let (mut gear, mut done, mut left) =
                 (Gear::Paced(Pace::Background), usize::MAX, 300 << 20);
@@ -543,7 +553,7 @@ mod tests {
         std::thread::scope(|scope| {
             let running = scope.spawn(|| store.defragment(Pace::Urgent));
             while !running.is_finished() {
-                assert!(store.applied().index < 1_000_000, "it does not end");
+                assert!(store.applied().index < 1_000_000, "the copy did not finish");
                 write();
             }
             running.join().unwrap().unwrap();

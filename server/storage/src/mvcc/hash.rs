@@ -1,16 +1,19 @@
-//! HashKV: CRC32C over the records up to a revision, equal to etcd's for the same history.
+//! Computes HashKV, a CRC32C over the records that equals etcd's for the same history.
 //!
-//! Covered are the table's name, then key and value of each record in order, but not
-//! - records at or before the compact revision that a compaction at the hashed revision would not keep, gone already or not;
-//! - the tombstones exactly at the compact revision, which older etcd members delete and newer ones keep.
+//! The hash covers the bucket name, then the key and value of each record in order. It skips:
 //!
-//! If a compaction there would keep nothing at all, etcd covers whatever its file has, so that its answer is another before and after the last
-//! compaction has come to its end. Here it is the one after.
+//! - records at or before the compact revision that a compaction at the hashed revision would drop,
+//!   whether or not they are deleted yet;
+//! - tombstones exactly at the compact revision, which older etcd members delete and newer ones
+//!   keep.
 //!
-//! A compaction leaves the hash of what it went through, as etcd's does: until ten newer ones came, HashKV at that
-//! revision answers it, with the compact revision that was in force before.
+//! If such a compaction would keep nothing, etcd hashes everything in its file, so its result
+//! changes when the last compaction finishes. This store always returns the later result.
 //!
-//! [`Store::hash`] covers all tables at one moment: equal while nothing is written, over restarts and defragmentations too.
+//! As in etcd, the last ten compactions store their hashes. HashKV at one of their revisions
+//! returns the stored hash with the previous compact revision.
+//!
+//! [`Store::hash`] covers all tables. Restarts and defragmentations do not change it.
 //!
 //! etcd: server/storage/mvcc/hash.go; Hash in server/storage/backend/backend.go.
 
@@ -24,13 +27,13 @@ use crate::sums::Sum;
 
 /// etcd's name of the bucket.
 const TABLE_NAME: &[u8] = b"key";
-/// Hashes of compactions that are kept, as etcd.
+/// The number of compaction hashes kept, as in etcd.
 pub(super) const STORED_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     pub hash: u32,
-    /// -1 when nothing was ever compacted.
+    /// -1 if nothing was ever compacted.
     pub compact_revision: i64,
     pub hash_revision: i64,
     pub current_revision: i64,
@@ -53,7 +56,7 @@ impl Hasher {
         }
     }
 
-    /// Takes a record that is not hidden. `key` without our table's prefix.
+    /// Adds a record, unless its revision excludes it. `key` has no table prefix.
     pub(super) fn write(&mut self, revision: Revision, tombstone: bool, key: &[u8], value: &[u8]) {
         if revision.main > self.revision || (tombstone && revision.main == self.compact_revision) {
             return;
@@ -62,7 +65,7 @@ impl Hasher {
         self.crc = crc32c::crc32c_append(self.crc, value);
     }
 
-    /// Takes records that are all covered, by their sum.
+    /// Adds consecutive records by their precomputed sum.
     pub(super) fn append(&mut self, sum: Sum) {
         self.crc = sum.behind(self.crc);
     }
@@ -72,11 +75,11 @@ impl Hasher {
     }
 }
 
-/// What a compaction left.
+/// The hash computed by a compaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredHash {
     pub(super) revision: i64,
-    /// The compact revision before.
+    /// The previous compact revision.
     pub(super) compact_revision: i64,
     pub(super) hash: u32,
 }
@@ -90,12 +93,14 @@ pub(super) struct StoredHashes {
 #[derive(Debug, Default)]
 struct StoredState {
     hashes: Vec<StoredHash>,
-    /// The compact revision of the last compaction that came to its end; a hash over what an unfinished one left would not be the others'.
+    /// The revision of the last finished compaction. A compaction that starts from partly compacted
+    /// data stores no hash, because it would differ from the other members'.
     finished: Option<i64>,
 }
 
 impl StoredHashes {
-    /// `finished` is the compact revision up to which everything was deleted when the store was opened.
+    /// `finished` is the compact revision up to which everything was deleted when the store was
+    /// opened.
     pub(super) fn new(finished: i64) -> Self {
         Self {
             state: Mutex::new(StoredState {
@@ -125,7 +130,7 @@ impl StoredHashes {
     }
 }
 
-/// Not part of what is stored: the position in the log (etcd leaves it out too), what is counted, and who this member is.
+/// Metadata that the hash skips: the log position (as in etcd), counters and the member id.
 const NOT_HASHED: [&[u8]; 4] = [
     meta::APPLIED,
     meta::CURRENT_REVISION,
@@ -134,7 +139,7 @@ const NOT_HASHED: [&[u8]; 4] = [
 ];
 
 impl Store {
-    /// CRC32C over every table, and the revision it is at. Blocking.
+    /// Returns a CRC32C over all tables, and the current revision. Blocking.
     pub fn hash(&self) -> Result<(u32, i64), StorageError> {
         let shared = &self.shared;
         let _hold = shared.holds.hold();
@@ -142,7 +147,7 @@ impl Store {
             let _writer = shared.writer.lock();
             (shared.newest.load_full(), shared.small.lock().clone())
         };
-        // The hash is of what is stored, in whichever format.
+        // The hash must not depend on the database format.
         let format = FIRST_FORMAT.to_le_bytes().to_vec();
         small.insert(&Table::Meta.key(meta::FORMAT), format.into());
         let hidden = NOT_HASHED.map(|name| Table::Meta.key(name));
@@ -163,7 +168,7 @@ impl Store {
         Ok((crc, picture.revision))
     }
 
-    /// What the last compactions left, the newest first. None of those that a restart came between.
+    /// The hashes of the latest compactions since startup, newest first.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         let current_revision = self.shared.newest.load().revision;
         let state = self.shared.hashes.state.lock();
@@ -178,10 +183,10 @@ impl Store {
             .collect()
     }
 
-    /// CRC32C as etcd's HashKV. Revision 0 = current. Blocking.
+    /// Computes etcd's HashKV. Revision 0 means the current one. Blocking.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         let shared = &self.shared;
-        // After a compaction at revision 0 that is the answer to 0 too, as etcd's.
+        // As in etcd, a compaction at revision 0 makes this match revision 0 too.
         if let Some(stored) = shared.hashes.at(revision) {
             return Ok(HashKv {
                 hash: stored.hash,
@@ -190,7 +195,7 @@ impl Store {
                 current_revision: shared.newest.load().revision,
             });
         }
-        // No record may go while the scan is on its way.
+        // Keep compactions from deleting records during the scan.
         let _hold = shared.holds.hold();
         let picture = shared.newest.load_full();
         let compact_revision = picture.compact_revision;

@@ -1,10 +1,12 @@
-//! The rules that a database's revisioned records obey, checked one record after the other in their order.
+//! Checks that a sequence of revision records forms a consistent history.
 //!
-//! After the compact revision nothing is missing: revisions follow each other without a gap, subs from 0 on, and of each key the
-//! versions count from 1 at its creation. At or before it only what a reader sees is kept, and an interrupted compaction may have
-//! left more; what is there must fit together all the same.
+//! After the compact revision nothing may be missing: main revisions are consecutive, sub revisions
+//! start at 0, and a key's versions count from 1. At or before the compact revision only visible
+//! records must remain. An interrupted compaction may leave more, but they must still be
+//! consistent.
 //!
-//! Not here: where the records come from (a database, `crate::check`; a snapshot file, `crate::bolt::verify`).
+//! Not here: where the records come from (a database, `crate::check`; a snapshot file,
+//! `crate::bolt::verify`).
 
 use std::collections::HashMap;
 
@@ -14,10 +16,10 @@ use prost::Message;
 
 use crate::mvcc::revision::Revision;
 
-/// What was seen so far.
+/// The state of the check after the records seen so far.
 #[derive(Debug)]
 pub struct History {
-    /// Up to here records may be missing; -1 when nothing was ever compacted.
+    /// Records up to this revision may be missing; -1 if nothing was ever compacted.
     compact_revision: i64,
     last: Option<Revision>,
     keys: HashMap<Bytes, Newest>,
@@ -48,28 +50,28 @@ impl History {
         self.records
     }
 
-    /// The revision that a store of these records is at. (etcd's is 1 before the first write.)
+    /// The current revision of a store with these records. An empty store is at 1, as in etcd.
     pub fn revision(&self) -> i64 {
         let last = self.last.map_or(0, |last| last.main);
         last.max(self.compact_revision).max(1)
     }
 
-    /// Keys with their newest record, those that live, in no order.
+    /// The keys that currently exist, with their newest records, in no particular order.
     pub fn live(&self) -> impl Iterator<Item = (&Bytes, &Newest)> {
         self.keys.iter().filter(|(_, newest)| !newest.tombstone)
     }
 
-    /// Takes the next record. The error says what is wrong with it; it is taken as it is then, so that one fault is told once.
-    /// `key` is etcd's: without our table's prefix.
+    /// Checks the next record; `key` has no table prefix. An inconsistent record still becomes part
+    /// of the history, so that one fault is reported only once.
     pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         let (revision, tombstone) =
-            Revision::from_bytes(key).ok_or("its key is no revision".to_owned())?;
+            Revision::from_bytes(key).ok_or("its key is not a revision".to_owned())?;
         self.records += 1;
         let order = self.check_order(revision);
         self.last = Some(revision);
         let kv = KeyValue::decode(value).map_err(|error| error.to_string())?;
         if value.is_empty() && !tombstone {
-            // A restore that bumped the revision left it there; it is nobody's.
+            // A restore with a revision bump writes this empty record; it belongs to no key.
             return order;
         }
         let newest = Newest {
@@ -80,7 +82,7 @@ impl History {
             lease: kv.lease,
         };
         let own = check_own(&kv, newest);
-        // A slice of the page would keep the page.
+        // Copy the key: a slice would keep its whole page in memory.
         let before = self.keys.insert(Bytes::copy_from_slice(&kv.key), newest);
         let story = match before {
             Some(before) => check_successor(before, newest),
@@ -97,7 +99,7 @@ impl History {
             .unwrap_or(Revision::new(i64::MIN, 0))
             .max(Revision::new(complete_from, i64::MAX));
         if self.last.is_some_and(|last| revision <= last) {
-            return Err("it stands behind a later one".to_owned());
+            return Err("it is out of order".to_owned());
         }
         if revision.main <= complete_from {
             return Ok(());
@@ -117,7 +119,7 @@ impl History {
     }
 }
 
-/// What a record says of itself.
+/// Checks that a record's fields agree with each other and with its revision.
 fn check_own(kv: &KeyValue, newest: Newest) -> Result<(), String> {
     let main = newest.revision.main;
     if kv.key.is_empty() {
@@ -127,7 +129,7 @@ fn check_own(kv: &KeyValue, newest: Newest) -> Result<(), String> {
         return Ok(());
     }
     if kv.mod_revision != main {
-        return Err(format!("its value says mod revision {}", kv.mod_revision));
+        return Err(format!("its value has mod revision {}", kv.mod_revision));
     }
     let fits = kv.version >= 1
         && (1..=main).contains(&kv.create_revision)
@@ -135,7 +137,7 @@ fn check_own(kv: &KeyValue, newest: Newest) -> Result<(), String> {
     if !fits {
         let (create, version) = (kv.create_revision, kv.version);
         return Err(format!(
-            "its value says create revision {create} and version {version}"
+            "its value has create revision {create} and version {version}"
         ));
     }
     Ok(())
@@ -143,11 +145,11 @@ fn check_own(kv: &KeyValue, newest: Newest) -> Result<(), String> {
 
 fn check_first(newest: Newest) -> Result<(), String> {
     if newest.tombstone {
-        return Err("it deletes a key that is not there".to_owned());
+        return Err("it deletes a key that does not exist".to_owned());
     }
     if newest.version != 1 {
         return Err(format!(
-            "its value says version {}, and no earlier one is there",
+            "its value has version {}, but no earlier version exists",
             newest.version
         ));
     }
@@ -164,7 +166,7 @@ fn check_successor(before: Newest, newest: Newest) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "its value says create revision {} and version {}; the key's record before says {} and {}",
+        "its value has create revision {} and version {}; the previous record has {} and {}",
         newest.create, newest.version, before.create, before.version
     ))
 }
@@ -197,7 +199,7 @@ mod tests {
         (at, kv.encode_to_vec())
     }
 
-    /// What is found wrong, in order.
+    /// Returns the problems found, in order.
     fn check(compact_revision: i64, records: &[(Vec<u8>, Vec<u8>)]) -> Vec<String> {
         let mut history = History::new(compact_revision);
         records
@@ -215,7 +217,7 @@ mod tests {
             put("a", 5, 5, 1),
         ];
         assert_eq!(check(-1, &whole), [""; 0]);
-        // Compacted at 3: what was before is gone.
+        // Compacted at 3: earlier records are gone.
         assert_eq!(check(3, &whole[1..]), [""; 0]);
         // A compaction at 5 was interrupted.
         assert_eq!(check(5, &whole[1..]), [""; 0]);
@@ -236,9 +238,9 @@ mod tests {
             (
                 5,
                 vec![put("a", 5, 5, 1), put("b", 4, 4, 1)],
-                "stands behind a later one",
+                "out of order",
             ),
-            (-1, vec![put("a", 2, 2, 2)], "no earlier one is there"),
+            (-1, vec![put("a", 2, 2, 2)], "no earlier version exists"),
             (
                 -1,
                 vec![put("a", 2, 1, 1)],
@@ -249,16 +251,16 @@ mod tests {
                 vec![put("a", 2, 3, 2)],
                 "create revision 3 and version 2",
             ),
-            (-1, vec![delete("a", 2)], "not there"),
+            (-1, vec![delete("a", 2)], "does not exist"),
             (
                 -1,
                 vec![put("a", 2, 2, 1), put("a", 3, 2, 3)],
-                "before says 2 and 1",
+                "previous record has 2 and 1",
             ),
             (
                 9,
                 vec![put("a", 8, 2, 3), put("a", 9, 3, 4)],
-                "before says 2 and 3",
+                "previous record has 2 and 3",
             ),
             (
                 -1,
@@ -269,12 +271,12 @@ mod tests {
                 "mod revision 4",
             ),
             (-1, vec![put("", 2, 2, 1)], "no key"),
-            (-1, vec![(b"short".to_vec(), vec![])], "no revision"),
+            (-1, vec![(b"short".to_vec(), vec![])], "not a revision"),
             (-1, vec![(put("a", 2, 2, 1).0, vec![0xff])], "varint"),
             (
                 -1,
                 vec![put("a", 2, 2, 1), bump.clone(), bump],
-                "behind a later",
+                "out of order",
             ),
         ] {
             let found = check(compact, &records);

@@ -1,10 +1,10 @@
-//! Keeps records in place: while somebody holds, no step of a physical compaction runs.
+//! Lets readers keep a compaction from deleting records.
 //!
-//!     hold() ... drop(Hold)     HashKV, a snapshot: any number at a time, a snapshot for as long as its reader takes
-//!     step() ... drop(Step)     compaction: waits for the last holder, and holders wait for its step
+//!     hold() ... drop(Hold)     shared: HashKV, or a snapshot for as long as it is being read
+//!     step() ... drop(Step)     exclusive: one step of a compaction
 //!
-//! Promises: a waiting compaction keeps no new holder out. (A lock that is fair to writers would let one slow snapshot
-//! hold up every HashKV behind the compaction that waits for it.)
+//! Promises: a waiting compaction does not block new holders. With a fair lock, one slow snapshot
+//! would delay the compaction and every HashKV queued behind it.
 
 use std::sync::Arc;
 
@@ -23,19 +23,19 @@ struct State {
     stopped: bool,
 }
 
-/// Records stay until this is dropped.
+/// No record is deleted until this is dropped.
 #[derive(Debug)]
 pub(super) struct Hold {
     holds: Arc<Holds>,
 }
 
-/// One step of a compaction; nobody holds.
+/// Exclusive access for one step of a compaction.
 pub(super) struct Step<'a> {
     _state: MutexGuard<'a, State>,
 }
 
 impl Holds {
-    /// Waits for a step under way, which is short.
+    /// Takes a hold. Waits only for a running step, which is short.
     pub(super) fn hold(self: &Arc<Self>) -> Hold {
         self.state.lock().holders += 1;
         Hold {
@@ -47,7 +47,7 @@ impl Holds {
         self.state.lock().holders > 0
     }
 
-    /// Waits until nobody holds. None when the store stops.
+    /// Waits until there are no holders. Returns None if the store is stopping.
     pub(super) fn step(&self) -> Option<Step<'_>> {
         let mut state = self.state.lock();
         while state.holders > 0 && !state.stopped {
@@ -56,7 +56,7 @@ impl Holds {
         (!state.stopped).then_some(Step { _state: state })
     }
 
-    /// Ends every wait for a step.
+    /// Makes all current and future calls of [`Self::step`] return None.
     pub(super) fn stop(&self) {
         self.state.lock().stopped = true;
         self.changed.notify_all();
@@ -85,7 +85,7 @@ mod tests {
             let holds = Arc::clone(&holds);
             move || holds.step().is_some()
         });
-        // Whether or not the thread waits already, a second holder is let in.
+        // A second hold succeeds whether or not the step is already waiting.
         let second = holds.hold();
         drop(first);
         assert!(!stepped.is_finished());

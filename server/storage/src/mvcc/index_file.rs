@@ -1,14 +1,15 @@
-//! The index of a database that was just filled, in a file beside it, so that its first open need not read every value again.
+//! Saves the index of a bulk-loaded database, so that its first open need not read every value.
 //!
-//!     db/000002.redb     filled, and not opened since
-//!     db/000002.index    what the index keeps of each of its records, in their order
+//!     db/000002.redb     loaded, and not opened since
+//!     db/000002.index    a header, then chunks with one entry per record, in revision order
 //!
-//!     | "BLSTIDX3" | tally of the database: 24 bytes | number of entries: u64 LE | CRC32C of what is before: u32 LE |
-//!     | bytes: u32 LE | CRC32C of all entries up to here: u32 LE | entries | ...
-//!     entry = main | sub | bytes of the value | create | version | lease | bytes of the key (varints each) | the key | CRC32C of the record (sums.rs): u32 LE
+//!     header  "BLSTIDX3" | database tally, 24 bytes | entry count u64 LE | header CRC32C u32 LE
+//!     chunk   length u32 LE | CRC32C of all entries so far u32 LE | entries
+//!     entry   main | sub | value length | create | version | lease | key length (all varints)
+//!             | key | CRC32C of the record (sums.rs) u32 LE
 //!
-//! Promises: it only saves time: where it cannot be written or read, the database is opened without. It is believed when all of it is as it was written and the database's tally is the one that it was left with;
-//! otherwise it is as if there were none. The open that finds it removes it. It is never synced.
+//! Promises: the file is only an optimization and is never synced. It is ignored unless all its
+//! checksums match and its tally equals the database's. The first open removes it.
 //!
 //! etcd: none; it reads all records at each start.
 
@@ -32,12 +33,12 @@ use crate::sums::Sum;
 
 const MAGIC: [u8; 8] = *b"BLSTIDX3";
 const HEAD_BYTES: usize = MAGIC.len() + Tally::LEN + 8 + 4;
-/// Entries of about so many bytes have a sum of their own.
+/// Entries are checksummed in chunks of about this size.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A longer chunk was not written here: one entry has a key of a few megabytes at most.
+/// A longer chunk must be damaged: a key has at most a few megabytes.
 const CHUNK_BYTES_MAX: usize = 64 << 20;
 
-/// What the index keeps of a record.
+/// The fields of a record that the index keeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub key: Bytes,
@@ -46,7 +47,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Of a record as it stands in the table of records of the file at `path`.
+    /// Decodes and validates a stored record. `path` is used only in errors.
     pub(super) fn of(key: &[u8], value: &Bytes, path: &Path) -> Result<Self, StorageError> {
         let damaged = |what| StorageError::DamagedRecord {
             path: path.to_owned(),
@@ -60,10 +61,11 @@ impl Entry {
         Self::checked(key, kv, value.len() as u32).map_err(damaged)
     }
 
-    /// Of a record whose value has so many bytes, or what is wrong with it.
+    /// Validates a decoded record whose encoded length is `bytes`.
     fn checked(key: &[u8], kv: KeyValue, bytes: u32) -> Result<Self, String> {
-        let (revision, tombstone) = Revision::from_bytes(key).ok_or("its key is no revision")?;
-        // A restore that bumps the revision leaves an empty record there, which etcd takes for a put of the empty key.
+        let (revision, tombstone) = Revision::from_bytes(key).ok_or("its key is not a revision")?;
+        // A restore with a revision bump writes an empty record, which etcd reads as a put of the
+        // empty key.
         let is_bump = bytes == 0 && !tombstone;
         if kv.key.is_empty() && !is_bump {
             return Err("it has no key".to_owned());
@@ -71,7 +73,7 @@ impl Entry {
         if !is_bump && !tombstone && (kv.mod_revision != revision.main || kv.version < 1) {
             let (revision, version) = (kv.mod_revision, kv.version);
             return Err(format!(
-                "its value says revision {revision} version {version}"
+                "its value has revision {revision} version {version}"
             ));
         }
         let sub = u32::try_from(revision.sub).map_err(|_| "its sub revision is too large")?;
@@ -93,7 +95,7 @@ impl Entry {
         })
     }
 
-    /// Of the record's key and value in the engine.
+    /// The length of the record's key and value in the engine.
     pub(super) fn live_bytes(&self) -> i64 {
         let mark = usize::from(self.head.is_tombstone());
         (1 + REVISION_BYTES + mark) as i64 + i64::from(self.head.bytes)
@@ -134,7 +136,7 @@ impl Entry {
     }
 }
 
-/// With its database, which gets another name. The one there is of another database.
+/// Renames the index file of database `from` to match database `to`.
 pub(super) fn rename(from: &Path, to: &Path) {
     let (from, to) = (current::index_path(from), current::index_path(to));
     match std::fs::rename(&from, &to) {
@@ -144,21 +146,21 @@ pub(super) fn rename(from: &Path, to: &Path) {
     }
 }
 
-/// One that stays is removed at the next start, or known as another database's by the tally.
+/// Removes an unusable index file. If that fails, the next start rejects or removes it.
 fn useless(path: &Path, error: &std::io::Error) {
-    tracing::warn!(path = %path.display(), %error, "no index file: the next start reads all records");
+    tracing::warn!(path = %path.display(), %error, "failed to write the index file; the next start reads all records");
     if let Err(error) = current::remove(path) {
-        tracing::warn!(%error, "what is left of an index file stays");
+        tracing::warn!(%error, "failed to remove the index file; the next start removes it");
     }
 }
 
-/// Writes the file, as long as that works.
+/// Writes the index file, giving up on the first error.
 #[derive(Debug)]
 pub(super) struct IndexWriter {
     file: File,
     path: PathBuf,
     chunk: BytesMut,
-    /// Of the chunks that are written.
+    /// The CRC of all chunks written so far.
     crc: u32,
     entries: u64,
 }
@@ -166,7 +168,7 @@ pub(super) struct IndexWriter {
 impl IndexWriter {
     pub(super) fn new(path: PathBuf) -> Option<Self> {
         let created = File::create(&path).and_then(|mut file| {
-            // Until `finish` it has no head that anybody believes.
+            // The header stays invalid until `finish`.
             file.write_all(&[0; HEAD_BYTES])?;
             Ok(file)
         });
@@ -180,7 +182,7 @@ impl IndexWriter {
         })
     }
 
-    /// None once it failed: the file is gone then.
+    /// Adds an entry. On failure, removes the file and returns None.
     pub(super) fn add(mut self, entry: &Entry, sum: Sum) -> Option<Self> {
         entry.encode(&mut self.chunk);
         self.chunk.put_u32_le(sum.crc);
@@ -208,7 +210,7 @@ impl IndexWriter {
         Ok(())
     }
 
-    /// The database is complete, and its pairs sum up to `tally`.
+    /// Completes the file. `tally` is that of the finished database.
     pub(super) fn finish(mut self, tally: Tally) {
         let written = if self.chunk.is_empty() {
             Ok(())
@@ -231,14 +233,15 @@ fn head(tally: Tally, entries: u64) -> [u8; HEAD_BYTES] {
     head.try_into().expect("the parts have these lengths")
 }
 
-/// Hands on all entries, if there is a file and it is of a database whose pairs sum up to `tally`. When it answers false, those that it handed on mean nothing.
+/// Calls `each` for every entry. Returns false if the file is missing, damaged or does not match
+/// `tally`; the caller must then discard the entries.
 pub(super) fn read(path: &Path, tally: Tally, each: &mut dyn FnMut(Entry, Sum)) -> bool {
     let read = File::open(path).and_then(|mut file| read_from(&mut file, tally, each));
     match read {
         Ok(()) => true,
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "an index file is of no use, all records are read");
+            tracing::warn!(path = %path.display(), %error, "ignoring invalid index file; reading all records");
             false
         }
     }
@@ -254,7 +257,7 @@ fn read_from(
     file.read_exact(&mut first)?;
     let mut entries = (&first[MAGIC.len() + Tally::LEN..]).get_u64_le();
     if first != head(tally, entries) {
-        return Err(invalid("it is not of this database as it is"));
+        return Err(invalid("header does not match the database"));
     }
     let mut sum = 0;
     while entries > 0 {
@@ -262,26 +265,26 @@ fn read_from(
         file.read_exact(&mut head)?;
         let (len, crc) = ((&head[..4]).get_u32_le(), (&head[4..]).get_u32_le());
         if len == 0 || len as usize > CHUNK_BYTES_MAX {
-            return Err(invalid("a chunk has no such length"));
+            return Err(invalid("invalid chunk length"));
         }
         let mut chunk = vec![0; len as usize];
         file.read_exact(&mut chunk)?;
         sum = crc32c_append(sum, &chunk);
         if sum != crc {
-            return Err(invalid("a checksum does not match"));
+            return Err(invalid("checksum mismatch"));
         }
         let mut chunk = Bytes::from(chunk);
         while !chunk.is_empty() {
-            let entry = Entry::decode(&mut chunk).ok_or_else(|| invalid("an entry is cut"))?;
+            let entry = Entry::decode(&mut chunk).ok_or_else(|| invalid("truncated entry"))?;
             let crc = chunk
                 .try_get_u32_le()
-                .map_err(|_| invalid("an entry is cut"))?;
-            // A sum leaves out the table's prefix.
+                .map_err(|_| invalid("truncated entry"))?;
+            // A sum excludes the table prefix.
             let bytes = entry.live_bytes() as u32 - 1;
             each(entry, Sum { crc, bytes });
             entries = entries
                 .checked_sub(1)
-                .ok_or_else(|| invalid("it has too many entries"))?;
+                .ok_or_else(|| invalid("too many entries"))?;
         }
     }
     Ok(())

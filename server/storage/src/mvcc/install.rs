@@ -1,15 +1,18 @@
-//! Another member's snapshot as the live database, in place of what this one has.
+//! Receives another member's snapshot and installs it as the live database.
 //!
-//!     1 receive  records into a database beside the live one, not yet counted; the file's other pages into a file. A file that comes front to back
-//!                goes into one whole
-//!     2 check    by the branches in the file: all of its records came, in their order
-//!     3 complete the database with all else
-//!     4 publish  CURRENT names it: that is the moment it counts (backend/current.rs)
+//!     1 receive   records go into an unpublished database, other pages into a file;
+//!                 a snapshot sent as a plain file goes into the file in full
+//!     2 check     the file's branches show that all records arrived, in order
+//!     3 complete  copy the other buckets into the database
+//!     4 publish   CURRENT names the database: the commit point (backend/current.rs)
 //!
-//! Promises: there is one snapshot under way at a time, from the first byte to the end of its installation, whoever began it and does not wait for it
-//! any more: the files of all have the same names. A crash leaves the old database or the new one. From 4 on this store is of the past: it makes no other database any more, and whoever
-//! holds it opens the directory anew. What it still reads comes from the old database, which stays readable while it is open.
-//! Not here: the bytes on their way (`server/src/raft/snapshot.rs`), the log, which then ends before the database (`server/src/raft/open.rs`).
+//! Promises: all snapshots use the same file names, so only one is in progress at a time, even if
+//! its caller has given up. A crash leaves the old database or the new one. After step 4 this
+//! `Store` is obsolete: it creates no further database, and its owner must reopen the directory.
+//! Until then it reads from the old database, which stays readable while open.
+//!
+//! Not here: the transfer (`server/src/raft/snapshot.rs`), and the log, which now ends before the
+//! database (`server/src/raft/open.rs`).
 //!
 //! etcd: applySnapshot in server/etcdserver/server.go, which swaps the backend in place.
 
@@ -33,29 +36,29 @@ use crate::mvcc::store::{Shared, Store};
 use crate::schema::{Table, meta};
 use crate::space;
 
-/// Where in the log a snapshot stands.
+/// The Raft state at which a snapshot was taken.
 #[derive(Clone, Debug)]
 pub struct InstallOptions {
-    /// The last entry in it.
+    /// The last entry that the snapshot includes.
     pub applied: LogPosition,
-    /// The group there, in the Raft layer's own bytes.
+    /// The membership at that entry, encoded by the Raft layer.
     pub membership: Bytes,
 }
 
-/// A snapshot that is being received: its records go into a database as they come, all else into a file. Both go away with this unless
-/// [`Store::install`] makes it the live one.
+/// A snapshot being received. Dropping it removes its files, except a database that
+/// [`Store::install`] has published.
 #[derive(Debug)]
 pub struct Receiving {
-    /// None once they are handed over.
+    /// None once installation has started.
     parts: Option<(Arriving, Filler)>,
     kind: Kind,
     file: PathBuf,
     database: PathBuf,
-    /// Given back last, when the files are gone or have become the live database.
+    /// Released last, after the files are removed or published.
     _turn: Turn,
 }
 
-/// The right to receive.
+/// The exclusive right to receive a snapshot.
 #[derive(Debug)]
 struct Turn(Arc<AtomicBool>);
 
@@ -72,12 +75,12 @@ impl Drop for Turn {
     }
 }
 
-/// The database's name until it has a number: one that the next open removes.
+/// The database's temporary name. The next open removes any leftover.
 const RECEIVED: &str = "received";
 
 impl Store {
-    /// Begins to receive a snapshot page by page; what is no record goes into `file`. Refused while
-    /// there is another. Blocking.
+    /// Starts to receive a snapshot page by page; pages without records go into `file`. Fails while
+    /// another snapshot is in progress. Blocking.
     pub fn receive_pages(&self, file: &Path) -> Result<Receiving, StorageError> {
         let mut receiving = self.receive(file)?;
         if let Some((arriving, _)) = &mut receiving.parts {
@@ -86,7 +89,7 @@ impl Store {
         Ok(receiving)
     }
 
-    /// The same for one that comes as a file, front to back.
+    /// Like [`Self::receive_pages`], for a snapshot sent as a plain file.
     pub fn receive(&self, file: &Path) -> Result<Receiving, StorageError> {
         let options = &self.shared.options;
         let turn = Turn::take(&self.shared.receives).ok_or_else(|| StorageError::Refused {
@@ -100,7 +103,7 @@ impl Store {
             kind.extension(),
             current::UNPUBLISHED
         ));
-        current::remove(&database)?; // of an earlier attempt in this run
+        current::remove(&database)?; // left over from an earlier attempt
         Ok(Receiving {
             parts: Some((
                 Arriving::new(file)?,
@@ -141,7 +144,7 @@ impl Store {
         let dir = &shared.options.dir;
         let old = *shared.database.lock();
         let next = old.next(received.kind);
-        current::remove_database(dir, next)?; // of an earlier attempt in this run
+        current::remove_database(dir, next)?; // left over from an earlier attempt
         let unpublished = next.unpublished_path(dir);
         std::fs::rename(&received.database, &unpublished)
             .map_err(|e| StorageError::io("rename", &unpublished, e))?;
@@ -164,18 +167,19 @@ impl Store {
 }
 
 impl Shared {
-    /// Refuses once the directory's live database is another one than this store has open.
+    /// Fails if this store's database has been replaced as the live one.
     pub(super) fn is_of_now(&self) -> Result<(), StorageError> {
         if self.superseded.load(Ordering::Acquire) {
             return Err(StorageError::Stopped {
-                first: "another database took this one's place".to_owned(),
+                first: "the database has been replaced".to_owned(),
             });
         }
         Ok(())
     }
 
-    /// Makes a database, complete at its unpublished path, the directory's live one. An error once CURRENT names it stops the store: a
-    /// power cut may leave either, so that both have to stay as they are until the next open.
+    /// Makes a complete, unpublished database the live one. An error after CURRENT is replaced
+    /// stops the store: a power cut may leave either database live, so neither may change until the
+    /// next open.
     pub(super) fn publish(&self, name: Name) -> Result<(), StorageError> {
         let published = current::publish(&self.options.dir, name)?;
         published.finish().map_err(|error| {
@@ -184,19 +188,19 @@ impl Shared {
         })
     }
 
-    /// Removes what was to be published, unless it may be the live database.
+    /// Removes a database after a failure, unless it may have become the live one.
     pub(super) fn remove_unpublished(&self, name: Name) {
         if self.superseded.load(Ordering::Acquire) {
             return;
         }
         if let Err(error) = current::remove_database(&self.options.dir, name) {
-            tracing::warn!(%error, database = %name, "an unfinished database stays until the next start");
+            tracing::warn!(%error, database = %name, "failed to remove an unfinished database; the next start removes it");
         }
     }
 }
 
 impl Receiving {
-    /// Of [`Store::receive_pages`]: takes what comes next. Blocking.
+    /// Adds the next pages, after [`Store::receive_pages`]. Blocking.
     pub fn take_pages(&mut self, pages: &Pages) -> Result<(), StorageError> {
         self.check_space()?;
         let Some((arriving, filler)) = &mut self.parts else {
@@ -212,7 +216,7 @@ impl Receiving {
         }
     }
 
-    /// Of [`Store::receive`]: takes the next bytes of the file. Blocking.
+    /// Adds the next bytes of the file, after [`Store::receive`]. Blocking.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         self.check_space()?;
         match &mut self.parts {
@@ -221,7 +225,7 @@ impl Receiving {
         }
     }
 
-    /// A member without room for a snapshot goes on with what it has.
+    /// Fails the transfer before the disk fills up, so that the member keeps running.
     fn check_space(&self) -> Result<(), StorageError> {
         let dir = self.database.parent();
         dir.map_or(Ok(()), |dir| space::check(dir, 0))
@@ -230,18 +234,19 @@ impl Receiving {
 
 impl Drop for Receiving {
     fn drop(&mut self) {
-        // Closed before it is removed.
+        // Close the files before removing them.
         self.parts = None;
         let index = current::index_path(&self.database);
         for path in [&self.file, &self.database, &index] {
             if let Err(error) = current::remove(path) {
-                tracing::warn!(%error, "what is left of a snapshot stays until the next start");
+                tracing::warn!(%error, "failed to remove a received snapshot file; the next start removes it");
             }
         }
     }
 }
 
-/// The file must be of the position that its sender says: what it lacks would be missing for ever.
+/// Checks that the file is at the position its sender claims. Entries in between would be lost for
+/// good.
 fn check_position(file: &BoltFile, applied: LogPosition) -> Result<(), StorageError> {
     let mut found = LogPosition::default();
     if let Some(bucket) = file.bucket(etcd::META.as_bytes())? {
@@ -265,7 +270,7 @@ fn check_position(file: &BoltFile, applied: LogPosition) -> Result<(), StorageEr
     Err(StorageError::Refused {
         path: file.path().to_owned(),
         why: format!(
-            "it is the store at index {} of term {}, and was sent as that at index {} of term {}",
+            "the snapshot is at index {} of term {}, but the sender announced index {} of term {}",
             found.index, found.term, applied.index, applied.term
         ),
     })

@@ -1,15 +1,17 @@
-//! The revisions of one key.
+//! Holds the revision history of one key in memory.
 //!
 //!     put 2.0, put 5.0, delete 7.0, put 9.0, put 9.1
 //!
-//!     head   9.1 create 9 version 2 lease 0        what most reads ask for, kept at hand
+//!     head   9.1 create 9 version 2 lease 0        the newest record, stored inline
 //!     older  [9.0 | 7.0 t | 5.0 | 2.0]             newest chunk first, each behind an Arc
 //!
-//! Where etcd keeps generations, each record here carries its create revision and version, and version 0 marks a
-//! tombstone: a generation is what lies between two of them.
+//! etcd groups revisions into generations. Here each record carries its create revision and version
+//! instead, and version 0 marks the tombstone that ends a generation.
 //!
-//! Promises: a clone shares its chunks. Adding a record copies at most one chunk of [`CHUNK_MIN`], and two chunks of a size become one, so
-//! that a hot key costs O(log n) amortized to write and O(log n) to search.
+//! Promises: a clone shares its chunks. Adding a record copies at most [`CHUNK_MIN`] records, and
+//! chunks of equal size are merged, so a hot key costs amortized O(log n) to write and O(log n) to
+//! search.
+//!
 //! Not here: values (values.rs), which keys exist (tree.rs).
 //!
 //! etcd: server/storage/mvcc/key_index.go.
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::tree::Live;
 
-/// Records of the newest chunk before it is closed.
+/// The newest chunk is closed when it has this many records.
 const CHUNK_MIN: usize = 16;
 
 /// One record of a key: a put, or a tombstone when `version` is 0.
@@ -56,7 +58,7 @@ pub struct KeyIndex {
     older: Option<Arc<Chunk>>,
 }
 
-/// Records in ascending order, and what is older than they are.
+/// Records in ascending order, linked to the chunk of older ones.
 #[derive(Clone, Debug)]
 struct Chunk {
     records: Vec<Record>,
@@ -97,7 +99,7 @@ impl KeyIndex {
         self.older.as_ref().and_then(|chunk| chunk.records.last())
     }
 
-    /// This key with one more record, newer than all it has.
+    /// Returns a copy with `head` added as the newest record.
     #[must_use]
     pub fn with(&self, head: Record, lease: i64) -> Self {
         debug_assert!(
@@ -111,18 +113,19 @@ impl KeyIndex {
         }
     }
 
-    /// What a reader at `revision` sees: the newest record of it or before, if that is a put.
+    /// The record visible at `revision`; None if the key does not exist then.
     pub fn at(&self, revision: i64) -> Option<Record> {
         self.last_where(|record| record.main <= revision)?.live()
     }
 
-    /// What the key was before the record at `revision`, if it was there.
+    /// The record just before `revision`; None if the key did not exist then.
     pub fn before(&self, revision: Revision) -> Option<Record> {
         self.last_where(|record| record.revision() < revision)?
             .live()
     }
 
-    /// The newest record for which `holds`, which must hold for all before it.
+    /// The newest record that satisfies `holds`. The predicate must also hold for all older
+    /// records.
     fn last_where(&self, holds: impl Fn(&Record) -> bool) -> Option<Record> {
         if holds(&self.head) {
             return Some(self.head);
@@ -137,7 +140,7 @@ impl KeyIndex {
         None
     }
 
-    /// Calls `visit` with each record, in no order to rely on.
+    /// Calls `visit` for each record, in no particular order.
     pub fn for_each_record(&self, mut visit: impl FnMut(&Record)) {
         visit(&self.head);
         let mut chunk = self.older.as_deref();
@@ -163,12 +166,13 @@ impl KeyIndex {
         out
     }
 
-    /// Whether a compaction at `revision` would forget anything. Cheap.
+    /// Whether a compaction at `revision` would drop any record. Cheap.
     pub fn has_garbage(&self, revision: i64) -> bool {
         if self.head.main <= revision {
             return self.older.is_some() || (self.head.is_tombstone() && self.head.main < revision);
         }
-        // The head stays; something goes when the second record is old enough to stand for the first, or the first is a tombstone.
+        // The oldest record is garbage if its successor is visible at `revision`, or if it is an
+        // older tombstone.
         let Some(mut oldest) = self.older.as_deref() else {
             return false;
         };
@@ -182,10 +186,11 @@ impl KeyIndex {
         second.main <= revision || (first.is_tombstone() && first.main < revision)
     }
 
-    /// Forgets what no reader at `revision` or later can see. None when nothing is left. The forgotten revisions are added to
-    /// `dropped`, oldest first.
+    /// Drops the records invisible at `revision` and later, appending them to `dropped`, oldest
+    /// first. Returns None if no record is left.
     ///
-    /// A tombstone exactly at `revision` stays, since a watch may start there (etcd#18089); an older one goes.
+    /// A tombstone exactly at `revision` stays, since a watch may start there (etcd#18089); an
+    /// older one goes.
     pub fn compact(&self, revision: i64, dropped: &mut Vec<Revision>) -> Option<Self> {
         if !self.has_garbage(revision) {
             return Some(self.clone());
@@ -213,8 +218,8 @@ impl KeyIndex {
         })
     }
 
-    /// The record at or before `revision` that a hash at it covers: a put (etcd leaves tombstones out there, so that
-    /// members which drop them early and late agree).
+    /// The put that a hash at `revision` keeps. etcd skips tombstones here, so that members agree
+    /// however early they drop them.
     pub fn keep(&self, revision: i64) -> Option<Revision> {
         self.at(revision).map(|record| record.revision())
     }
@@ -236,7 +241,7 @@ fn push(top: Option<&Arc<Chunk>>, record: Record) -> Arc<Chunk> {
             older: top.cloned(),
         },
     };
-    // As in a binary counter: closed chunks grow towards the past, so that there are O(log n) of them.
+    // Merge as in a binary counter: older chunks are larger, so there are O(log n) of them.
     while let Some(older) = chunk.older.take() {
         match &older.older {
             Some(oldest) if oldest.records.len() <= older.records.len() => {
@@ -323,7 +328,7 @@ mod tests {
 
     #[test]
     fn compaction_keeps_what_a_reader_at_its_revision_sees() {
-        // (compact at, what is left, what is dropped)
+        // (compact revision, revisions kept, revisions dropped)
         let cases: [(i64, &[i64], &[i64]); 7] = [
             (0, &[1, 2, 3, 4, 5], &[]),
             (1, &[1, 2, 3, 4, 5], &[]),

@@ -1,7 +1,7 @@
-//! The revisioned key space.
+//! The multi-version key space: put, range and delete, with a new revision for every change.
 //!
-//! Put, range and delete by key; every change a new revision. Readers hold a [`View`], an immutable picture published once per applied
-//! entry, and never wait for the writer. There is one writer: [`Store::begin`].
+//! There is one writer ([`Store::begin`]). Each applied entry publishes an immutable [`View`], so
+//! readers never wait for the writer.
 //!
 //! etcd: server/storage/mvcc.
 

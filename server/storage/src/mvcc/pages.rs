@@ -1,11 +1,14 @@
-//! The pages of the store's snapshot file for another member, in one pass.
+//! Streams the pages of a snapshot to another member in a single pass.
 //!
-//!     pin -> pages as they become full, each with what it is of -> the file's meta pages, which say where its root is
+//!     pin -> pages as they fill, tagged as records or other -> the meta pages
 //!
-//! The file is that of `snapshot.rs`. Its size is not known before its end, and it has no sum: whoever sends it adds sums to the pieces.
+//! The pages form the same file as in `snapshot.rs`, but its size is unknown until the end and it
+//! has no SHA-256. The transport checksums each chunk.
 //!
-//! Promises: as there. That every record which the index knows is among them is said by the end: without the meta pages it is no file.
-//! Not here: what becomes of them (`install.rs`).
+//! Promises: those of `snapshot.rs`. The meta pages are sent only if every indexed record was read,
+//! and the file is invalid without them.
+//!
+//! Not here: the receiving side (`install.rs`).
 //!
 //! etcd: none; it sends its file.
 
@@ -21,20 +24,21 @@ use crate::error::StorageError;
 use crate::mvcc::snapshot::{Entries, Pinned, Step, take_out};
 use crate::mvcc::store::Store;
 
-/// Pages on their way. Blocking; may be dropped at any time.
+/// A stream of snapshot pages. Blocking; may be dropped at any time.
 #[derive(Debug)]
 pub struct PageStream {
     entries: Entries,
     stage: Stage,
-    /// The pages that are ready are of the bucket of records.
+    /// Whether the buffered pages belong to the `key` bucket.
     of_records: bool,
-    /// The next ones are, or are not: those that are ready go first.
+    /// The new value of `has_records`, applied once the buffered pages are sent.
     turn: Option<bool>,
-    /// Makes the reading cheap; with the time when it began.
+    /// The guard that speeds up bulk reads, and when it was taken.
     long_read: Option<(LongRead, Instant)>,
 }
 
-/// A long read is renewed after this, or the leader's file would grow by all that a slow member is sent beside.
+/// The guard is renewed this often. Otherwise the leader's file would keep growing during a slow
+/// transfer.
 const LONG_READ_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -45,22 +49,22 @@ enum Stage {
     Done,
 }
 
-/// Bytes of the file, each piece following the one before, but for the meta pages, which come last and belong at the beginning.
+/// A chunk of the file. Chunks are consecutive, except that the meta pages come last.
 #[derive(Clone, Debug)]
 pub enum Pages {
-    /// The leaves hold records, but for those of the root bucket.
+    /// Pages of the `key` bucket, possibly mixed with a few of the root bucket.
     Records(Bytes),
     Other(Bytes),
     Metas(Bytes),
 }
 
 impl Store {
-    /// Pins the newest state. Blocking, not for long.
+    /// Starts a page stream of the newest state. Blocks briefly.
     pub fn pages(&self) -> Result<PageStream, StorageError> {
         let pinned = Pinned::new(&self.shared)?;
         let entries = Entries::new(&self.shared, pinned);
         let long_read = (entries.begin_long_read()?, clock::now());
-        // Only from the next write on is it cheap, and a store that nobody writes to has none.
+        // The guard takes effect at the next write, and an idle store would never make one.
         self.shared.committer.write_now(&Batch::default(), false)?;
         Ok(PageStream {
             long_read: Some(long_read),
@@ -73,27 +77,27 @@ impl Store {
 }
 
 impl PageStream {
-    /// The last log entry in it.
+    /// The last log entry that the snapshot includes.
     pub fn applied(&self) -> LogPosition {
         self.entries.applied()
     }
 
-    /// The group at that entry, in the Raft layer's own bytes; empty when there was none yet.
+    /// The membership at that entry, encoded by the Raft layer; empty if there is none yet.
     pub fn membership(&self) -> Bytes {
         self.entries.membership()
     }
 
-    /// For whoever does not ask for the next piece soon: the leader's file would grow meanwhile.
+    /// Call before a long wait for the receiver, so that the leader's file does not grow meanwhile.
     pub fn pause(&mut self) {
         self.long_read = None;
     }
 
-    /// The next piece, of `bytes_max` or fewer. None after the meta pages.
+    /// Returns the next chunk of at most `bytes_max`; None after the meta pages.
     pub fn next_pages(&mut self, bytes_max: usize) -> Result<Option<Pages>, StorageError> {
         let bytes_max = bytes_max.max(1);
         let is_new = |(_, begun): &(_, Instant)| begun.elapsed() < LONG_READ_MAX;
         if !self.long_read.as_ref().is_some_and(is_new) {
-            // The next one begins before this one ends.
+            // Take the new guard before dropping the old one.
             self.long_read = Some((self.entries.begin_long_read()?, clock::now()));
         }
         loop {

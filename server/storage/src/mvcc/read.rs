@@ -1,10 +1,13 @@
-//! Reading: keys at a revision, records, events between revisions.
+//! Reads ranges of keys at a revision, and the events between revisions.
 //!
 //!     index (which revision of which key) --> value cache --> overlay --> engine
 //!
-//! Promises: never waits for the writer. A compaction that overtakes a read makes it start again on the newest view, or
-//! answers `Compacted` when the read named a revision; a record is never silently left out.
-//! Not here: what a RangeRequest means beyond that (server/src/apply/kv.rs).
+//! Promises: a read never waits for the writer, and never silently omits a record. If a compaction
+//! overtakes it, the read restarts on the newest view, or fails with `Compacted` if it asked for a
+//! specific revision.
+//!
+//! Not here: fetching records (fetch.rs), the other options of a RangeRequest
+//! (server/src/apply/kv.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore_txn.go and index.go.
 
@@ -22,27 +25,28 @@ use crate::mvcc::store::{Event, EventKind, Picture, Shared};
 use crate::mvcc::values::Values;
 use crate::schema::Table;
 
-/// Bytes of one read of the engine in a scan: long enough to amortize it, short enough to pin no pages for long.
+/// Bytes per engine read in a scan: enough to amortize the call without pinning pages for long.
 const SCAN_CHUNK_BYTES: usize = 1 << 20;
 
-/// An immutable picture of the key space at one moment. Cheap to clone and hold briefly.
+/// An immutable view of the key space at one revision. Cheap to clone; hold it only briefly.
 #[derive(Clone, Debug)]
 pub struct View {
     picture: Arc<Picture>,
     shared: Arc<Shared>,
 }
 
-/// Which part of [key, end) to read. `end` follows etcd: empty = the key alone, one zero byte = to the end.
+/// Options for reading [key, end). As in etcd, an empty `end` means the key alone, and a zero byte
+/// means no upper bound.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RangeOptions {
-    /// 0 (or less) = the view's own revision.
+    /// 0 or less means the view's own revision.
     pub revision: i64,
-    /// 0 = all.
+    /// 0 means no limit.
     pub limit: usize,
     pub count_only: bool,
     /// Key, create, mod and version from the index, no lease and no value (etcd 3.7).
     pub keys_only: bool,
-    /// 0 = any; else nothing is read, and the answer is how large it would be, when the records are larger than this together.
+    /// If the records exceed this size, fail with `TooLarge` before reading them. 0 means no limit.
     pub bytes_max: u64,
 }
 
@@ -50,17 +54,17 @@ pub struct RangeOptions {
 pub struct RangeResult {
     /// Ascending by key.
     pub kvs: Vec<KeyValue>,
-    /// Keys in the whole range at that revision, untouched by the limit.
+    /// The number of keys in the whole range, regardless of the limit.
     pub count: i64,
     /// The view's current revision (not the one read at).
     pub revision: i64,
 }
 
-/// A range of keys as etcd writes it, made explicit.
+/// A key range, parsed from etcd's `key` and `range_end`.
 #[derive(Clone, Copy, Debug)]
 pub struct Span<'a> {
     pub(super) start: &'a [u8],
-    /// None = to the end of the key space.
+    /// None means no upper bound.
     pub(super) end: Option<&'a [u8]>,
     pub(super) single: bool,
 }
@@ -103,10 +107,11 @@ impl<'a> Span<'a> {
     }
 }
 
-/// Why a read did not come to an end.
+/// Why a read did not complete.
 pub(super) enum ReadStop {
     Error(ReadError),
-    /// The index named this record and it is nowhere: a compaction overtook the read, or it is lost.
+    /// An indexed record was not found: either a compaction overtook the read, or the record is
+    /// lost.
     Missing {
         record: Revision,
         at: i64,
@@ -128,13 +133,14 @@ impl View {
         self.picture.revision
     }
 
-    /// History before it is gone; -1 when nothing was ever compacted.
+    /// The oldest readable revision; -1 if nothing was ever compacted.
     pub fn compact_revision(&self) -> i64 {
         self.picture.compact_revision
     }
 
-    /// Keys and values. When the view is so old that a compaction has taken what it shows, a read of its own revision is made on the
-    /// newest view instead (the result says its revision), and one of a named revision answers `Compacted`.
+    /// Reads a range. If a compaction has deleted records that this view needs, a read at the
+    /// current revision moves to the newest view, and a read at a specific revision fails with
+    /// `Compacted`.
     pub fn range(
         &self,
         key: &[u8],
@@ -165,9 +171,9 @@ impl View {
         Ok(self.shared.fetch(&[], &[revision], false)?.pop().flatten())
     }
 
-    /// Events with `start <= main revision <= self.revision()`, in order, whole revisions only, stopping after about `bytes_max`.
-    /// Also gives the revision to go on from (`revision() + 1` at the end). `Compacted` when `start` is below the compacted revision
-    /// (start == compact revision is allowed, see etcd#18089).
+    /// Returns the events from `start` up to this view's revision, and the revision to continue
+    /// from. Stops at a revision boundary after about `bytes_max`. Fails with `Compacted` if
+    /// `start` is below the compact revision; equal is allowed (etcd#18089).
     pub fn events(&self, start: i64, bytes_max: usize) -> Result<(Vec<Event>, i64), ReadError> {
         let start = start.max(0);
         let compacted = |picture: &Picture| {
@@ -184,7 +190,7 @@ impl View {
             return Ok(self.take_events(&txns, bytes_max));
         }
         let found = self.read_events(start, bytes_max)?;
-        // Records may have gone while they were being read; whatever is complete was read before its compaction began.
+        // Check again: a compaction may have deleted records during the read.
         match compacted(&self.shared.newest.load()) {
             Some(error) => Err(error.into()),
             None => Ok(found),
@@ -258,7 +264,7 @@ impl View {
         Ok((out, self.revision() + 1))
     }
 
-    /// Every revision behind the compacted one has its records, so that a missing one is damage: nobody may be told a history without it.
+    /// A gap after the compact revision is damage: a watcher must never get an incomplete history.
     fn check_gap(&self, missing: Option<Revision>) -> Result<(), StorageError> {
         match missing {
             Some(missing) if missing.main > self.shared.newest.load().compact_revision => {
@@ -269,19 +275,19 @@ impl View {
     }
 }
 
-/// Watches for a hole in ascending records.
+/// Detects gaps in an ascending sequence of revisions.
 struct Gaps {
     last: Revision,
 }
 
 impl Gaps {
-    /// Records from main revision `start` on. The first revision of all has none: it is the empty store's.
+    /// Expects records from main revision `start`. Revision 1 is the empty store and has none.
     fn new(start: i64) -> Self {
         let last = Revision::new(start.max(2) - 1, 0);
         Self { last }
     }
 
-    /// The first record missing before this one, if one is.
+    /// Returns the first revision that is missing before this one, if any.
     fn see(&mut self, revision: Revision) -> Option<Revision> {
         let last = std::mem::replace(&mut self.last, revision);
         let next = if revision.main > last.main {
@@ -293,7 +299,7 @@ impl Gaps {
     }
 }
 
-/// The revision a read is made at.
+/// Resolves and validates the requested revision.
 fn revision_of(picture: &Picture, asked: i64) -> Result<i64, MvccError> {
     if asked > picture.revision {
         return Err(MvccError::FutureRevision {
@@ -323,7 +329,7 @@ pub(super) fn range(
     let at = revision_of(picture, options.revision)?;
     let span = Span::new(key, end);
     let revision = picture.revision;
-    // The writes of an open transaction are not among the remembered ones.
+    // The recent changes do not include an open transaction's writes.
     let recent = local.is_empty().then_some(&shared.values);
     if options.count_only {
         return Ok(RangeResult {
@@ -390,7 +396,7 @@ pub(super) fn range(
     })
 }
 
-/// Calls `visit` with the keys of the span that live at `at`, ascending, until it answers false.
+/// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns false.
 fn for_each(
     picture: &Picture,
     span: &Span<'_>,
@@ -435,7 +441,8 @@ fn count(picture: &Picture, recent: Option<&Values>, span: &Span<'_>, at: i64) -
         );
     }
     if at < picture.revision {
-        // The pages of a list pin the revision of the first one.
+        // Paginated lists read at their first page's revision. Derive the count from recent changes
+        // to avoid a scan per page.
         let growth =
             |recent: &Values| recent.growth(at, picture.revision, |key| span.contains(key));
         if let Some(growth) = recent.and_then(growth) {
@@ -468,7 +475,7 @@ pub(super) struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// Its key as etcd has it: ours without the table's prefix.
+    /// The record's key as etcd stores it, without the table prefix.
     pub(super) fn key(&self) -> Vec<u8> {
         let mut key = self.revision.to_bytes().to_vec();
         if self.tombstone {
@@ -479,7 +486,8 @@ impl StoredRecord {
 }
 
 impl Shared {
-    /// Puts by revision, in order: from `local`, the cache, the overlay, the engine. `keep` says that they are current, and worth caching.
+    /// Looks up puts by revision in `local`, the cache, the overlay and the engine, in that order.
+    /// With `keep`, values read from the engine are cached.
     pub(super) fn fetch(
         &self,
         local: &[PendingRecord],
@@ -549,15 +557,15 @@ impl Shared {
         }
     }
 
-    /// The error for a record that the index names and nobody has. Stops the store.
+    /// Stops the store because an indexed record is missing, and returns the error.
     pub(super) fn lost(&self, revision: Revision) -> StorageError {
-        let lost = || self.damaged(revision, "the index names it and it is not there");
+        let lost = || self.damaged(revision, "it is in the index but not in the database");
         self.committer.fail(lost());
         lost()
     }
 
-    /// All records with `from <= revision` and `main <= to`, ascending, overlay included. What a compaction deletes meanwhile is left
-    /// out: take a hold where that matters.
+    /// All records with `from <= revision` and `main <= to`, ascending, including pending ones.
+    /// Take a hold to keep a concurrent compaction from deleting some.
     pub(super) fn records(
         &self,
         from: Revision,
@@ -575,16 +583,16 @@ impl Shared {
         }))
     }
 
-    /// Those that the engine may not have yet, and the main revision below which it has all. To be asked before the engine: what leaves the
-    /// overlay after this is there already.
+    /// Returns the pending records, and the main revision below which the engine is complete. Call
+    /// this before reading the engine.
     pub(super) fn pending_records(&self, from: Revision, to: i64) -> (Vec<PendingRecord>, i64) {
         let pending = self.committer.records_between(from, to);
         let first = pending.first().map(|first| first.revision.main);
         (pending, first.unwrap_or_else(|| to.saturating_add(1)))
     }
 
-    /// Of all records with `main <= to`, as [`Self::records`] gives them: whether it is a tombstone, and the value's length.
-    /// False when it ended early because it was not `wanted` any more, which is asked every few records.
+    /// Calls `each` with the tombstone flag and value length of every record with `main <= to`.
+    /// Polls `wanted` between chunks, and returns false if that cancels the scan.
     pub(super) fn visit_lengths(
         &self,
         to: i64,
@@ -633,12 +641,12 @@ impl Shared {
         })
     }
 
-    /// Of an engine key, and whether it is that of a tombstone.
+    /// Parses an engine key into its revision and tombstone flag.
     pub(super) fn revision_of(&self, key: &[u8]) -> Result<(Revision, bool), StorageError> {
         Revision::from_bytes(&key[1..]).ok_or_else(|| StorageError::DamagedRecord {
             path: self.options.dir.clone(),
             record: format!("{key:02x?}"),
-            what: "its key is no revision".to_owned(),
+            what: "its key is not a revision".to_owned(),
         })
     }
 }
@@ -657,7 +665,7 @@ pub(super) struct RecordScan {
     next: Vec<u8>,
     end: Bytes,
     chunk: std::vec::IntoIter<(Bytes, Bytes)>,
-    /// Those of a chunk share their memory.
+    /// Whether the records of a chunk share one allocation.
     as_one: bool,
     done: bool,
 }
@@ -674,7 +682,7 @@ impl RecordScan {
         }
     }
 
-    /// For whoever soon drops what it is given.
+    /// Uses one allocation per chunk, for callers that do not keep the records.
     pub(super) fn in_one_piece(self) -> Self {
         Self {
             as_one: true,

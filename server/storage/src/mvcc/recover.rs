@@ -1,7 +1,9 @@
-//! Opening a store: the live file, the index from its records, the threads.
+//! Opens a store: finds the live database, rebuilds the index and starts the threads.
 //!
-//! Promises: a record that cannot be read stops the open and is named; what a newer release wrote is refused and left as it is.
-//! Not here: which file is live (backend/current.rs).
+//! Promises: an unreadable record fails the open with an error that names it. Data from a newer
+//! release is refused and left unchanged.
+//!
+//! Not here: which database is live (backend/current.rs).
 //!
 //! etcd: `restore` in server/storage/mvcc/kvstore.go.
 
@@ -38,16 +40,16 @@ use crate::unsynced;
 
 /// etcd's revision before the first write.
 const FIRST_REVISION: i64 = 1;
-/// Bytes of one read of a small table.
+/// Bytes per engine read.
 const SCAN_CHUNK_BYTES: usize = 1 << 20;
 
 impl Store {
-    /// Opens or makes the database and rebuilds the index. An unfinished compaction goes on.
+    /// Opens or creates the database, rebuilds the index and resumes any unfinished compaction.
     pub fn open(options: StoreOptions) -> Result<Arc<Self>, StorageError> {
         Self::open_on(options, &Threads)
     }
 
-    /// As [`Self::open`]; `runner` takes the steps of the committer.
+    /// Like [`Self::open`], with `runner` driving the committer.
     pub fn open_on(options: StoreOptions, runner: &dyn Runner) -> Result<Arc<Self>, StorageError> {
         let started = crate::clock::now();
         let peeked = Loaded::peek(&options.dir)?;
@@ -62,16 +64,17 @@ impl Store {
             Some(loaded) if loaded.written == engine.tally()? => loaded,
             _ => Loaded::read(&engine, &path)?,
         };
-        // From the first write on it would be of the past. It is known by the tally, so one that stays is of no use and does no harm.
+        // The first write makes the index file stale. A leftover is harmless: its tally will not
+        // match.
         if let Err(error) = current::remove(&current::index_path(&path)) {
-            tracing::warn!(%error, "an index file stays until the next start");
+            tracing::warn!(%error, "failed to remove the index file; the next start removes it");
         }
         index.live_bytes += found
             .small
             .under(b"")
             .map(|(k, v)| (k.len() + v.len()) as i64)
             .sum::<i64>();
-        // What the last records said may be compacted away (etcd#17780).
+        // A compaction may have deleted the newest records (etcd#17780).
         let revision = [
             found.revision,
             index.revision,
@@ -123,7 +126,8 @@ impl Store {
                 revision = found.scheduled,
                 "resuming a scheduled compaction"
             );
-            // Not the previous compact revision: a hash over what is left would not be the others'.
+            // Passing `scheduled` as the previous revision discards the hash: over partly compacted
+            // data it would differ from the other members'.
             let (job, _) = CompactJob::new(found.scheduled, found.scheduled);
             shared.compact_queue.push(job);
         }
@@ -137,7 +141,9 @@ impl Store {
         if is_new {
             match spawn("read-ahead", &shared, Shared::read_ahead) {
                 Ok(thread) => threads.push(thread),
-                Err(error) => tracing::warn!(%error, "the first reads will wait for the disk"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to start read-ahead; the first reads may be slow")
+                }
             }
         }
         Ok(Arc::new(Self {
@@ -148,14 +154,15 @@ impl Store {
 }
 
 impl Shared {
-    /// What a database is filled with goes past the kernel's memory. Whoever lists the keys next would wait for the disk at each.
+    /// Warms the page cache, which a bulk load bypasses. Otherwise the first list would wait for
+    /// the disk on every key.
     fn read_ahead(&self) {
         background::become_nicer(Priority::Lowest);
         let path = self.database.lock().path(&self.options.dir);
         let read = File::open(&path)
             .and_then(|file| files::read_ahead(&file, |rest| self.compact_queue.pause(rest)));
         if let Err(error) = read {
-            tracing::debug!(path = %path.display(), %error, "not read ahead");
+            tracing::debug!(path = %path.display(), %error, "failed to read the database ahead");
         }
     }
 }
@@ -205,16 +212,16 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
         }
     };
     let engine = name.kind.open(&name.path(dir), options.engine_cache_bytes);
-    // An engine writes as it opens, and the committer, which leaves word of what failed, is not there yet.
+    // Opening an engine writes to it, and there is no committer yet to mark a failure.
     let engine = engine.inspect_err(|_| unsynced::leave_word(dir))?;
     Ok((name, engine))
 }
 
-/// All that the store keeps in memory of a database.
+/// The in-memory state loaded from a database.
 struct Loaded {
     found: Recovered,
     index: Rebuilt,
-    /// It was filled from a snapshot and not opened since.
+    /// The database was loaded from a snapshot and has not been opened since.
     is_new: bool,
     written: Option<Tally>,
 }
@@ -222,7 +229,7 @@ struct Loaded {
 impl Loaded {
     /// Reads the live database before anything in `dir` is changed, if its engine allows that.
     fn peek(dir: &Path) -> Result<Option<Self>, StorageError> {
-        // The open proper says why there is none, or makes one.
+        // If there is no database, `open_engine` creates one or reports why it cannot.
         let Ok((kind, path)) = current::find(dir) else {
             return Ok(None);
         };
@@ -252,7 +259,7 @@ impl Loaded {
     }
 }
 
-/// Compares what was read with what the engine says was written.
+/// Compares the pairs read with the engine's tally.
 fn check_tally(
     engine: &dyn Engine,
     path: &Path,
@@ -270,14 +277,14 @@ fn check_tally(
     }
 }
 
-/// What the small tables say.
+/// The small tables, and the metadata parsed from them.
 struct Recovered {
     applied: LogPosition,
     revision: i64,
     scheduled: i64,
     finished: i64,
     small: SmallTables,
-    /// Of all that was read.
+    /// The tally of the small tables.
     tally: Tally,
 }
 
@@ -299,12 +306,12 @@ impl Recovered {
                 }
             }
         }
-        // The committer's own counters are not the tables' business.
+        // The committer maintains these entries itself, so they are not kept in the tables.
         let mut take = |name: &[u8]| small.remove(&Table::Meta.key(name)[..]);
         let damaged = |name: &[u8], value: &[u8]| StorageError::DamagedRecord {
             path: path.to_owned(),
             record: String::from_utf8_lossy(name).into_owned(),
-            what: format!("{} bytes that are no value of it", value.len()),
+            what: format!("invalid value of {} bytes", value.len()),
         };
         let applied = match take(meta::APPLIED) {
             Some(bytes) => decode_position(&bytes).ok_or_else(|| damaged(meta::APPLIED, &bytes))?,
@@ -324,7 +331,7 @@ impl Recovered {
         if format.is_none_or(|format| u64::from_le_bytes(format) < FIRST_FORMAT) {
             return Err(StorageError::Refused {
                 path: path.to_owned(),
-                why: "it names no format of any release, so it is no database of this store"
+                why: "the format is missing or invalid, so this is not a ballast database"
                     .to_owned(),
             });
         }
@@ -339,7 +346,7 @@ impl Recovered {
     }
 }
 
-/// The index and what was counted on the way.
+/// The rebuilt index, and the totals computed while building it.
 #[derive(Default)]
 struct Rebuilt {
     tree: Tree<KeyIndex>,
@@ -347,15 +354,16 @@ struct Rebuilt {
     live_bytes: i64,
     tally: Tally,
     sums: Sums,
-    /// Not yet in the tree.
+    /// Entries not yet inserted into the tree.
     waiting: Vec<Entry>,
     rests: Rests,
 }
 
-/// Neighbours in the tree are put there one after another, while the processor has their part of it at hand.
+/// Entries are inserted in sorted batches of this size, for CPU cache locality.
 const SORTED_AT_ONCE: usize = 1 << 13;
 
-/// The index of a database that was filled and not opened since. What it was filled with was read a moment ago, and the next open reads all of it.
+/// Loads the index from a valid index file. Skipping the records is safe: the bulk load has just
+/// validated them, and the next open reads them all.
 fn from_file(
     engine: &dyn Engine,
     path: &Path,
@@ -366,7 +374,7 @@ fn from_file(
     };
     let mut out = Rebuilt::default();
     let mut read = small;
-    // On a machine of several members the others serve meanwhile.
+    // Run at low priority: other members on this machine may be serving requests.
     let is_whole = background::run("index", Priority::Low, || {
         out.rests = Rests::of_this_thread();
         index_file::read(path, written, &mut |entry, sum| {
@@ -396,7 +404,7 @@ fn rebuild(engine: &Arc<dyn Engine>, path: &Path) -> Result<Rebuilt, StorageErro
             out.tally = out.tally.with(tally);
             for (key, value) in pairs {
                 let mut entry = Entry::of(&key[1..], &value, path)?;
-                // While it waits it must not keep the values of its chunk.
+                // Copy the key, so that a waiting entry does not keep its whole chunk alive.
                 entry.key = Bytes::copy_from_slice(&entry.key);
                 out.add(entry);
             }
@@ -407,7 +415,7 @@ fn rebuild(engine: &Arc<dyn Engine>, path: &Path) -> Result<Rebuilt, StorageErro
     Ok(Rebuilt { sums, ..out })
 }
 
-/// Sends all records in order, until nobody wants them any more.
+/// Sends all records in order, stopping early if the receiver is dropped.
 fn read_records(
     engine: &dyn Engine,
     sums: &mut Sums,
@@ -425,7 +433,7 @@ fn read_records(
             next.extend_from_slice(last);
             next.push(0);
         }
-        // Summed up here, beside the building of the index.
+        // Compute checksums on this thread, in parallel with building the index.
         let chunk = chunk.map(|pairs| {
             let mut tally = Tally::default();
             tally.add_all(&pairs);
@@ -434,7 +442,7 @@ fn read_records(
             }
             (pairs, tally)
         });
-        // The receiver ends at an error; if it is gone, it has one already.
+        // The receiver is dropped only after it has found an error of its own.
         if send.send(chunk).is_err() || failed {
             return;
         }
@@ -442,7 +450,7 @@ fn read_records(
 }
 
 impl Rebuilt {
-    /// Entries come in the order of their revisions.
+    /// Adds an entry. Entries must come in revision order.
     fn add(&mut self, entry: Entry) {
         self.live_bytes += entry.live_bytes();
         self.revision = entry.head.main;
@@ -453,9 +461,9 @@ impl Rebuilt {
         }
     }
 
-    /// Puts those that wait into the tree.
+    /// Inserts the waiting entries into the tree.
     fn take_in(&mut self) {
-        // Those of one key stay in their order.
+        // The sort must be stable, to keep each key's revisions in order.
         self.waiting.sort_by(|a, b| a.key.cmp(&b.key));
         for entry in self.waiting.drain(..) {
             self.tree.upsert(&entry.key, |old| match old {

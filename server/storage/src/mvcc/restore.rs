@@ -1,14 +1,15 @@
-//! A database of ours from etcd's snapshot file, whoever made it.
+//! Builds a database from a snapshot file written by etcd or Ballast.
 //!
-//!     key, lease, auth*                taken over as they are
-//!     alarm                            kept for members of the new cluster only
-//!     cluster version, compactions     taken over
+//!     key, lease, auth*                copied unchanged
+//!     alarm                            kept only for members of the new cluster
+//!     cluster version, compactions     copied
 //!     members, removed members         replaced by the new cluster's
-//!     index and term of the log        begin anew: the database is the state before the first entry
+//!     index and term of the log        reset: the database is the state before the first entry
 //!
-//! Promises: the file is checked as a whole first; records are decoded before they are written, so that a restored database
-//! opens. Nothing counts until the last batch: until then the directory holds an unpublished file.
-//! Not here: hashes of the file and what a person may ask for (`server/src/cli/snapshot.rs`).
+//! Promises: the whole file is checked first, and every record is decoded before it is written, so
+//! a restored database opens. The database is published only after the last batch.
+//!
+//! Not here: the file's SHA-256 and command-line options (`server/src/cli/snapshot.rs`).
 //!
 //! etcd: Restore in etcdutl/snapshot/v3_snapshot.go, and its way of bumping the revision.
 
@@ -29,31 +30,31 @@ use crate::mvcc::revision::Revision;
 use crate::schema::{Table, meta};
 use crate::sums::Sum;
 
-/// Bytes of one batch: on sled a sync each, so not too few.
+/// Batches are large, because sled syncs each one.
 const BATCH_BYTES: usize = 8 << 20;
-/// The same on a machine whose disk somebody else waits for: what is due of one file goes to the disk before the sync of another.
+/// The batch size in a running member, where other syncs queue behind each batch.
 pub(super) const SMALL_BATCH_BYTES: usize = 512 << 10;
-/// The engine's cache while it is filled in order.
+/// The engine's cache size during the load.
 const CACHE_BYTES: u64 = 64 << 20;
 
-/// Whose database it becomes.
+/// The identity and settings of the restored member.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// The new cluster's founders.
+    /// The new cluster's initial members.
     pub members: Vec<Member>,
     pub engine: Kind,
-    /// Let the revision jump by so much and count all before as compacted; 0 = neither.
+    /// If not 0, raises the revision by this amount and marks all earlier revisions compacted.
     pub revision_bump: u64,
     /// Switch authentication off, as `etcdctl auth disable` does. Users and roles stay.
     pub disable_auth: bool,
 }
 
-/// What was restored, and what was not.
+/// A summary of what was restored and what was skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreReport {
-    /// After the bump.
+    /// The current revision, including any bump.
     pub revision: i64,
     pub records: u64,
     pub leases: u64,
@@ -61,11 +62,11 @@ pub struct RestoreReport {
     pub auth_enabled: bool,
     /// Alarms of members that the new cluster does not have.
     pub dropped_alarms: Vec<AlarmMember>,
-    /// Buckets and entries that we do not know and left out, as `bucket` or `bucket/key`.
+    /// Unknown buckets and entries that were skipped, as `bucket` or `bucket/key`.
     pub unknown: Vec<String>,
 }
 
-/// Makes the database in `dir`, which is made too and must not hold one.
+/// Restores the snapshot into `dir`, which is created if necessary and must not hold a database.
 pub fn restore(
     file: &BoltFile,
     dir: &Path,
@@ -91,7 +92,7 @@ pub fn restore(
     Ok(report)
 }
 
-/// What is put into a new database, in batches.
+/// Loads a new database in batches, and writes its index file.
 #[derive(Debug)]
 pub(super) struct Filler {
     engine: Arc<dyn Engine>,
@@ -99,15 +100,15 @@ pub(super) struct Filler {
     batch: Batch,
     batch_bytes: usize,
     batch_bytes_max: usize,
-    /// None once it cannot be written: the first open does without.
+    /// None after a write error; the first open then reads all records.
     index: Option<IndexWriter>,
-    /// The last record.
+    /// The revision of the last record.
     last: Revision,
     records: u64,
 }
 
 impl Filler {
-    /// Makes the database.
+    /// Creates the database.
     pub(super) fn open(
         kind: Kind,
         path: &Path,
@@ -136,7 +137,7 @@ impl Filler {
         Ok(())
     }
 
-    /// Records come in ascending order. `path` is that of their file, for messages.
+    /// Validates and adds a record. Records must ascend. `path` names their source in errors.
     pub(super) fn record(
         &mut self,
         path: &Path,
@@ -149,10 +150,10 @@ impl Filler {
             what,
         };
         let Some((revision, _)) = Revision::from_bytes(key) else {
-            return Err(damaged("its key is no revision".to_owned()));
+            return Err(damaged("its key is not a revision".to_owned()));
         };
         if self.records > 0 && revision <= self.last {
-            return Err(damaged("it does not follow the one before it".to_owned()));
+            return Err(damaged("it is out of order".to_owned()));
         }
         let entry = Entry::of(key, &value, path)?;
         self.index = self
@@ -164,7 +165,7 @@ impl Filler {
         self.put(Table::Key, key, value)
     }
 
-    /// Now it may be published.
+    /// Syncs the database, after which it may be published.
     fn finish(self) -> Result<(), StorageError> {
         self.engine.write(&self.batch)?;
         if let (Some(tally), Some(index)) = (self.engine.tally()?, self.index) {
@@ -174,8 +175,8 @@ impl Filler {
     }
 }
 
-/// Completes an unpublished database with the same cluster's snapshot, members and all, and `more` of its own in the table of metadata. The
-/// records in the leaves that were handed on are in it already.
+/// Completes an unpublished database from a snapshot of the same cluster, keeping its members and
+/// adding the meta entries in `more`. Records from streamed leaves are already loaded.
 pub(super) fn take_over(
     file: &BoltFile,
     handed: &Handed,
@@ -191,7 +192,7 @@ pub(super) fn take_over(
     restore.keeps_members = true;
     restore.handed = Some(handed).filter(|handed| handed.count > 0);
     restore.buckets()?;
-    // The member would claim the snapshot's log position without all of its state.
+    // Skipping data would let the member claim the snapshot's position without all of its state.
     if let Some(unknown) = restore.report.unknown.first() {
         return Err(StorageError::newer(
             file.path(),
@@ -206,7 +207,7 @@ fn check_buckets(file: &BoltFile) -> Result<(), StorageError> {
         if file.bucket(name.as_bytes())?.is_none() {
             return Err(StorageError::Refused {
                 path: file.path().to_owned(),
-                why: format!("it has no bucket {name}, so it is no snapshot of etcd"),
+                why: format!("it has no bucket {name}, so it is not an etcd snapshot"),
             });
         }
     }
@@ -217,11 +218,11 @@ struct Restore<'a> {
     file: &'a BoltFile,
     filler: Filler,
     options: &'a RestoreOptions,
-    /// Leaves whose records the database has already.
+    /// Leaves whose records are already loaded.
     handed: Option<&'a Handed>,
     scheduled: i64,
     finished: i64,
-    /// The members are the file's.
+    /// Whether to keep the snapshot's members instead of replacing them.
     keeps_members: bool,
     report: RestoreReport,
 }
@@ -262,7 +263,7 @@ impl<'a> Restore<'a> {
         }
         let table = etcd::table_of(name);
         if self.keeps_members && table.is_none() && name != etcd::META && name != etcd::CLUSTER {
-            // Between members an empty bucket counts too.
+            // In a snapshot from another member, even an empty unknown bucket is refused.
             self.report.unknown.push(name.escape_ascii().to_string());
             return Ok(());
         }
@@ -272,7 +273,7 @@ impl<'a> Restore<'a> {
         {
             let missing = || {
                 self.file
-                    .damaged(0, "leaves of records that did not come as such")
+                    .damaged(0, "streamed records do not match the file's branches")
             };
             return if has_all { Ok(()) } else { Err(missing()) };
         }
@@ -299,7 +300,7 @@ impl<'a> Restore<'a> {
                 None if name == etcd::CLUSTER && etcd::is_cluster_version(&key) => {
                     self.put(Table::Meta, meta::CLUSTER_VERSION, value)?;
                 }
-                // One that is over leaves nothing.
+                // A downgrade belongs to its cluster, so a restore drops it.
                 None if name == etcd::CLUSTER && etcd::is_downgrade(&key) => {
                     if self.keeps_members {
                         self.put(Table::Meta, meta::DOWNGRADE, value)?;
@@ -315,10 +316,10 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// An alarm is about one member's disk. Kept for a member that is gone, it would refuse the new cluster's writes for no reason.
+    /// Drops an alarm whose member is not in the new cluster: it would block writes for no reason.
     fn alarm(&mut self, key: &[u8], value: Bytes) -> Result<(), StorageError> {
         let alarm = AlarmMember::decode(key)
-            .map_err(|error| self.file.damaged(0, format!("an alarm: {error}")))?;
+            .map_err(|error| self.file.damaged(0, format!("invalid alarm: {error}")))?;
         let members = &self.options.members;
         if members.iter().any(|member| member.id == alarm.member_id) {
             return self.put(Table::Alarm, key, value);
@@ -373,7 +374,8 @@ impl<'a> Restore<'a> {
     fn finish(mut self, more: Vec<(&'static [u8], Bytes)>) -> Result<RestoreReport, StorageError> {
         let options = self.options;
         self.report.records = self.filler.records;
-        // etcd's revision before the first write is 1; a compaction may have taken the last record (etcd#17780).
+        // An empty store is at revision 1, and a compaction may have deleted the newest record
+        // (etcd#17780).
         let mut revision = self
             .filler
             .last
@@ -387,9 +389,10 @@ impl<'a> Restore<'a> {
                 .and_then(|bump| revision.checked_add(bump))
                 .ok_or_else(|| StorageError::Refused {
                     path: self.file.path().to_owned(),
-                    why: format!("revision {revision} has no room for the bump"),
+                    why: format!("bumping revision {revision} would overflow"),
                 })?;
-            // As etcdutl does, so that HashKV equals that of an etcd restored from the same file: an empty record.
+            // Write an empty record as etcdutl does, so that HashKV matches an etcd restored from
+            // the same file.
             let key = Bytes::copy_from_slice(&Revision::new(revision, 0).to_bytes());
             self.filler.record(self.file.path(), &key, Bytes::new())?;
             self.scheduled = revision;

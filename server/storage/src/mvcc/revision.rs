@@ -1,10 +1,10 @@
-//! The clock of the key space: (main, sub), and its 17 order-preserving bytes.
+//! A revision (main, sub) and its order-preserving 17-byte encoding.
 //!
 //!     | main: u64 BE | '_' | sub: u64 BE | 't' if a tombstone |
 //!
 //! etcd: server/storage/mvcc/revision.go.
 
-/// One write: `main` counts transactions that wrote, `sub` the writes within one.
+/// Identifies one write: `main` counts writing transactions, `sub` the writes within one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
     pub main: i64,
@@ -26,7 +26,7 @@ impl Revision {
         out
     }
 
-    /// Reads 17 bytes, or 18 with the tombstone mark; None when they are no revision.
+    /// Parses 17 bytes, or 18 with the tombstone mark, into the revision and a tombstone flag.
     pub fn from_bytes(bytes: &[u8]) -> Option<(Self, bool)> {
         let tombstone = match bytes.len() {
             REVISION_BYTES => false,

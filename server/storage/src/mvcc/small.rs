@@ -1,6 +1,7 @@
-//! The small tables in memory, by engine key.
+//! Keeps the small tables (all but the revision records) in memory, by engine key.
 //!
-//! Promises: a clone is O(1) and never changes, so that a snapshot or a hash takes one under the writer's lock, however many leases there are.
+//! Promises: a clone is O(1) and immutable, so a snapshot or hash can take one under the writer
+//! lock regardless of the number of leases.
 
 use bytes::Bytes;
 
@@ -20,7 +21,7 @@ impl SmallTables {
         self.0.get(key)
     }
 
-    /// Answers the value that the key had.
+    /// Returns the previous value.
     pub(super) fn insert(&mut self, key: &[u8], value: Bytes) -> Option<Bytes> {
         let mut replaced = None;
         self.0.upsert(key, |old| {

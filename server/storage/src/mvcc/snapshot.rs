@@ -1,14 +1,17 @@
-//! The store as etcd's snapshot file, made while it is read, front to back.
+//! Streams the store as an etcd snapshot file, generating it as the client reads.
 //!
-//!     pin    under the writer's lock: view, applied position, a copy of the small tables; no compaction from here on
-//!     plan   the lengths of all records, which the index knows. While a compaction is at work it knows fewer than the engine has: then they are read
-//!     pull   pages as the reader asks for them, then the SHA-256 of all before
+//!     pin    capture view, applied position and small tables; block compaction
+//!     plan   lay out the pages from the record lengths in the index
+//!            (during a compaction the engine has more records, so it is scanned instead)
+//!     pull   produce pages on demand, then their SHA-256
 //!
-//! Promises: the file is the store at one log position, every record that the index knows in it, or its end does not come; memory is a chunk, and
-//! 24 bytes a record while it is planned, which one snapshot is at a time; writes go on.
-//! Until the stream is dropped, records that a compaction gave up stay in the engine.
-//! Not here: the same pages in one pass, for another member (`pages.rs`); the file's form (`bolt/`), reading one (`restore.rs`), sending it
-//! (`server/src/rpc/maintenance.rs`).
+//! Promises: the file is the store at one log position, and the stream fails before its end if an
+//! indexed record is missing. Writes continue, but compacted records stay in the engine until the
+//! stream is dropped. Memory use is one chunk, plus 24 bytes per record during planning; only one
+//! snapshot plans at a time.
+//!
+//! Not here: the single-pass stream for other members (`pages.rs`), the file layout (`bolt/`),
+//! restoring (`restore.rs`), sending (`server/src/rpc/maintenance.rs`).
 //!
 //! etcd: Snapshot in server/storage/backend/backend.go and api/v3rpc/maintenance.go.
 
@@ -33,7 +36,7 @@ use crate::mvcc::store::{Picture, Shared, Store};
 use crate::mvcc::tree::Tree;
 use crate::schema::{Table, meta};
 
-/// A snapshot file on its way. Blocking; may be dropped at any time.
+/// A snapshot file as a stream of chunks. Blocking; may be dropped at any time.
 #[derive(Debug)]
 pub struct SnapshotStream {
     entries: Entries,
@@ -51,8 +54,8 @@ enum Stage {
 }
 
 impl Store {
-    /// Pins the newest state and plans its file. May read all records before it returns, as long as it is `wanted`: None when it was
-    /// not any more. Blocking.
+    /// Pins the newest state and plans its file, which may scan all records. Returns None if
+    /// `wanted` turns false meanwhile. Blocking.
     pub fn snapshot(
         &self,
         wanted: &(dyn Fn() -> bool + Sync),
@@ -118,7 +121,7 @@ fn plan(
     planner.finish().map_err(failed).map(Some)
 }
 
-/// A record as a plan needs it, small: there is one for each that the store has.
+/// The part of a record that planning needs. Kept small, because there is one per record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Planned {
     main: i64,
@@ -128,7 +131,7 @@ struct Planned {
 }
 
 impl Planned {
-    /// All that the index knows.
+    /// Collects every record in the index.
     fn gather(tree: &Tree<KeyIndex>, all: &mut Vec<Self>) {
         all.reserve(tree.len());
         for (_, index) in tree.from(b"") {
@@ -151,21 +154,21 @@ pub(super) struct Pinned {
     applied: LogPosition,
     membership: Bytes,
     buckets: Vec<etcd::SmallBucket>,
-    /// Of the last compaction that came to its end.
+    /// The revision of the last finished compaction.
     finished: i64,
     _hold: Hold,
 }
 
 impl Pinned {
     pub(super) fn new(shared: &Arc<Shared>) -> Result<Self, StorageError> {
-        // Before the writer's lock, in the order that all take them.
+        // Lock order: the hold comes before the writer lock.
         let hold = shared.holds.hold();
         let (picture, applied, small) = {
             let _writer = shared.writer.lock();
             let small = shared.small.lock().clone();
             (shared.newest.load_full(), *shared.applied.lock(), small)
         };
-        // Compaction's thread writes it past the tables in memory, and waits until it is in the engine.
+        // The compaction thread writes this entry directly to the engine, so it is current there.
         let finished = shared
             .committer
             .engine()
@@ -174,7 +177,7 @@ impl Pinned {
             .unwrap_or(-1);
         let damaged = |what: String| StorageError::DamagedRecord {
             path: shared.options.dir.clone(),
-            record: "of a small table".to_owned(),
+            record: "in a small table".to_owned(),
             what,
         };
         let tables = small
@@ -192,7 +195,7 @@ impl Pinned {
         })
     }
 
-    /// False while a compaction is at work: its records are gone from the index and not yet from the engine.
+    /// False during a compaction, when the engine has records that the index has dropped.
     fn is_settled(&self) -> bool {
         self.finished == self.picture.compact_revision
     }
@@ -206,7 +209,7 @@ fn failed(shared: &Shared, error: &WriteError) -> StorageError {
     }
 }
 
-/// All that goes into the file, in its order, handed to a writer one by one.
+/// Feeds the file's buckets and entries to a writer, one at a time.
 #[derive(Debug)]
 pub(super) struct Entries {
     shared: Arc<Shared>,
@@ -223,15 +226,15 @@ enum Feed {
     Records(Box<Records>),
 }
 
-/// What the writer was told.
+/// What one step passed to the writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Entry,
-    /// All pages before are of other buckets.
+    /// A bucket started; all earlier pages belong to other buckets.
     Bucket {
         of_records: bool,
     },
-    /// There is nothing more.
+    /// All buckets are written.
     End,
 }
 
@@ -246,7 +249,7 @@ impl Entries {
         }
     }
 
-    /// Hands one entry to the writer, or begins the next bucket. At the end the records must have been all that the index knows.
+    /// Writes one entry or starts the next bucket. At the end, checks that no record was missing.
     pub(super) fn step(&mut self, writer: &mut Writer) -> Result<Step, StorageError> {
         let entry = match &mut self.feed {
             Feed::Entries(entries) => entries.next(),
@@ -273,7 +276,7 @@ impl Entries {
         Ok(Step::Bucket { of_records })
     }
 
-    /// A file that lacks a record would be taken for the whole. Stops the store when it would.
+    /// Stops the store if a record was missing: the snapshot would otherwise look complete.
     fn check_attendance(&mut self) -> Result<(), StorageError> {
         let dir = &self.shared.options.dir;
         let checked = self.attendance.check(&self.pinned.picture, dir);
@@ -302,7 +305,7 @@ impl Entries {
 }
 
 impl SnapshotStream {
-    /// Bytes of the database, the 32 of the hash not counted.
+    /// The size of the database, excluding the 32-byte hash.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -312,17 +315,17 @@ impl SnapshotStream {
         self.entries.revision()
     }
 
-    /// The last log entry in it.
+    /// The last log entry that the snapshot includes.
     pub fn applied(&self) -> LogPosition {
         self.entries.applied()
     }
 
-    /// The group at that entry, in the Raft layer's own bytes; empty when there was none yet.
+    /// The membership at that entry, encoded by the Raft layer; empty if there is none yet.
     pub fn membership(&self) -> Bytes {
         self.entries.membership()
     }
 
-    /// The next piece, of `bytes_max` until the database's end; the last piece is the SHA-256 alone. None after it.
+    /// Returns the next chunk of at most `bytes_max`. The last chunk is the SHA-256 alone.
     pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StorageError> {
         let bytes_max = bytes_max.max(1);
         loop {
@@ -349,7 +352,7 @@ impl SnapshotStream {
         }
     }
 
-    /// Hands one entry to the writer, or begins the next bucket, or ends the file.
+    /// Writes one entry, starts the next bucket or finishes the file.
     fn step(&mut self) -> Result<(), StorageError> {
         let Stage::Writing(writer) = &mut self.stage else {
             return Ok(());
@@ -365,7 +368,8 @@ impl SnapshotStream {
     }
 }
 
-/// The first bytes, `bytes_max` at most. Room for as many is made now, while there is next to nothing to copy into it.
+/// Splits off up to `bytes_max`. Reserves space for the next chunk now, while little has to be
+/// copied.
 pub(super) fn take_out(ready: &mut BytesMut, bytes_max: usize) -> Bytes {
     let bytes = ready.split_to(bytes_max.min(ready.len())).freeze();
     if bytes.len() == bytes_max {
@@ -374,7 +378,7 @@ pub(super) fn take_out(ready: &mut BytesMut, bytes_max: usize) -> Bytes {
     bytes
 }
 
-/// All records up to a revision, ascending, in etcd's bytes.
+/// All records up to a revision, ascending, in etcd's encoding.
 #[derive(Debug)]
 struct Records {
     written: RecordScan,

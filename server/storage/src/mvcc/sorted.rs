@@ -1,6 +1,7 @@
-//! Lists of the index's records in order of revision, in little memory.
+//! Sorts the index's records by revision in bounded memory.
 //!
-//! Promises: one list is sorted at a time, however many snapshots and hashes are under way. A list that is kept takes about two bytes a record.
+//! Promises: only one list is sorted at a time, however many snapshots and hashes are running. A
+//! retained list takes about two bytes per record.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -8,12 +9,12 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::mvcc::revision::Revision;
 
-/// The turn to sort.
+/// Serializes sorts.
 #[derive(Debug, Default)]
 pub(super) struct Sorter(Mutex<()>);
 
 impl Sorter {
-    /// Sorts what `gather` puts into a list, and lends it to `read`.
+    /// Sorts the items that `gather` collects and passes them to `read`.
     pub(super) fn sort<T: Ord, R>(
         &self,
         gather: impl FnOnce(&mut Vec<T>),
@@ -26,7 +27,7 @@ impl Sorter {
         read(&list)
     }
 
-    /// The revisions that `gather` puts into a list, to keep.
+    /// Sorts the revisions that `gather` collects and returns them in packed form.
     pub(super) fn revisions(&self, gather: impl FnOnce(&mut Vec<Revision>)) -> Revisions {
         self.sort(gather, |sorted| {
             let (mut packed, mut main) = (Vec::new(), 0);
@@ -43,7 +44,7 @@ impl Sorter {
     }
 }
 
-/// Ascending revisions: of each the step of its main revision and its sub revision, as varints.
+/// Ascending revisions, each packed as two varints: the main revision's delta and the sub revision.
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
     packed: Bytes,

@@ -1,13 +1,17 @@
-//! The store: what apply, rpc, watch and raft ask of it.
+//! The store's public interface, and the state shared by its views and threads.
 //!
-//!     begin --> WriteTxn --commit--> [committer] , then --> newest picture --> View
+//!     begin --> WriteTxn --commit--> [committer], then --> newest Keyspace --> View
 //!                                        |                                      |
 //!     compact (thread) --steps---------->+--> engine <--- values, overlay ------+
 //!
-//! Promises: one writer at a time; a view is published when the entry is complete and never changes; whatever a view
-//! names is found in the value cache, in the overlay or in the engine, in this order.
-//! Lock order: writer, then committer, then everything else; a step or a hold before writer.
-//! Not here: opening (recover.rs), reading (read.rs), writing (write.rs), maintenance (compact.rs, hash.rs, defrag.rs).
+//! Promises: there is one writer at a time. A view is published when its entry is complete, and
+//! never changes. Every record of a view is in the value cache, the overlay or the engine, searched
+//! in that order.
+//!
+//! Lock order: a hold or compaction step, then the writer, then the committer, then the others.
+//!
+//! Not here: opening (recover.rs), reading (read.rs), writing (write.rs), maintenance (compact.rs,
+//! hash.rs, defrag.rs).
 //!
 //! etcd: server/storage/mvcc/kvstore.go.
 
@@ -48,18 +52,21 @@ pub use crate::mvcc::write::{Committed, Touched, WriteTxn};
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The directory of the database (`member/db`). Made when absent.
+    /// The database directory (`member/db`), created if necessary.
     pub dir: PathBuf,
-    /// The engine of a new database, and of the one that a defragmentation makes. One that is there is opened whatever its engine.
+    /// The engine for a new or defragmented database. An existing database opens with its own
+    /// engine.
     pub engine: Kind,
     /// Bytes of current values kept in memory.
     pub value_cache_bytes: u64,
     /// Bytes of the engine's own page cache.
     pub engine_cache_bytes: u64,
-    /// Records deleted per step of a compaction, and the pause between steps (etcd: compaction-batch-limit, -sleep-interval).
+    /// Records deleted per step of a compaction, and the pause between steps (etcd:
+    /// compaction-batch-limit, -sleep-interval).
     pub compaction_batch_limit: usize,
     pub compaction_sleep: std::time::Duration,
-    /// What the committer waits for more writes before it commits (etcd: backend-batch-interval), and how many writes are enough.
+    /// The time and the number of writes after which a batch is committed (etcd:
+    /// backend-batch-interval, backend-batch-limit).
     pub batch_interval: std::time::Duration,
     pub batch_limit: usize,
 }
@@ -70,13 +77,13 @@ pub enum EventKind {
     Delete,
 }
 
-/// One write, as watchers are told. For a delete `kv` holds key and mod_revision only (etcd's form).
+/// One write, as sent to watchers. As in etcd, a delete's `kv` has only key and mod_revision.
 #[derive(Clone, Debug)]
 pub struct Event {
     pub kind: EventKind,
     pub kv: KeyValue,
-    /// What the key was before the transaction, for prev_kv: read it by [`View::record`]. None when it did not exist, or when this is a put
-    /// that creates it.
+    /// The revision of `prev_kv`, to be read with [`View::record`]. None if the key did not exist
+    /// before the transaction, or if this put creates it.
     pub prev: Option<Revision>,
 }
 
@@ -88,7 +95,7 @@ pub struct Sizes {
 }
 
 impl Sizes {
-    /// About what a copy of the live data takes, at most: pages are never quite full.
+    /// An upper estimate for a copy of the live data, allowing for partly filled pages.
     pub fn copy_bytes(self) -> u64 {
         (self.in_use + self.in_use / 4).min(self.allocated)
     }
@@ -101,46 +108,46 @@ pub struct Store {
     pub(super) threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// The key space at one moment.
+/// The index and revisions at one moment.
 #[derive(Clone, Debug)]
 pub(super) struct Picture {
     pub(super) tree: Tree<KeyIndex>,
     pub(super) revision: i64,
-    /// -1 when nothing was ever compacted, as etcd counts.
+    /// -1 if nothing was ever compacted, as in etcd.
     pub(super) compact_revision: i64,
 }
 
-/// What the store, its views and its threads share.
+/// State shared by the store, its views and its threads.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) options: StoreOptions,
     pub(super) committer: Committer,
     pub(super) newest: ArcSwap<Picture>,
     pub(super) values: Values,
-    /// Held by a transaction from begin to end, and by whoever changes the index beside it.
+    /// Held for a whole transaction, and while a compaction changes the index.
     pub(super) writer: Mutex<()>,
     pub(super) applied: Mutex<LogPosition>,
     /// The small tables as of the newest view, by engine key.
     pub(super) small: Mutex<SmallTables>,
-    /// Bytes of keys and values that the engine holds or is about to.
+    /// The total length of all keys and values, including pending ones.
     pub(super) live_bytes: AtomicI64,
-    /// Of whoever needs all records up to a revision to stay.
+    /// Readers that protect records from compaction.
     pub(super) holds: Arc<Holds>,
     pub(super) compact_queue: CompactQueue,
     pub(super) sorter: Sorter,
     pub(super) hashes: StoredHashes,
-    /// Held over a defragmentation.
+    /// Held during a defragmentation or a snapshot installation.
     pub(super) defragmenting: Mutex<()>,
-    /// The directory's live database is another one than this store has open (install.rs).
+    /// Another database has replaced this store's as the live one (install.rs).
     pub(super) superseded: AtomicBool,
-    /// Whether somebody is receiving a snapshot or installing it.
+    /// Whether a snapshot is being received or installed.
     pub(super) receives: Arc<AtomicBool>,
     /// The live database.
     pub(super) database: Mutex<Name>,
 }
 
 impl Store {
-    /// Where the live database is.
+    /// The path of the live database.
     pub fn database_path(&self) -> PathBuf {
         let name = *self.shared.database.lock();
         name.path(&self.shared.options.dir)
@@ -156,12 +163,13 @@ impl Store {
         self.shared.committer.durable()
     }
 
-    /// Tells the committer that the log is synced here up to `index`: it writes no entry beyond (rule one of durability).
+    /// Reports that the local log is synced up to `index`. The committer writes no later entry.
     pub fn set_log_synced(&self, index: u64) {
         self.shared.committer.set_log_synced(index);
     }
 
-    /// Tells it that the log was cut behind `last`: what comes there now has to be synced before it is written here.
+    /// Reports that the log was truncated after `last`. The replacement entries must be synced
+    /// before they reach the engine.
     pub fn set_log_truncated(&self, last: u64) {
         self.shared.committer.set_log_truncated(last);
     }
@@ -171,7 +179,7 @@ impl Store {
         self.shared.committer.flush()
     }
 
-    /// As [`Self::flush`], without waiting: calls once it is so.
+    /// Like [`Self::flush`], but calls back instead of blocking.
     pub fn on_flushed(&self, call: FlushCall) {
         self.shared.committer.on_flushed(call);
     }
@@ -184,21 +192,22 @@ impl Store {
         ))
     }
 
-    /// Begins the transaction of one log entry. One at a time; the caller is the apply path. Waits while too much is on its
-    /// way to the engine.
+    /// Begins the transaction of one log entry. Blocks while too much is pending for the engine.
     ///
-    /// An entry has one transaction: a batch is cut between transactions, and must not be cut inside an entry.
+    /// Use exactly one transaction per entry: a batch can end between transactions, and must not
+    /// end inside an entry.
     pub fn begin(&self, at: LogPosition) -> WriteTxn<'_> {
         self.shared.committer.wait_for_room();
         WriteTxn::new(&self.shared, at)
     }
 
-    /// Whether [`Self::begin`] would go on without waiting for the committer.
+    /// Whether [`Self::begin`] would return without waiting for the committer.
     pub fn has_room(&self) -> bool {
         self.shared.committer.has_room()
     }
 
-    /// Waits until [`Self::has_room`], which also holds once the store has failed or is closed. Blocking.
+    /// Waits until [`Self::has_room`], which also holds once the store has failed or is closed.
+    /// Blocking.
     pub fn wait_for_room(&self) {
         self.shared.committer.wait_for_room();
     }
@@ -207,12 +216,12 @@ impl Store {
         self.shared.sizes()
     }
 
-    /// The engine of the database as it is now.
+    /// The engine of the live database.
     pub fn engine(&self) -> Kind {
         self.shared.database.lock().kind
     }
 
-    /// The engine that the next defragmentation converts to, if that is another one.
+    /// The engine that the next defragmentation converts to, if it differs from the current one.
     pub fn converts_to(&self) -> Option<Kind> {
         let wanted = self.shared.options.engine;
         (wanted != self.engine()).then_some(wanted)
@@ -223,17 +232,17 @@ impl Store {
         self.compacting_for().is_some()
     }
 
-    /// For how long the compaction that is at work has been.
+    /// How long the current compaction has been running.
     pub fn compacting_for(&self) -> Option<std::time::Duration> {
         self.shared.compact_queue.busy_for()
     }
 
-    /// Whether somebody needs all records to stay, so that a compaction waits.
+    /// Whether a snapshot or hash is blocking compaction.
     pub fn is_held(&self) -> bool {
         self.shared.holds.is_held()
     }
 
-    /// A small table as of now (memory included), ascending: for loading lessor, alarms, members at start.
+    /// The current contents of a small table, ascending, including pending writes.
     pub fn table(&self, table: Table) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
         let small = self.shared.small.lock().clone();
         Ok(small
@@ -242,7 +251,7 @@ impl Store {
             .collect())
     }
 
-    /// Keys that hang on a lease, for rebuilding the lessor: (key, lease).
+    /// All (key, lease) attachments, for rebuilding the lessor.
     pub fn leased_keys(&self) -> Vec<(Bytes, i64)> {
         let picture = self.shared.newest.load_full();
         picture
@@ -253,7 +262,7 @@ impl Store {
             .collect()
     }
 
-    /// Tells `observer` what happens from here on. Only the first one counts.
+    /// Sets the observer. Later calls are ignored.
     pub fn set_observer(&self, observer: Arc<dyn StoreObserver>) {
         self.shared.committer.set_observer(observer);
     }
@@ -263,12 +272,14 @@ impl Store {
         self.shared.committer.failure()
     }
 
-    /// Called once, from the thread that finds it, when the storage fails; at once when it has failed already.
+    /// Calls back once when the storage fails, on the thread that detects it, or at once if it has
+    /// already failed.
     pub fn on_failure(&self, call: Box<dyn FnOnce(Arc<StorageError>) + Send>) {
         self.shared.committer.on_failure(call);
     }
 
-    /// Flushes and stops the threads. Idempotent. What the log has not synced is not written: it comes again from the log.
+    /// Flushes and stops the threads. Entries not yet synced in the log are left to be replayed.
+    /// Idempotent.
     pub fn close(&self) -> Result<(), StorageError> {
         self.shared.compact_queue.stop();
         self.shared.holds.stop();
@@ -293,12 +304,12 @@ impl Store {
     fn join(&self) {
         for thread in self.threads.lock().drain(..) {
             if thread.join().is_err() {
-                tracing::error!("a storage thread panicked");
+                tracing::error!("storage thread panicked; please report this bug");
             }
         }
-        // It stops at its next step, and must not touch the directory after us.
+        // Wait for a running defragmentation to stop, so that it cannot touch the directory later.
         drop(self.shared.defragmenting.lock());
-        // Views may outlive the store; the database must not stay open with them.
+        // Views may outlive the store, and must not keep the database open.
         let closed = Arc::new(Closed(self.shared.options.dir.clone()));
         self.shared
             .committer
@@ -321,7 +332,7 @@ impl Shared {
         let EngineSize {
             allocated, saved, ..
         } = self.committer.size();
-        // What is still on its way to the file counts as live before it is allocated.
+        // Pending writes count as live before they are allocated, hence the cap.
         Sizes {
             allocated,
             in_use: self.live_bytes().saturating_sub(saved).min(allocated),

@@ -1,8 +1,10 @@
-//! A compaction's way through the records: which engine keys go, and the hash that each of the joined compactions leaves.
+//! Scans the records for a compaction: finds the keys to delete and computes the hashes.
 //!
-//! Promises: it reads only the stretches (sums.rs) that hold garbage or in which a hash ends. A stretch whose records are not those that
-//! were written is damage. Each hash is the one that its compaction would have left had it run alone.
-//! Not here: deleting, and its pace (compact.rs).
+//! Promises: only extents (sums.rs) that hold garbage or the end of a hash are read. An extent that
+//! does not match its checksum is damage. Merged compactions each get the hash they would have
+//! computed alone.
+//!
+//! Not here: deleting and pacing (compact.rs).
 //!
 //! etcd: the loop of scheduleCompaction in server/storage/mvcc/kvstore_compaction.go.
 
@@ -18,12 +20,12 @@ use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Shared;
 use crate::sums::{Stretch, Sum, Sums};
 
-/// A record that the index gave up.
+/// A record that was dropped from the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Garbage {
     main: i64,
     sub: u32,
-    /// By which of the joined compactions, counted from 0.
+    /// The index of the merged compaction that dropped it.
     job: u32,
 }
 
@@ -41,13 +43,14 @@ impl Garbage {
     }
 }
 
-/// The hash of one compaction, in the making.
+/// The running hash of one compaction.
 struct Hashing {
     previous: i64,
     revision: i64,
-    /// Leaves out garbage from up to the previous compaction.
+    /// Skips garbage at or before the previous compact revision.
     usual: Hasher,
-    /// Covers that too, as etcd does when a compaction keeps no record at all. None once one is kept.
+    /// Includes that garbage, as etcd does if a compaction keeps no record. None once a record is
+    /// kept.
     of_all: Option<Hasher>,
 }
 
@@ -64,7 +67,7 @@ impl Hashing {
         }
     }
 
-    /// Takes a stretch without garbage, which lies wholly inside or outside of the hash.
+    /// Adds an extent that has no garbage and is entirely inside or outside the hashed range.
     fn stretch(&mut self, stretch: &Stretch) {
         if stretch.last.main <= self.revision {
             self.of_all = None;
@@ -75,7 +78,7 @@ impl Hashing {
 
 pub(super) struct Sweep<'a> {
     stretches: std::slice::IterMut<'a, Stretch>,
-    /// Where the next stretch begins.
+    /// The start of the next extent.
     from: Revision,
     garbage: Peekable<std::vec::IntoIter<Garbage>>,
     hashes: Vec<Hashing>,
@@ -84,7 +87,8 @@ pub(super) struct Sweep<'a> {
 }
 
 impl<'a> Sweep<'a> {
-    /// `jobs` are the compact revisions before and after each compaction. `sums` become those of what stays.
+    /// `jobs` yields each compaction's previous and new compact revision. The sweep updates `sums`
+    /// to cover only the remaining records.
     pub(super) fn new(
         sums: &'a mut Sums,
         mut garbage: Vec<Garbage>,
@@ -106,7 +110,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// Goes on until more than `records` are found, `bytes` are read, or the end.
+    /// Scans until it has found more than `records`, read `bytes` or reached the end.
     pub(super) fn advance(
         &mut self,
         shared: &Shared,
@@ -135,13 +139,13 @@ impl<'a> Sweep<'a> {
         Ok(())
     }
 
-    /// Reads the records before `end`, and answers the sum of those that stay.
+    /// Reads the extent up to `end`, and returns the sum of the records that remain.
     fn read(&mut self, shared: &Shared, end: Revision, written: Sum) -> Result<Sum, StorageError> {
         let (mut all, mut kept) = (Sum::default(), Sum::default());
         let mut each = |engine_key: &[u8], value: &[u8]| {
             let key = &engine_key[1..];
             all.add(key, value);
-            // No such key was summed up, so the sums will differ.
+            // An invalid key is caught by the checksum comparison below.
             let Some(record) = Revision::from_bytes(key) else {
                 return;
             };
@@ -179,7 +183,7 @@ impl<'a> Sweep<'a> {
         self.stretches.len() == 0 && self.found.is_empty()
     }
 
-    /// Once it is done; the oldest first.
+    /// The hashes of the finished sweep, oldest first.
     pub(super) fn hashes(&self) -> impl Iterator<Item = StoredHash> {
         self.hashes.iter().map(|hash| StoredHash {
             revision: hash.revision,

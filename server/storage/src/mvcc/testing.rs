@@ -1,4 +1,4 @@
-//! A store for the tests of this folder that look behind its face.
+//! Helpers for unit tests that need the store's internals.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) fn open(dir: &Path) -> Arc<Store> {
     store
 }
 
-/// The position after the last one.
+/// The log position of the next entry.
 pub(super) fn next(store: &Store) -> LogPosition {
     let index = store.applied().index + 1;
     LogPosition { term: 1, index }

@@ -1,4 +1,4 @@
-//! All keys in order: a persistent B-tree that can count.
+//! The key index: a persistent B-tree that keeps entry counts per subtree.
 //!
 //!                  inner   separators | children | counts of each child
 //!                 /     \
@@ -6,31 +6,32 @@
 //!             /     \
 //!          leaf     leaf   keys packed in one buffer | values
 //!
-//! A clone shares every node; a write copies the nodes on its path that are shared and changes the others in place.
-//! Keys lie packed, so that copying a leaf is copying bytes, and a search stays within one buffer.
+//! A clone shares every node. A write copies the shared nodes on its path and changes the others in
+//! place. Keys are packed, so copying a leaf is cheap and a search stays within one buffer.
 //!
-//! Promises: `clone`, `len` and `live_len` are O(1); `get`, `upsert`, `remove` and `live_before` are O(log n); a
-//! clone never changes. An entry that is not live (a deleted key, waiting for compaction) is found by
-//! `get` and skipped by `live_from`, whole subtrees at a time; `with_history_from` skips in the same way.
-//! Not here: what a value is (key_index.rs).
+//! Promises: `clone`, `len` and `live_len` are O(1); `get`, `upsert`, `remove` and `live_before`
+//! are O(log n); a clone never changes. `get` also finds entries that are not live (deleted keys
+//! awaiting compaction). `live_from` and `with_history_from` skip whole subtrees without a match.
+//!
+//! Not here: the values (key_index.rs).
 //!
 //! etcd: server/storage/mvcc/index.go with k8s.io/utils' btree, behind a lock and without counts.
 
 use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
 
-/// Entries of a leaf and children of an inner node.
+/// The most entries in a leaf, or children in an inner node.
 const ENTRIES_MAX: usize = 64;
-/// Two neighbours that fit together in this many become one.
+/// Adjacent nodes are merged if together they have at most this many entries.
 const ENTRIES_MERGED_MAX: usize = 48;
-/// Packed key bytes that split a node before its entries do: it bounds what one write copies when keys are long.
+/// A node also splits when its keys exceed this size, which bounds the bytes that a write copies.
 const KEY_BYTES_MAX: usize = 16 * 1024;
 
-/// Tells live entries from those that only history needs.
+/// Distinguishes live entries from those kept only as history.
 pub trait Live {
     fn is_live(&self) -> bool;
 
-    /// Whether a compaction may find something to forget here.
+    /// Whether a compaction may find garbage in this entry.
     fn has_history(&self) -> bool {
         !self.is_live()
     }
@@ -59,7 +60,7 @@ struct Counts {
     with_history: u32,
 }
 
-/// Which entries a walk gives.
+/// Which entries an iterator yields.
 #[derive(Clone, Copy, Debug)]
 enum Which {
     All,
@@ -107,7 +108,8 @@ struct Leaf<V> {
 
 #[derive(Debug)]
 struct Inner<V> {
-    /// One fewer than children: every key of `children[i]` is below `separators[i]`, which is not above any key of `children[i + 1]`.
+    /// One fewer than the children: keys of `children[i]` < `separators[i]` <= keys of
+    /// `children[i + 1]`.
     separators: Keys,
     children: Vec<Arc<Node<V>>>,
     counts: Vec<Counts>,
@@ -206,7 +208,7 @@ struct Split<V> {
     counts: Counts,
 }
 
-/// What an upsert changed in the counts of the node it went through.
+/// An upsert's effect on a node: the change in counts, and any split.
 struct Upserted<V> {
     added: Counts,
     removed: Counts,
@@ -249,7 +251,7 @@ impl<V: Live + Clone> Tree<V> {
         }
     }
 
-    /// Replaces the value of `key` by what `change` makes of it, in one descent.
+    /// Sets `key` to the result of `change`, which receives the old value, in one descent.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&V>) -> V) {
         let done = upsert(&mut self.root, key, change);
         self.counts += done.added;
@@ -281,7 +283,7 @@ impl<V: Live + Clone> Tree<V> {
         Some(value)
     }
 
-    /// How many live entries lie before `key`.
+    /// The number of live entries before `key`.
     pub fn live_before(&self, key: &[u8]) -> usize {
         let mut node = &*self.root;
         let mut before = 0;
@@ -404,7 +406,8 @@ fn upsert<V: Live + Clone>(
     }
 }
 
-/// Where to cut a node of `len` that grew at `grown`: keys that arrive in order would otherwise leave every node half full.
+/// Where to split a node that grew at index `grown`. Appends split at the end, or ascending keys
+/// would leave every node half full.
 fn cut_of(len: usize, grown: usize) -> usize {
     if grown + 1 == len { len - 1 } else { len / 2 }
 }
@@ -437,7 +440,7 @@ impl<V> Inner<V> {
         if !self.is_too_large() {
             return None;
         }
-        // Both halves keep two children, so that neither is a mere link.
+        // Both halves keep at least two children.
         let len = self.children.len();
         let at = cut_of(len, grown).clamp(2, len - 2);
         let separator = self.separators.get(at - 1).to_vec();
@@ -456,7 +459,7 @@ impl<V> Inner<V> {
     }
 }
 
-/// Removes a key that is there.
+/// Removes a key, which must exist.
 fn remove<V: Live + Clone>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
     match Arc::make_mut(node) {
         Node::Leaf(leaf) => {
@@ -484,7 +487,7 @@ fn remove<V: Live + Clone>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
 }
 
 impl<V: Clone> Inner<V> {
-    /// Joins child `i` with its right neighbour when both fit in one.
+    /// Merges child `i` with its right neighbour if both fit in one node.
     fn merge_if_small(&mut self, i: usize) {
         let (left, right) = self.children.split_at_mut(i + 1);
         let (left, right) = (&mut left[i], &right[0]);
@@ -554,7 +557,7 @@ impl<'a, V: Live> Iter<'a, V> {
         }
     }
 
-    /// Goes to the next leaf that may hold something.
+    /// Advances to the next leaf that may have a matching entry.
     fn advance(&mut self) -> Option<&'a Leaf<V>> {
         loop {
             let (inner, next) = self.path.last_mut()?;

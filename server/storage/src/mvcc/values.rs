@@ -1,7 +1,7 @@
-//! What is kept in memory of the records: current values, the last events, and which keys came and went.
+//! Caches current values, recent events, and recent key creations and deletions.
 //!
-//! A record never changes, so the cache by revision is trivially coherent. Of each key it holds the current record and the one before (for
-//! prev_kv); the writer takes the third out.
+//! Records never change, so a cache keyed by revision needs no invalidation. It holds each key's
+//! current and previous record (for prev_kv); the writer evicts the one before those.
 //!
 //! etcd reads the engine's mapped pages for every value.
 
@@ -16,15 +16,16 @@ use quick_cache::sync::Cache;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Event, EventKind};
 
-/// Memory of a cached record beside its key and value: the message, its Arc, the cache's entry.
+/// Memory per cached record besides key and value: the message, its Arc and the cache entry.
 const RECORD_OVERHEAD_BYTES: usize = 192;
 /// Events kept for watches that are a little behind.
 const RECENT_EVENTS_MAX: usize = 8192;
-/// Bytes of values those events may hold alive.
+/// The limit on the bytes that those events keep alive.
 const RECENT_BYTES_MAX: usize = 8 << 20;
-/// Keys that came or went, kept for counts at an earlier revision. Most writes of a busy store replace a value and are not among them.
+/// Creations and deletions kept for counting keys at an earlier revision. Updates, which are most
+/// writes, are not kept.
 const CHANGES_MAX: usize = 32_768;
-/// Bytes of their keys.
+/// The limit on the total length of their keys.
 const CHANGES_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
@@ -40,7 +41,7 @@ fn weight(kv: &KeyValue) -> usize {
     kv.key.len() + kv.value.len() + RECORD_OVERHEAD_BYTES
 }
 
-/// Records in memory by revision, up to a number of bytes, and the last events.
+/// The size-limited record cache and the recent history.
 #[derive(Debug)]
 pub(super) struct Values {
     cache: Cache<Revision, Arc<KeyValue>, ByBytes>,
@@ -48,7 +49,7 @@ pub(super) struct Values {
     changes: RwLock<Changes>,
 }
 
-/// Keys that came into being or went, by revision, none left out from `complete_from` on.
+/// Key creations and deletions in revision order, complete from `complete_from` on.
 #[derive(Debug)]
 struct Changes {
     queue: VecDeque<Change>,
@@ -63,7 +64,7 @@ struct Change {
     key: Box<[u8]>,
 }
 
-/// The events of the last transactions, each with its revision, none left out from `complete_from` on.
+/// The events of recent transactions by revision, complete from `complete_from` on.
 #[derive(Debug)]
 struct Recent {
     txns: VecDeque<(i64, Arc<[Event]>)>,
@@ -73,7 +74,7 @@ struct Recent {
 }
 
 impl Values {
-    /// An empty one; `revision` is the store's current one.
+    /// Creates an empty cache for a store at `revision`.
     pub(super) fn new(cache_bytes: u64, revision: i64) -> Self {
         // An estimate for the cache's first allocation only.
         let items = usize::try_from(cache_bytes / 1024)
@@ -107,7 +108,7 @@ impl Values {
         self.cache.remove(&revision);
     }
 
-    /// Remembers what the transaction of `revision` did. In order of revision.
+    /// Records a transaction's events. Must be called in revision order.
     pub(super) fn remember(&self, revision: i64, events: &Arc<[Event]>) {
         self.changes.write().remember(revision, events);
         let bytes = events.iter().map(|event| weight(&event.kv)).sum::<usize>();
@@ -125,7 +126,8 @@ impl Values {
         }
     }
 
-    /// By how much the number of keys that `counts` has grown between these revisions, if that is remembered.
+    /// The net change in the number of keys matching `counts` between two revisions; None if the
+    /// history does not reach back that far.
     pub(super) fn growth(
         &self,
         after: i64,
@@ -145,7 +147,7 @@ impl Values {
         Some(counted.map(|change| if change.came { 1 } else { -1 }).sum())
     }
 
-    /// The transactions with `from <= revision <= to`, if all of them are remembered.
+    /// The transactions with `from <= revision <= to`, if all of them are still cached.
     pub(super) fn recent(&self, from: i64, to: i64) -> Option<Vec<(i64, Arc<[Event]>)>> {
         let recent = self.recent.read();
         if from < recent.complete_from {
@@ -168,7 +170,7 @@ impl Changes {
                 EventKind::Delete => false,
             };
             self.bytes += event.kv.key.len();
-            // A copy: the event's key shares its memory with the value.
+            // Copy the key, because it shares its allocation with the value.
             let key = Box::from(&event.kv.key[..]);
             self.queue.push_back(Change {
                 revision,

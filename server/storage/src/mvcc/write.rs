@@ -1,8 +1,9 @@
-//! Writing: one transaction assigns its revision, changes a tree of its own and, at commit, publishes it.
+//! Write transactions: each changes a private copy of the index and publishes it on commit.
 //!
-//! Promises: a dropped transaction changes nothing. At commit the batch is queued before the view is published, so that a
-//! reader of the view finds every record it names.
-//! Not here: whether the request may do this (server/src/apply).
+//! Promises: a dropped transaction changes nothing. A commit queues its records before it publishes
+//! the view, so readers of the view find every record.
+//!
+//! Not here: whether the request is allowed (server/src/apply).
 //!
 //! etcd: server/storage/mvcc/kvstore_txn.go.
 
@@ -24,11 +25,12 @@ use crate::mvcc::revision::{REVISION_BYTES, Revision};
 use crate::mvcc::store::{Event, EventKind, Picture, Shared};
 use crate::schema::{Table, meta};
 
-/// Values up to this are copied out of the frame they came in, or a small one would keep all of a large frame alive.
+/// Values up to this size are copied out of their network frame, so that a small value cannot keep
+/// a large frame alive.
 const VALUE_COPIED_MAX: usize = 256 << 10;
 
-/// The writes of one log entry. Dropped without [`commit`](Self::commit) it changes nothing (a failed txn still must be committed empty, so
-/// that the applied position moves).
+/// The writes of one log entry. Nothing changes without [`Self::commit`]. A failed request must
+/// still commit an empty transaction, to advance the applied position.
 #[derive(Debug)]
 pub struct WriteTxn<'a> {
     shared: &'a Arc<Shared>,
@@ -39,25 +41,25 @@ pub struct WriteTxn<'a> {
     picture: Picture,
     records: Vec<PendingRecord>,
     events: Vec<Event>,
-    /// Records that nobody is likely to ask for any more.
+    /// Records to evict from the cache on commit.
     stale: Vec<Revision>,
     ops: Vec<(Bytes, Option<Bytes>)>,
     compact: Option<CompactJob>,
     live_bytes: i64,
 }
 
-/// What a put or delete touched, for the lessor.
+/// A key affected by a put or delete, for the lessor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Touched {
     pub key: Bytes,
-    /// The lease the key hung on before, or 0.
+    /// The lease that the key was attached to, or 0.
     pub old_lease: i64,
 }
 
-/// What a transaction did.
+/// The result of a committed transaction.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// The current revision afterwards; grown by one exactly when `events` is not empty.
+    /// The new current revision. It has increased by one unless `events` is empty.
     pub revision: i64,
     /// In order of sub revision.
     pub events: Arc<[Event]>,
@@ -88,12 +90,12 @@ impl<'a> WriteTxn<'a> {
         }
     }
 
-    /// The current revision, the txn's own writes included.
+    /// The current revision, including this transaction's writes.
     pub fn revision(&self) -> i64 {
         self.picture.revision
     }
 
-    /// As [`View::range`], and sees the txn's own writes (when reading at revision 0 or its own).
+    /// Like [`View::range`]. A read at the current revision sees this transaction's writes.
     pub fn range(
         &self,
         key: &[u8],
@@ -154,7 +156,7 @@ impl<'a> WriteTxn<'a> {
         Ok(Touched { key, old_lease })
     }
 
-    /// Deletes every live key in the range; the answer lists them ascending.
+    /// Deletes every key in the range, and returns them in ascending order.
     pub fn delete_range(&mut self, key: &[u8], end: &[u8]) -> Result<Vec<Touched>, StorageError> {
         let span = Span::new(key, end);
         let keys: Vec<Bytes> = self
@@ -181,7 +183,8 @@ impl<'a> WriteTxn<'a> {
         let stale = &mut self.stale;
         self.picture.tree.upsert(&key, |old| {
             if let Some(old) = old {
-                // Nested transactions may put a key and then delete it: what was there before is that of the revision before.
+                // Nested transactions may put a key and then delete it. `prev` is then the value
+                // from before the transaction.
                 prev = if old.head().main == revision.main {
                     old.before(Revision::new(revision.main, 0))
                         .map(|record| record.revision())
@@ -243,7 +246,8 @@ impl<'a> WriteTxn<'a> {
         self.ops.push((table.key(key).into(), None));
     }
 
-    /// Forgets history before `revision`, for readers at once, physically in the background.
+    /// Compacts history before `revision`. Readers see the effect on commit; the records are
+    /// deleted in the background.
     pub fn compact(&mut self, revision: i64) -> Result<Compaction, MvccError> {
         let compact_revision = self.picture.compact_revision;
         if revision <= compact_revision {
@@ -319,7 +323,7 @@ impl<'a> WriteTxn<'a> {
     }
 }
 
-/// The key with one more record. What was before the record that is now the last but one goes from the cache.
+/// Returns the key's index with `head` added, and marks its third-newest record for eviction.
 fn successor(
     old: Option<&KeyIndex>,
     head: Record,
@@ -335,7 +339,8 @@ fn successor(
     }
 }
 
-/// Key and value in one allocation of their own, unless the value is so large that it is most of its frame.
+/// Copies key and value into one new allocation. A large value is most of its frame and is not
+/// copied.
 fn compact_copy(key: &[u8], value: Bytes) -> (Bytes, Bytes) {
     if value.len() > VALUE_COPIED_MAX {
         return (Bytes::copy_from_slice(key), value);
@@ -349,7 +354,7 @@ fn compact_copy(key: &[u8], value: Bytes) -> (Bytes, Bytes) {
 }
 
 impl Shared {
-    /// Applies writes of small tables to the copy in memory. Answers by how much the live bytes grow.
+    /// Applies writes to the in-memory small tables. Returns the change in live bytes.
     fn apply_small(&self, ops: &[(Bytes, Option<Bytes>)]) -> i64 {
         let mut grown = 0;
         let mut small = self.small.lock();

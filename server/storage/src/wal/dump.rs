@@ -1,6 +1,6 @@
-//! Reads a log without opening it: for `ballast wal dump`, and for tests that damage one on purpose.
+//! Reads a log without locking or changing it, for `ballast wal dump` and for tests.
 //!
-//! Works on a copy taken from a running member: a torn tail simply ends it. Nothing is locked or written.
+//! It also works on a copy taken from a running member: reading stops at a torn tail.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,14 +12,14 @@ use crate::wal::record::{Metadata, Record, RecordType, WalEntry, decode};
 use crate::wal::recover::read_metadata;
 use crate::wal::segment::{self, Placed, Reader, Step};
 
-/// One record's place in its file.
+/// A record's location and type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordPlace {
     pub path: PathBuf,
     pub offset: u64,
     pub bytes: u64,
     pub kind: RecordType,
-    /// Of an entry.
+    /// The log index, if the record is an entry.
     pub index: Option<u64>,
 }
 
@@ -30,7 +30,7 @@ struct Found {
     crc_before: u32,
 }
 
-/// Every record that can be read, in the order of the log.
+/// Lists every readable record in log order.
 pub fn records(dir: &Path) -> Result<Vec<RecordPlace>, StorageError> {
     let mut out = Vec::new();
     walk(dir, &mut |path, _, placed| {
@@ -55,12 +55,12 @@ pub fn records(dir: &Path) -> Result<Vec<RecordPlace>, StorageError> {
     Ok(out)
 }
 
-/// Every entry still on disk, in log order, purged ones included and overwritten ones left out.
+/// Calls `each` for every entry on disk in log order, including purged but not truncated ones.
 pub fn entries<E: From<StorageError>>(
     dir: &Path,
     each: &mut dyn FnMut(WalEntry) -> Result<(), E>,
 ) -> Result<(), E> {
-    // Which entries stand is known at the end only; their payloads are read in a second pass, one at a time.
+    // A later record may truncate an entry, so payloads are read in a second pass, one at a time.
     let mut found: VecDeque<Found> = VecDeque::new();
     let mut first = 0;
     let files = walk(dir, &mut |_, file, placed| match &placed.record {
@@ -109,8 +109,8 @@ fn damaged(path: &Path, offset: u64, what: &str) -> StorageError {
 
 type Files = Vec<(PathBuf, File)>;
 
-/// Calls `each` with path, number of the file, and record. A segment may end without its last record when the next one begins
-/// just there: it was copied before it was finished.
+/// Calls `each` with the path, the file's number and the record. A segment that was copied before
+/// it was sealed is accepted if the next one continues from its last entry.
 fn walk(dir: &Path, each: &mut dyn FnMut(&Path, usize, Placed)) -> Result<Files, StorageError> {
     let mut files: Files = Vec::new();
     for (_, path) in segment::list(dir)? {
@@ -121,7 +121,7 @@ fn walk(dir: &Path, each: &mut dyn FnMut(&Path, usize, Placed)) -> Result<Files,
     for (number, (path, file)) in files.iter().enumerate() {
         let metadata: Metadata = read_metadata(file, path)?;
         if number > 0 && metadata.previous.index != last {
-            let what = "the segment before this one is incomplete";
+            let what = "the previous segment is incomplete";
             return Err(damaged(path, 0, what));
         }
         last = metadata.previous.index;

@@ -1,4 +1,4 @@
-//! Recognises a real etcd's data directory, so that it is refused and not written into.
+//! Detects an etcd data directory, so that it is refused instead of overwritten.
 //!
 //! etcd: server/storage/wal (framing), bbolt (meta pages).
 
@@ -8,12 +8,12 @@ use std::path::Path;
 
 use crate::error::StorageError;
 
-/// What to do with one, for the refusal.
+/// The text of the refusal.
 const ADVICE: &str = "this is the data directory of an etcd; ballast does not open it. Take a snapshot of that etcd with \
                       `etcdctl snapshot save FILE` and make a new directory from it with \
                       `ballast snapshot restore FILE --data-dir DIR`";
 
-/// Refuses a data directory (the one that has `member/` in it) in which an etcd left a log or a database.
+/// Refuses a data directory (the parent of `member/`) that holds an etcd log or database.
 pub fn check_data_dir(data_dir: &Path) -> Result<(), StorageError> {
     let member = data_dir.join("member");
     if is_bolt(&member.join("snap").join("db")) {
@@ -22,7 +22,7 @@ pub fn check_data_dir(data_dir: &Path) -> Result<(), StorageError> {
     check_wal_dir(&member.join("wal"))
 }
 
-/// Refuses a log directory that holds an etcd's segments.
+/// Refuses a log directory that holds etcd segments.
 pub(crate) fn check_wal_dir(dir: &Path) -> Result<(), StorageError> {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return Ok(());
@@ -49,8 +49,8 @@ fn head<const N: usize>(path: &Path) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// An etcd segment begins with a frame (a little-endian length whose top byte says how much padding follows) around a
-/// protobuf record whose first field is its type, 4 for a checksum.
+/// An etcd segment begins with a frame (a little-endian length whose top byte says how much padding
+/// follows) around a protobuf record whose first field is its type, 4 for a checksum.
 fn is_etcd_wal(path: &Path) -> bool {
     head::<10>(path).is_some_and(|b| b[0] < 32 && b[1..7] == [0; 6] && b[8..10] == [0x08, 0x04])
 }

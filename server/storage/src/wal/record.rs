@@ -1,16 +1,17 @@
-//! The bytes of one record, and of the mark that proves what was synced.
+//! Encodes and decodes log records, including the marks that prove how far the log was synced.
 //!
 //! ```text
 //!  0        4      5      8         12
 //! | length | type | 0 0 0 | checksum | data ... | zeros up to a multiple of 8 |
 //! ```
 //!
-//! Numbers are little-endian. `length` counts the data. `checksum` is CRC32C over length, type, zeros and data, begun
-//! with the checksum of the record before it, so that a record only fits behind its predecessor. A segment's first record
-//! begins with 0 and holds a random nonce, on which the whole chain then hangs.
+//! Numbers are little-endian, and `length` is the length of the data. `checksum` is a CRC32C over
+//! length, type, zeros and data, seeded with the previous record's checksum, so a record is valid
+//! only after its predecessor. A segment's first record is seeded with 0 and holds a random nonce,
+//! which makes each segment's chain unique.
 //!
-//! A mark has, besides its place in the chain, a checksum of its own over the nonce. It can therefore be recognised behind a
-//! damaged stretch, at any byte, where the chain and the alignment are lost.
+//! A mark also has its own checksum over the nonce. It can therefore be found at any offset after
+//! damage, where chain and alignment are lost.
 //!
 //! Not here: files (`segment.rs`), what a bad record means (`recover.rs`).
 
@@ -22,28 +23,28 @@ use crate::LogPosition;
 pub(crate) const HEADER_BYTES: usize = 12;
 const ALIGN: usize = 8;
 
-/// Layout of everything in the log. A greater one than ours is refused.
+/// The log format. A newer one is refused.
 pub(crate) const FORMAT: u32 = 1;
 const METADATA_MAGIC: [u8; 8] = *b"blstwal\x01";
 const MARK_MAGIC: [u8; 8] = [0xb5, 0x1a, 0x57, 0xed, 0x5c, 0xac, 0x0f, 0xe1];
-/// magic, own checksum, four zeros, synced offset.
+/// A mark's data: magic, its own checksum, four zero bytes, the synced offset.
 const MARK_BYTES: usize = 24;
 
-/// What a record is. The numbers are on disk.
+/// The type of a record. The numbers are part of the on-disk format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordType {
-    /// First of each segment.
+    /// The first record of each segment.
     Metadata = 1,
     Entry = 2,
     Vote = 3,
     Committed = 4,
     /// The engine holds everything up to here; entries up to here need not exist.
     Snapshot = 5,
-    /// Entries behind the index given are gone.
+    /// Removes the entries after the given index.
     Truncate = 6,
-    /// Last of a finished segment.
+    /// The last record of a finished segment.
     Seal = 7,
-    /// Everything before the offset given is synced.
+    /// Everything before the given offset is synced.
     Mark = 8,
 }
 
@@ -76,12 +77,12 @@ impl RecordType {
     }
 }
 
-/// Bytes that a record with `data` bytes of data takes.
+/// The size on disk of a record with `data` bytes of data.
 pub(crate) const fn record_bytes(data: usize) -> usize {
     (HEADER_BYTES + data).next_multiple_of(ALIGN)
 }
 
-/// Whose log this is.
+/// The member that owns a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub cluster_id: u64,
@@ -98,11 +99,11 @@ pub(crate) struct Metadata {
     pub(crate) sequence: u64,
     /// The last entry before this segment.
     pub(crate) previous: LogPosition,
-    /// The last checksum of the segment before, 0 in the first.
+    /// The previous segment's last checksum; 0 in the first segment.
     pub(crate) previous_crc: u32,
 }
 
-/// A vote as openraft keeps it: one candidate a term, granted or decided.
+/// A vote in openraft's form. `committed` means that a quorum granted it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalVote {
     pub term: u64,
@@ -110,11 +111,11 @@ pub struct WalVote {
     pub committed: bool,
 }
 
-/// An entry of the replicated log, its content opaque here.
+/// An entry of the replicated log. Its payload is opaque to this crate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalEntry {
     pub position: LogPosition,
-    /// What the payload is, in the words of the layer above.
+    /// The payload's type, defined by the Raft layer.
     pub kind: u8,
     pub payload: Bytes,
 }
@@ -135,7 +136,7 @@ pub(crate) enum Record {
     Mark { synced: u64 },
 }
 
-/// Appends records to a buffer and carries the chain.
+/// Appends records to a buffer and maintains the checksum chain.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     pub(crate) out: Vec<u8>,
@@ -185,7 +186,6 @@ impl Encoder {
         self.end(start, RecordType::Metadata);
     }
 
-    /// Gives the data's offset within the buffer.
     pub(crate) fn entry(&mut self, entry: &WalEntry) {
         let start = self.begin();
         self.out
@@ -244,7 +244,7 @@ impl Encoder {
     }
 }
 
-/// The checksum behind `previous` of a record whose first eight bytes are `head`.
+/// A record's checksum, from the previous checksum, its first eight bytes and its data.
 pub(super) fn chain(previous: u32, head: &[u8], data: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(previous, head), data)
 }
@@ -254,7 +254,7 @@ fn mark_checksum(nonce: u64, synced: u64) -> u32 {
     crc32c::crc32c_append(crc, &synced.to_le_bytes())
 }
 
-/// The greatest synced offset that any mark within `bytes` speaks of, wherever it lies.
+/// The highest synced offset in any mark found at any position in `bytes`.
 pub(crate) fn find_marks(bytes: &[u8], nonce: u64) -> Option<u64> {
     let mut best = None;
     let mut at = 0;
@@ -268,7 +268,7 @@ pub(crate) fn find_marks(bytes: &[u8], nonce: u64) -> Option<u64> {
     best
 }
 
-/// Bytes that two pieces searched by [`find_marks`] must share.
+/// The overlap that consecutive chunks passed to [`find_marks`] need.
 pub(crate) const MARK_OVERLAP: usize = MARK_BYTES - 1;
 
 fn mark(data: &[u8], nonce: u64) -> Option<u64> {
@@ -295,7 +295,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// None when all is zero: nothing was written here.
+    /// Returns None for all zeros, which means that nothing was written here.
     pub(crate) fn read(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
         if bytes.iter().all(|&b| b == 0) {
             return None;
@@ -307,12 +307,12 @@ impl Header {
     }
 }
 
-/// Why bytes are not a record of this release.
+/// Why a record cannot be decoded.
 #[derive(Debug)]
 pub(crate) enum Unreadable {
     /// Torn or damaged.
     Bad(&'static str),
-    /// The checksum is right, so the record is as it was written. It must never be cut.
+    /// The checksum is valid, so a newer release wrote the record. It must never be truncated.
     Newer(String),
 }
 
@@ -470,7 +470,10 @@ mod tests {
             }
             let (record, next) = decode(whole, crc).unwrap();
             assert_eq!(record, expected);
-            assert!(decode(whole, crc ^ 1).is_err(), "not behind another record");
+            assert!(
+                decode(whole, crc ^ 1).is_err(),
+                "valid only after its predecessor"
+            );
             crc = next;
             at += whole.len();
         }

@@ -1,20 +1,22 @@
-//! Opening a log: read it, and decide whether a bad record is a torn tail or damage.
+//! Reads a log at startup, and decides whether a bad record is a torn tail or damage.
 //!
 //! ```text
-//!   good records ... | bad | ...        bad at B
-//!                                       S = the greatest synced offset that any evidence names:
-//!                                           marks read, marks found behind B (their own checksum needs no chain), the sidecar
-//!   B <  S   damage: acknowledged records are unreadable. Error with file and offset, nothing is touched.
-//!   B >= S   a group that was being written. It was acknowledged to nobody: it is cut.
+//!   good records ... | bad | ...   B = offset of the bad record
+//!                                  S = highest synced offset in the sidecar or in any mark,
+//!                                      including marks after B, which verify without the chain
+//!   B <  S   damage: acknowledged records are unreadable. Fail with file and offset.
+//!   B >= S   torn tail: the group was never acknowledged. Truncate it.
 //! ```
 //!
-//! All but the last segment were synced to their end before the next began: there a bad record is always damage. After a clean
-//! stop the sidecar names the exact end, the chain there and the file's length: any difference is damage.
+//! Each segment is fully synced before the next begins, so a bad record in any but the last is
+//! always damage. After a clean stop the sidecar holds the exact end, its checksum and the file
+//! length, and any difference is damage.
 //!
-//! A record with a right checksum that does not parse is neither torn nor damaged: a newer release wrote it, and the log is refused.
+//! A record with a valid checksum that does not parse is neither torn nor damaged: a newer release
+//! wrote it, and the log is refused.
 //!
-//! A segment repeats the state before it, so that reading begins at the newest one that starts before the snapshot marker. Nothing is
-//! written before the decision.
+//! Each segment starts with a copy of the log's state, so reading begins at the newest segment that
+//! starts before the snapshot marker. Nothing is written before the decision.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -32,7 +34,7 @@ use crate::wal::sidecar::{self, Sidecar, Synced};
 use crate::wal::writer::{Beginning, Tail, begin, nonce};
 use crate::wal::{EntryRef, Place, State, WalOptions};
 
-/// Reads the log of `options.dir`, or makes one.
+/// Recovers the log in `options.dir`, or creates one.
 pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> {
     let Some(found) = read(options, Access::Write)? else {
         return create(options);
@@ -48,12 +50,12 @@ pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> 
         tracing::warn!(
             path = %newest.path.display(),
             offset = end.offset,
-            "cutting off a torn group of log records that was acknowledged to nobody"
+            "repairing WAL: truncating a torn write that was never acknowledged"
         );
         cut(&newest, end.offset, options.segment_bytes)?;
     }
     if replay.committed.index > replay.last.index {
-        // The sync that a commit waits for may have been another member's.
+        // A quorum of other members may have committed entries that were not synced here.
         replay.committed = replay.last;
     }
     let tail = Tail {
@@ -68,10 +70,11 @@ pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> 
     Ok((replay.into_state(segments), tail))
 }
 
-/// Refuses a log whose last segment holds a record of a newer release, or an entry to which `objection` objects. Only reads.
+/// Refuses a log whose last segment has a record from a newer release, or an entry for which
+/// `objection` returns a reason. Read-only.
 ///
-/// This lets a member that was rolled back stop before it writes to any file. One segment bounds the cost of each start; what lies
-/// in earlier ones is refused when it is read. Damage is left for the open to judge.
+/// This lets a rolled-back member stop before it writes to any file. Checking one segment bounds
+/// the startup cost; earlier records are refused when they are read. Damage is left to the open.
 pub fn refuse_newer(
     dir: &Path,
     objection: &dyn Fn(&WalEntry) -> Option<String>,
@@ -100,7 +103,7 @@ pub fn refuse_newer(
     }
 }
 
-/// A log in figures.
+/// A summary of an inspected log.
 #[derive(Clone, Debug)]
 pub struct LogFacts {
     pub dir: PathBuf,
@@ -109,7 +112,7 @@ pub struct LogFacts {
     /// Entries up to here need not exist.
     pub purged: LogPosition,
     pub last: LogPosition,
-    /// File and offset of a torn group, which the next open cuts.
+    /// The file and offset of a torn tail, which the next open truncates.
     pub torn: Option<(PathBuf, u64)>,
     terms: Vec<u64>,
 }
@@ -125,10 +128,11 @@ impl LogFacts {
     }
 }
 
-/// Judges a log as an open would, and reads its older segments too. Opens nothing for writing. None when there is no log.
+/// Checks a log as an open would, and its older segments too. Read-only. Returns None if there is
+/// no log.
 pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
     let Some((_, oldest)) = segment::list(dir)?.into_iter().next() else {
-        // A log whose segments are all gone is no new one.
+        // Fail if the sidecar shows that segments are missing.
         read(&WalOptions::new(dir, Identity::default()), Access::Read)?;
         return Ok(None);
     };
@@ -143,7 +147,7 @@ pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
         let what = loop {
             match reader.step()? {
                 Step::Record(placed) => sealed = matches!(placed.record, Record::Seal),
-                Step::End => break "nothing is written here",
+                Step::End => break "the records end here",
                 Step::Bad(what) => break what,
             }
         };
@@ -152,7 +156,7 @@ pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
             return Err(damaged(&pair[0].path, reader.offset, what));
         }
         if pair[1].metadata.previous_crc != reader.crc {
-            let what = "the segment does not belong behind the one before it";
+            let what = "the segment does not follow the previous one";
             return Err(damaged(&pair[1].path, 0, what.to_owned()));
         }
     }
@@ -175,10 +179,10 @@ pub fn inspect(dir: &Path) -> Result<Option<LogFacts>, StorageError> {
     }))
 }
 
-/// What an open or a look finds.
+/// The result of reading a log.
 struct Found {
     segments: Vec<Arc<Segment>>,
-    /// Reading began with this one.
+    /// The index of the first segment that was replayed.
     start: usize,
     replay: Replay,
     end: End,
@@ -190,7 +194,7 @@ enum Access {
     Write,
 }
 
-/// Reads and judges; None when there is no log. Writes nothing.
+/// Replays and validates the log without writing. Returns None if there is no log.
 fn read(options: &WalOptions, access: Access) -> Result<Option<Found>, StorageError> {
     let mut segments = Vec::new();
     for (sequence, path) in segment::list(&options.dir)? {
@@ -212,7 +216,7 @@ fn read(options: &WalOptions, access: Access) -> Result<Option<Found>, StorageEr
     for (number, segment) in segments.iter().enumerate().skip(start) {
         let last = number + 1 == segments.len();
         if number > start && segment.metadata.previous_crc != replay.crc {
-            let what = "the segment does not belong behind the one before it";
+            let what = "the segment does not follow the previous one";
             return Err(damaged(&segment.path, 0, what.to_owned()));
         }
         end = Some(read_segment(segment, &mut replay, last, synced.as_ref())?);
@@ -280,7 +284,7 @@ fn open_segment(
         .map_err(|error| StorageError::io("open", &path, error))?;
     let metadata = read_metadata(&file, &path)?;
     if metadata.sequence != sequence {
-        let what = format!("the file's name says segment {sequence}, its content another");
+        let what = format!("the file is named segment {sequence} but holds a different one");
         return Err(damaged(&path, 0, what));
     }
     if metadata.identity != options.identity {
@@ -333,12 +337,13 @@ fn check_none_missing(
     Ok(())
 }
 
-/// The newest segment that begins at or before the snapshot marker known when the newest one was begun, else the oldest.
+/// The first segment to replay: the newest that starts at or before the snapshot marker at the head
+/// of the last segment, or else the oldest.
 fn start_segment(segments: &[Arc<Segment>]) -> Result<usize, StorageError> {
     let newest = segments.last().expect("there is at least one segment");
     let mut reader = Reader::new(&newest.file, &newest.path)?;
     let mut marker = newest.metadata.previous;
-    // The marker is the second record; a segment whose beginning is bad is judged by `read_segment`.
+    // The marker is the second record. `read_segment` reports a bad beginning.
     for _ in 0..2 {
         if let Step::Record(Placed {
             record: Record::Snapshot(position),
@@ -354,12 +359,12 @@ fn start_segment(segments: &[Arc<Segment>]) -> Result<usize, StorageError> {
         .unwrap_or(0))
 }
 
-/// Segments are deleted when a marker covers them; without one, somebody else removed them.
+/// The log deletes only segments that a snapshot marker covers; any other missing prefix is damage.
 fn check_covered(first: &Segment, replay: &Replay) -> Result<(), StorageError> {
     let (begins, marker) = (first.metadata.previous.index, replay.marker);
     if begins > marker {
         let what = format!(
-            "the log begins behind index {begins}, the engine holds only up to {marker}: older segments are missing"
+            "the log begins after index {begins}, but the engine holds only up to {marker}: older segments are missing"
         );
         return Err(damaged(&first.path, 0, what));
     }
@@ -368,14 +373,14 @@ fn check_covered(first: &Segment, replay: &Replay) -> Result<(), StorageError> {
 
 struct End {
     offset: u64,
-    /// Up to here a sync is known to have succeeded.
+    /// The offset up to which a sync is known to have succeeded.
     synced: u64,
-    /// Something lies behind the end that must go.
+    /// Whether a torn tail follows and must be truncated.
     cut: bool,
     sealed: bool,
 }
 
-/// Replays one segment. The error says that it is damaged.
+/// Replays one segment and finds its end. Fails if it is damaged.
 fn read_segment(
     segment: &Segment,
     replay: &mut Replay,
@@ -391,7 +396,7 @@ fn read_segment(
             Step::Record(placed) => {
                 let offset = placed.offset;
                 if sealed {
-                    let what = "a record behind the end of a finished segment";
+                    let what = "unexpected record after the segment's seal";
                     return Err(damaged(path, offset, what.to_owned()));
                 }
                 sealed = matches!(placed.record, Record::Seal);
@@ -402,7 +407,7 @@ fn read_segment(
                     .record(placed, segment)
                     .map_err(|what| damaged(path, offset, what.to_owned()))?;
             }
-            Step::End => break "nothing is written here",
+            Step::End => break "the records end here",
             Step::Bad(what) => break what,
         }
     };
@@ -425,7 +430,7 @@ fn read_segment(
     if let Some(clean) = synced.filter(|synced| synced.clean) {
         if clean.offset != offset || clean.crc != replay.crc {
             let what = format!(
-                "{what}; the log was closed in good order at byte {}",
+                "{what}; the log was closed cleanly at byte {}",
                 clean.offset
             );
             return Err(damaged(path, offset, what));
@@ -450,15 +455,16 @@ fn read_segment(
     if let Some(evidence) = evidence.filter(|&evidence| evidence > offset) {
         let mut what = format!("{what}; the log was synced up to byte {evidence}");
         if rest.mark < Some(evidence) {
-            // Only the file beside says so. Damage, in all likelihood; but a copy of a running member's directory looks the same.
+            // The sidecar is the only evidence. That is probably damage, but a copy of a running
+            // member's directory can look the same.
             what.push_str(
-                " (says synced.mark, which a copy of a log in use must take before the segments)",
+                " (according to synced.mark; when copying a live log, copy that file first)",
             );
         }
         return Err(damaged(path, offset, what));
     }
     if sealed && rest.written {
-        let what = "something lies behind the end of a finished segment";
+        let what = "unexpected data after the segment's seal";
         return Err(damaged(path, offset, what.to_owned()));
     }
     Ok(End {
@@ -471,13 +477,13 @@ fn read_segment(
 
 #[derive(Default)]
 struct Rest {
-    /// Some byte is not zero.
+    /// Whether any byte is non-zero.
     written: bool,
-    /// The greatest offset a mark names.
+    /// The highest synced offset in any mark.
     mark: Option<u64>,
 }
 
-/// Looks through what lies behind the last good record.
+/// Searches the bytes after the last good record for data and marks.
 fn search_rest(segment: &Segment, from: u64, file_bytes: u64) -> Result<Rest, StorageError> {
     const PIECE_BYTES: u64 = 1 << 20;
     let mut rest = Rest::default();
@@ -485,14 +491,14 @@ fn search_rest(segment: &Segment, from: u64, file_bytes: u64) -> Result<Rest, St
     let mut piece = Vec::new();
     let zeros = vec![0; PIECE_BYTES as usize + MARK_OVERLAP];
     while at < file_bytes {
-        // Pieces overlap, so that a mark across their border is seen.
+        // Chunks overlap, so that a mark on a boundary is found.
         let count = (PIECE_BYTES + MARK_OVERLAP as u64).min(file_bytes - at);
         piece.resize(count as usize, 0);
         segment
             .file
             .read_exact_at(&mut piece, at)
             .map_err(|error| StorageError::io("read", &segment.path, error))?;
-        // Slices are compared many bytes at a time, and most of a segment may be zeros.
+        // Most of a segment may be zeros, and comparing slices skips them quickly.
         if piece[..] != zeros[..piece.len()] {
             rest.written = true;
             rest.mark = rest.mark.max(find_marks(&piece, segment.metadata.nonce));
@@ -502,12 +508,12 @@ fn search_rest(segment: &Segment, from: u64, file_bytes: u64) -> Result<Rest, St
     Ok(rest)
 }
 
-/// Makes everything from `offset` on zeros again.
+/// Truncates the segment at `offset` and preallocates it again.
 fn cut(segment: &Segment, offset: u64, segment_bytes: u64) -> Result<(), StorageError> {
     let io = |error| StorageError::io("cut", &segment.path, error);
     segment.file.set_len(offset).map_err(io)?;
     if let Err(error) = segment::allocate(&segment.file, segment_bytes.max(offset)) {
-        tracing::warn!(path = %segment.path.display(), %error, "cannot allocate the rest of a log segment");
+        tracing::warn!(path = %segment.path.display(), %error, "failed to preallocate the rest of a WAL segment; free disk space");
     }
     segment.file.sync_all().map_err(io)
 }
@@ -515,7 +521,7 @@ fn cut(segment: &Segment, offset: u64, segment_bytes: u64) -> Result<(), Storage
 /// The term of an entry in a segment that was not read.
 const UNREAD_TERM: u64 = u64::MAX;
 
-/// The state that the records read so far amount to.
+/// The log's state after the records read so far.
 struct Replay {
     entries: VecDeque<EntryRef>,
     purged: LogPosition,
@@ -546,7 +552,7 @@ impl Replay {
         match placed.record {
             Record::Metadata(metadata) => {
                 if placed.offset != 0 || metadata != segment.metadata {
-                    return Err("metadata where none belongs");
+                    return Err("unexpected metadata record");
                 }
                 if self.last.term == UNREAD_TERM && metadata.previous.index == self.last.index {
                     self.last = metadata.previous;
@@ -577,8 +583,8 @@ impl Replay {
             Record::Committed(position) => self.committed = position,
             Record::Snapshot(position) => self.snapshot(position),
             Record::Truncate { after } if after < self.purged.index => {
-                // Reading began behind what is cut here. It was written again, up to the marker at least: else reading had
-                // begun earlier.
+                // The truncation reaches back before the first replayed segment. Those entries were
+                // rewritten at least up to the marker, or replay would have started earlier.
                 self.entries.clear();
                 self.purged = LogPosition {
                     index: after,

@@ -1,9 +1,10 @@
-//! One file of the log: its name, how it comes into being, and reading it from the front.
+//! Names, preallocates and reads the log's segment files.
 //!
-//! `SEQUENCE-FIRST.wal`, both as 16 hexadecimal digits; FIRST is the index its first entry has. A segment is allocated under
-//! `next.tmp`, gets its first records, is synced, and only then is renamed: a file with a segment's name has a sound beginning.
+//! A segment is named `SEQUENCE-FIRST.wal`, each 16 hexadecimal digits; FIRST is the index of its
+//! first entry. It is created as `next.tmp` and renamed only after its first records are synced, so
+//! every segment has a valid beginning.
 //!
-//! Not here: what is written after the beginning (`writer.rs`), judging a bad record (`recover.rs`).
+//! Not here: writing records (`writer.rs`), classifying a bad record (`recover.rs`).
 
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
@@ -58,7 +59,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
     Ok(found)
 }
 
-/// Allocates the file of a segment to come. Blocks are reserved, so that writing into them cannot find the disk full.
+/// Preallocates the next segment, so that writes to it cannot hit a full disk.
 pub(crate) fn prepare(dir: &Path, bytes: u64) -> Result<File, StorageError> {
     let path = dir.join(TMP_NAME);
     let file = OpenOptions::new()
@@ -69,7 +70,7 @@ pub(crate) fn prepare(dir: &Path, bytes: u64) -> Result<File, StorageError> {
         .open(&path)
         .map_err(|error| StorageError::io("create", &path, error))?;
     if let Err(error) = allocate(&file, bytes) {
-        // Give back what was allocated before the disk was full. Nothing is lost if this fails too.
+        // Release the partial allocation. A failure here is harmless.
         drop(std::fs::remove_file(&path));
         return Err(StorageError::io("allocate", &path, error));
     }
@@ -82,7 +83,7 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> std::io::Result<()> {
         match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
             Ok(()) => return Ok(()),
             Err(rustix::io::Errno::INTR) => {}
-            // A file system without it: the length alone, and a full disk shows at writing.
+            // Without fallocate, only set the length; a full disk then fails a later write.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 return file.set_len(bytes);
             }
@@ -91,7 +92,7 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> std::io::Result<()> {
     }
 }
 
-/// One record in its place.
+/// A record and its location in the segment.
 #[derive(Debug)]
 pub(crate) struct Placed {
     pub(crate) record: Record,
@@ -101,7 +102,7 @@ pub(crate) struct Placed {
     pub(crate) crc_before: u32,
 }
 
-/// What a reader meets.
+/// The result of reading one record.
 #[derive(Debug)]
 pub(crate) enum Step {
     Record(Placed),
@@ -110,7 +111,7 @@ pub(crate) enum Step {
     Bad(&'static str),
 }
 
-/// Reads records from the front, in large pieces.
+/// Reads a segment's records sequentially through a large buffer.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     file: &'a File,
@@ -141,7 +142,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The bytes from `offset` on, None when the file ends before.
+    /// Returns `count` bytes at `offset`; None if the file is too short.
     fn bytes(&mut self, offset: u64, count: u64) -> Result<Option<&[u8]>, StorageError> {
         if offset + count > self.file_bytes {
             return Ok(None);
@@ -159,7 +160,8 @@ impl<'a> Reader<'a> {
         Ok(Some(&self.piece[start..start + count as usize]))
     }
 
-    /// The next record; after `End` or `Bad` the same again. A record of a newer release is an error.
+    /// Reads the next record. Does not advance after `End` or `Bad`. A record from a newer release
+    /// is an error.
     pub(crate) fn step(&mut self) -> Result<Step, StorageError> {
         let offset = self.offset;
         let Some(head) = self.bytes(offset, HEADER_BYTES as u64)? else {

@@ -1,11 +1,13 @@
-//! `synced.mark`: how far the last segment is synced, outside the segment.
+//! Maintains `synced.mark`, a separate file that records how far the last segment is synced.
 //!
-//! Rewritten in place after each sync, before anybody is told, and itself synced only at open and close. So after a
-//! kill it names the last acknowledged byte; after a power cut it may name an older one, never a newer one. At a clean stop it
-//! also states that nothing follows, and the file's length: any difference then is damage.
+//! The file is overwritten after each sync and before the acknowledgement, but is itself synced
+//! only on open and close. After a kill it therefore holds the last acknowledged offset; after a
+//! power cut possibly an older one, never a newer one. A clean stop also records that nothing
+//! follows, and the segment's length, so any later difference is damage.
 //!
 //! ```text
-//! | magic 8 | nonce 8 | sequence 8 | synced 8 | file length 8 | chain 4 | clean 4 | zeros 8 | zeros 4 | checksum 4 |
+//! | magic 8 | nonce 8 | sequence 8 | synced 8 | file length 8 |
+//! | chain 4 | clean 4 | zeros 12 | checksum 4 |
 //! ```
 
 use std::fs::{File, OpenOptions};
@@ -21,7 +23,7 @@ const BYTES: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Synced {
-    /// The segment's, so that a mark of another log says nothing here.
+    /// The segment's nonce, so that a mark from another log is ignored.
     pub(crate) nonce: u64,
     pub(crate) sequence: u64,
     pub(crate) offset: u64,
@@ -65,7 +67,7 @@ impl Sidecar {
     }
 }
 
-/// Reads the mark of a directory; None when there is none or it is torn: it then proves nothing.
+/// Reads a directory's mark. Returns None if it is missing or torn.
 pub(crate) fn read(dir: &Path) -> Result<Option<Synced>, StorageError> {
     let path = dir.join(NAME);
     match std::fs::read(&path) {
@@ -79,7 +81,7 @@ pub(crate) fn read(dir: &Path) -> Result<Option<Synced>, StorageError> {
     }
 }
 
-/// True for a mark that ends with its right checksum and is not what this release would write.
+/// Whether the mark has a valid checksum but a layout that this release does not write.
 fn is_newer(bytes: &[u8]) -> bool {
     let whole = bytes.split_last_chunk().is_some_and(|(body, checksum)| {
         body.len() >= MAGIC.len() && crc32c::crc32c(body) == u32::from_le_bytes(*checksum)

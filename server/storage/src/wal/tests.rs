@@ -1,4 +1,4 @@
-//! The log's promises, each with the way it could be broken.
+//! Tests the log's operations: append, read, truncate, purge, group commit and failure.
 
 mod newer;
 
@@ -24,7 +24,7 @@ const IDENTITY: Identity = Identity {
 fn options(dir: &Path) -> WalOptions {
     WalOptions {
         segment_bytes: 64 << 10,
-        // Long: no mark is synced behind a test's back.
+        // Long enough that no mark is synced in the background during a test.
         idle_after: Duration::from_mins(10),
         ..WalOptions::new(dir, IDENTITY)
     }
@@ -63,7 +63,7 @@ fn last_index(wal: &Wal) -> u64 {
     wal.last().index
 }
 
-/// What a kill leaves: the files as they are, in another directory.
+/// Simulates a kill by copying the files of the open log.
 fn killed_copy(from: &Path) -> tempfile::TempDir {
     let to = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(from).unwrap() {
@@ -240,7 +240,7 @@ fn truncated_entries_are_gone_and_overwritten_ones_are_the_new_ones() {
         let sender = sender.clone();
         Box::new(move |result| sender.send(result).unwrap())
     };
-    // All queued at once: the writer must not take the old entry 6 for the new one.
+    // Queue all three at once: the writer must not confuse the old entry 6 with the new one.
     wal.append(vec![entry(11, 1, "old")], done());
     wal.truncate_after(5, done());
     wal.append(vec![entry(6, 2, "new")], done());
@@ -262,7 +262,7 @@ fn truncated_entries_are_gone_and_overwritten_ones_are_the_new_ones() {
     assert_eq!(dumped, read);
 }
 
-/// Hands the writer to whoever wants its steps.
+/// A runner that lets the test step the writer.
 #[derive(Default)]
 struct Given(Mutex<Option<Box<dyn Worker>>>);
 
@@ -302,7 +302,7 @@ fn without_a_thread_a_step_syncs_what_waits_and_what_no_step_took_is_gone() {
     assert_eq!(hears.try_iter().collect::<Vec<_>>(), [1, 2]);
     assert!(writer.step(Wait::No), "the mark is synced");
     append(3);
-    // As a crash ends it.
+    // Simulate a crash.
     drop(writer);
     drop(wal);
     let wal = Wal::open(options(dir.path())).unwrap();
@@ -359,7 +359,7 @@ fn a_log_of_others_is_refused() {
 
 #[test]
 fn after_a_failure_nothing_is_acknowledged_and_the_node_is_told() {
-    /// A disk that breaks, as far as the writer's thread is concerned.
+    /// Simulates a disk failure by panicking in the writer's thread.
     #[derive(Debug, Default)]
     struct Breaks(AtomicBool);
     impl WalObserver for Breaks {
@@ -384,7 +384,7 @@ fn after_a_failure_nothing_is_acknowledged_and_the_node_is_told() {
     );
     let error = telling.recv_timeout(Duration::from_mins(1)).unwrap();
     assert!(error.to_string().contains("panicked"), "{error}");
-    // Its callback is gone with the thread, or says so: never Ok.
+    // The callback is either dropped with the thread or called with an error.
     assert!(!matches!(
         receiver.recv_timeout(Duration::from_mins(1)),
         Ok(Ok(()))
@@ -398,7 +398,7 @@ fn after_a_failure_nothing_is_acknowledged_and_the_node_is_told() {
     assert!(last_index(&Wal::open(options).unwrap()) >= 1);
 }
 
-/// Ways to spoil a file, given where its last entry record lies and where an earlier one does.
+/// Ways to corrupt a segment.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Spoil {
     CutSevenBytesOutOf(Target),
@@ -411,7 +411,7 @@ enum Spoil {
 enum Target {
     EarlierEntry,
     LastEntry,
-    /// Of any kind: a mark.
+    /// The last record of any type, normally a mark.
     LastRecord,
 }
 
@@ -467,7 +467,7 @@ fn assert_damaged(dir: &Path, path: &Path, what: Spoil) {
     assert!(contents(dir) == before, "{what:?}: files were changed");
 }
 
-/// P24, the half after a clean stop: whatever was done to the file is reported, and the file is left alone.
+/// After a clean stop, any change to the segment is reported and the file is left untouched.
 #[test]
 fn after_a_clean_stop_every_change_is_damage() {
     let dir = tempfile::tempdir().unwrap();
@@ -482,7 +482,8 @@ fn after_a_clean_stop_every_change_is_damage() {
     }
 }
 
-/// P24, the half after a kill: an unsynced end is cut, anything acknowledged is there or is reported.
+/// After a kill, an unsynced tail is truncated; acknowledged entries are intact or reported as
+/// damaged.
 #[test]
 fn after_a_kill_only_what_was_never_synced_is_cut() {
     let dir = tempfile::tempdir().unwrap();
@@ -506,7 +507,7 @@ fn after_a_kill_only_what_was_never_synced_is_cut() {
         }
     }
 
-    // And a group whose sync never returned, torn in every way: the file has more than was acknowledged.
+    // Append a group whose sync never returned, and tear it in every way.
     let unsynced = killed_copy(dir.path());
     let path = segment::list(unsynced.path()).unwrap()[0].1.clone();
     let end = dump::records(unsynced.path())
@@ -554,7 +555,7 @@ fn after_a_kill_only_what_was_never_synced_is_cut() {
     }
 }
 
-/// A power cut loses the sidecar's newest state and the last mark; the marks within the groups still prove the rest.
+/// A power cut can lose the sidecar and the last mark. The earlier marks still prove damage.
 #[test]
 fn marks_in_the_log_prove_damage_without_the_sidecar() {
     let dir = tempfile::tempdir().unwrap();
@@ -572,7 +573,7 @@ fn marks_in_the_log_prove_damage_without_the_sidecar() {
                 | Spoil::AppendZeros
         );
         if reaches_the_end || last {
-            // Nothing is left that could tell it from a torn group.
+            // No evidence is left to distinguish this from a torn tail.
             drop(Wal::open(options(copy.path())).unwrap());
         } else {
             assert_damaged(copy.path(), &path, what);
@@ -632,7 +633,7 @@ fn without_space_for_the_next_segment_the_log_has_no_room_but_lives() {
     while wal.has_room() {
         index += 1;
         append(&wal, index..=index, 100);
-        assert!(index < 1000, "room never ends");
+        assert!(index < 1000, "the log never ran out of space");
     }
     append(&wal, index + 1..=index + 50, 100);
     assert!(wal.failure().is_none());
@@ -641,14 +642,15 @@ fn without_space_for_the_next_segment_the_log_has_no_room_but_lives() {
     while !wal.has_room() {
         more += 1;
         append(&wal, more..=more, 1);
-        assert!(more < 2000, "room never comes back");
+        assert!(more < 2000, "the log never regained space");
     }
     append(&wal, more + 1..=more + 10, 100);
     drop(wal);
     assert_eq!(last_index(&Wal::open(options).unwrap()), more + 10);
 }
 
-/// Reading begins at the newest segment in front of the marker; what it holds may have been cut off and written again.
+/// Replay starts at the newest segment before the marker, whose entries may have been truncated and
+/// rewritten.
 #[test]
 fn a_suffix_cut_before_the_segment_read_first_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
@@ -676,7 +678,7 @@ fn a_suffix_cut_before_the_segment_read_first_is_read_back() {
     }
 }
 
-/// What the log should hold, kept the simple way.
+/// A simple model of the log's contents.
 #[derive(Clone, Debug, Default)]
 struct Model {
     entries: BTreeMap<u64, (u64, u8)>,
@@ -700,7 +702,7 @@ enum Op {
     Purge(u8),
     Vote(u64),
     Reopen,
-    /// Kill, and lose or spoil a part of what was never synced.
+    /// Kills the log, then truncates or corrupts its unsynced part.
     TornKill {
         garbage: Vec<u8>,
         cut: u16,

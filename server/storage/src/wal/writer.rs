@@ -1,15 +1,16 @@
-//! The worker that writes: it takes everything queued, writes it at once, syncs once, tells everybody.
+//! The log's writer: writes all queued records as one group, syncs once and acknowledges them.
 //!
 //! ```text
-//! | group | mark | group | mark | ...            each mark: everything before me is synced
-//!         ^ sync ^ mark and sidecar written, callbacks; the mark itself is synced with the next group, or when idle
+//! | group | mark | group | mark | ...      a mark states that everything before it is synced
+//!         ^ sync ^ mark and sidecar written, then callbacks;
+//!                  the mark is synced with the next group, or when the log is idle
 //! ```
 //!
-//! The next segment is allocated in advance. When the disk is too full for that, `Wal::has_room` turns false as the present segment
-//! fills, requests are refused above, and the little that still comes (votes, what was accepted) goes past the segment's
-//! planned size.
+//! The next segment is preallocated. If the disk is too full for that, `Wal::has_room` turns false
+//! as the current segment fills, and the server refuses new requests. Votes and already accepted
+//! entries may then grow the segment beyond its normal size.
 //!
-//! Not here: the queue (`wal.rs`), what the marks decide at open (`recover.rs`).
+//! Not here: the queue (`wal.rs`), how recovery uses the marks (`recover.rs`).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -27,17 +28,17 @@ use crate::wal::segment::{self, Segment, TMP_NAME};
 use crate::wal::sidecar::{Sidecar, Synced};
 use crate::wal::{Done, Job, Place, Queued, Shared, WalOptions, WalVote};
 
-/// Where writing goes on, as recovery found it.
+/// The end of the log, where the next record is written.
 pub(crate) struct Tail {
     pub(crate) segment: Arc<Segment>,
     pub(crate) offset: u64,
     pub(crate) crc: u32,
     /// The last entry written.
     pub(crate) last: LogPosition,
-    /// Up to here a sync is known to have succeeded, when the log was opened.
+    /// The offset known to be synced when the log was opened.
     pub(crate) synced: u64,
     pub(crate) sidecar: Sidecar,
-    /// Set when the last segment is finished and a new one must be begun.
+    /// Recovery found the last segment sealed, so a new one must be started.
     pub(crate) sealed: bool,
 }
 
@@ -47,34 +48,35 @@ struct Writer {
     /// A mark was written that no sync has covered yet.
     mark_unsynced: bool,
     next: Option<File>,
-    /// The last attempt to allocate it failed, and groups until it is tried again.
+    /// Whether the last preallocation failed, and the number of groups until the retry.
     next_failed: bool,
     next_retry_groups: u32,
-    /// What each segment repeats at its beginning.
+    /// The state that each segment repeats at its beginning.
     vote: Option<WalVote>,
     committed: LogPosition,
     purged: LogPosition,
 }
 
-/// What there is to do.
+/// The writer's next task.
 enum Work {
-    /// What is queued, up to the cap.
+    /// Queued jobs, up to `group_bytes_max`.
     Group(Vec<Queued>),
     /// The log has been idle for a while.
     Idle,
     Nothing,
-    /// To stop.
+    /// The log is closing.
     End,
 }
 
-/// Where the entries of a group came to lie, by their serial.
+/// The index, serial and location of each entry in a written group.
 type Placed = Vec<(u64, u64, Place)>;
 
 const RETRY_GROUPS: u32 = 256;
-/// What a group brings besides what was queued (committed index, mark), and the segment's last record: all within what was allocated.
+/// Space for a group's commit record and mark, and for the seal, so that they fit into the
+/// preallocated size.
 const GROUP_EXTRA_BYTES: u64 = 256;
 
-/// Begins to write. Gives the thread that does, if it has one.
+/// Starts the writer. Returns its thread, if the runner uses one.
 pub(crate) fn start(
     shared: &Arc<Shared>,
     tail: Tail,
@@ -95,9 +97,9 @@ pub(crate) fn start(
             shared: Arc::clone(shared),
         }
     };
-    // Whoever gave the last segment its name may have ended before that was durable.
+    // The previous process may have crashed before the last segment's name was durable.
     crate::dirs::sync(&dir)?;
-    // What no mark covers may only have been in the page cache when recovery read it.
+    // Records that no mark covers may exist only in the page cache.
     let Tail {
         segment,
         synced,
@@ -105,12 +107,12 @@ pub(crate) fn start(
         ..
     } = &writer.tail;
     unsynced::write_again(&segment.file, *synced, *offset)
-        .map_err(|error| StorageError::io("write again", &segment.path, error))?;
+        .map_err(|error| StorageError::io("rewrite", &segment.path, error))?;
     writer.sync_segment()?;
     if writer.tail.sealed {
         writer.begin_segment()?;
     }
-    // Before the segment grows, the sidecar must no longer say that the log is closed, or a crash in between would look like damage.
+    // Clear the sidecar's clean flag before the segment grows, or a crash would look like damage.
     writer.write_sidecar(writer.tail.offset, false)?;
     writer.tail.sidecar.sync()?;
     writer.write_mark()?;
@@ -122,10 +124,10 @@ pub(crate) fn start(
 impl Worker for Writer {
     fn run(&mut self) {
         let shared = Arc::clone(&self.shared);
-        // A panic here is a bug; without this the node would wait for ever instead of stopping.
+        // Turn a panic into a log failure, so that the node stops instead of hanging.
         let run = std::panic::AssertUnwindSafe(|| while self.step(Wait::ForWork) {});
         if std::panic::catch_unwind(run).is_err() {
-            let source = std::io::Error::other("its thread panicked");
+            let source = std::io::Error::other("the writer thread panicked");
             let dir = &shared.options.dir;
             shared.fail(
                 StorageError::io("write the log in", dir, source),
@@ -286,7 +288,7 @@ impl Writer {
         result.map_err(|error| StorageError::io("sync", &segment.path, error))
     }
 
-    /// States, in the segment and beside it, that everything up to the tail is synced.
+    /// Records in the segment and in the sidecar that everything up to the tail is synced.
     fn write_mark(&mut self) -> Result<(), StorageError> {
         let synced = self.tail.offset;
         let mut encoder = Encoder::new(self.tail.crc);
@@ -316,7 +318,8 @@ impl Writer {
         })
     }
 
-    /// Remembers where the group lies, deletes what it purged, and calls back, in this order.
+    /// Records the entries' locations, deletes purged segments and runs the callbacks, in that
+    /// order.
     fn publish(&mut self, placed: &Placed, group: Vec<Queued>) {
         {
             let mut state = self.shared.state.lock();
@@ -346,7 +349,7 @@ impl Writer {
         }
     }
 
-    /// Deletes the oldest segments while there are more than asked for and all their entries are purged.
+    /// Deletes the oldest fully purged segments while there are more than `max_wals`.
     fn delete_segments(&mut self) {
         let keep = self.shared.options.max_wals;
         let mut gone = Vec::new();
@@ -360,13 +363,14 @@ impl Writer {
             }
         }
         for segment in &gone {
-            // A segment left behind is deleted after the next purge's restart; it does no harm.
+            // A leftover segment is deleted by the first purge after a restart.
             if let Err(error) = std::fs::remove_file(&segment.path) {
-                tracing::warn!(path = %segment.path.display(), %error, "cannot delete a purged log segment");
+                tracing::warn!(path = %segment.path.display(), %error, "failed to purge WAL file; check the directory's permissions");
             }
         }
         if !gone.is_empty() {
-            // Nobody should wait for the log meanwhile. Without a thread it is done here, at once.
+            // Free the blocks on another thread, so that appends do not wait. If the spawn fails,
+            // dropping the files frees them at once.
             let freeing = std::thread::Builder::new().name("wal-free".to_owned());
             drop(freeing.spawn(move || {
                 for segment in gone.into_iter().filter_map(Arc::into_inner) {
@@ -383,7 +387,8 @@ impl Writer {
         self.tail.offset > self.shared.options.segment_bytes / 2
     }
 
-    /// Allocates the next segment once the present one is half full. Says whether requests still have room.
+    /// Preallocates the next segment once the current one is half full, and updates
+    /// `Wal::has_room`.
     fn prepare_next(&mut self) {
         let options = &self.shared.options;
         if self.next.is_none() && self.half_full() {
@@ -394,7 +399,7 @@ impl Writer {
                 }
                 Err(error) => {
                     if !self.next_failed {
-                        tracing::warn!(%error, "cannot allocate the next log segment");
+                        tracing::warn!(%error, "failed to preallocate the next WAL segment; free disk space");
                     }
                     self.next_failed = true;
                     self.next_retry_groups = RETRY_GROUPS;
@@ -409,11 +414,18 @@ impl Writer {
         let reserve = options.segment_bytes / 4;
         let room = self.next.is_some() || self.tail.offset + reserve < options.segment_bytes;
         if self.shared.room.swap(room, Ordering::AcqRel) != room {
-            tracing::warn!(room, "room in the log changed");
+            if room {
+                tracing::warn!(room, "WAL has space again; accepting writes");
+            } else {
+                tracing::warn!(
+                    room,
+                    "WAL is out of space; refusing writes until disk space is freed"
+                );
+            }
         }
     }
 
-    /// One sync makes the last mark proof against a power cut too.
+    /// Syncs the last mark, so that it survives a power cut too.
     fn go_idle(&mut self) -> Result<(), StorageError> {
         self.write_committed()?;
         if self.mark_unsynced {
@@ -423,7 +435,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what is known to be committed, if no group has carried it yet. Nobody waits for it: it rides with the next sync.
+    /// Writes the commit index if it has changed. It becomes durable with the next sync.
     fn write_committed(&mut self) -> Result<(), StorageError> {
         {
             let mut state = self.shared.state.lock();
@@ -445,7 +457,7 @@ impl Writer {
         self.begin_segment()
     }
 
-    /// Begins the segment after the present one, which is sealed and synced.
+    /// Starts the next segment. The current one must be sealed and synced.
     fn begin_segment(&mut self) -> Result<(), StorageError> {
         let options = &self.shared.options;
         let file = match self.next.take() {
@@ -475,24 +487,24 @@ impl Writer {
 
     fn close(&mut self) -> Result<(), StorageError> {
         self.write_committed()?;
-        // A log that acknowledged without syncing still ends in good order.
+        // Sync first, so that a log with `unsafe_no_fsync` also closes cleanly.
         self.sync_segment()?;
         self.write_mark()?;
         self.sync_segment()?;
         self.write_sidecar(self.tail.offset, true)?;
         self.tail.sidecar.sync()?;
         drop(self.next.take());
-        // It holds nothing; a leftover is truncated when the next one is prepared.
+        // The file holds no records, and a leftover is truncated before reuse.
         drop(std::fs::remove_file(self.shared.options.dir.join(TMP_NAME)));
         Ok(())
     }
 }
 
 impl Shared {
-    /// Nothing is written after this. Everybody waiting is told.
+    /// Stops the log permanently and fails all waiting callbacks.
     fn fail(&self, error: StorageError, group: Vec<Queued>) {
         let error = Arc::new(error);
-        tracing::error!(%error, "the write-ahead log failed");
+        tracing::error!(%error, "failed to write the WAL, stopping; check the disk before restarting");
         let (queued, call) = {
             let mut state = self.state.lock();
             state.failed = Some(Arc::clone(&error));
@@ -509,14 +521,15 @@ impl Shared {
     }
 }
 
-/// What a segment repeats at its beginning, so that older ones can go.
+/// The state that each segment repeats at its beginning, so that older segments can be deleted.
 pub(crate) struct Beginning {
     pub(crate) vote: Option<WalVote>,
     pub(crate) committed: LogPosition,
     pub(crate) purged: LogPosition,
 }
 
-/// Writes and syncs a segment's beginning, then gives the file its name. Returns where it goes on, and the chain there.
+/// Writes and syncs a segment's first records, then renames the file. Returns the segment, its end
+/// offset and its last checksum.
 pub(crate) fn begin(
     options: &WalOptions,
     file: File,
@@ -550,7 +563,7 @@ pub(crate) fn begin(
     Ok((segment, offset, encoder.crc))
 }
 
-/// A number that no other segment has.
+/// A random number that identifies a segment.
 pub(crate) fn nonce() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::collections::hash_map::RandomState::new()

@@ -1,24 +1,25 @@
-//! `sync_file_range` as sled needs it: a sync.
+//! Replaces `sync_file_range` with `fdatasync`, so that sled's flushes are durable.
 //!
-//! sled 0.34 makes its log durable with the C library's `sync_file_range`, which starts the writing of pages and waits for it, but
-//! flushes neither the disk's cache nor the file's size. Data that sled reports as flushed is lost in a power cut. The symbol
-//! defined here takes the C library's place in the whole program and calls `fdatasync`. Nothing else we link calls it.
+//! sled 0.34 syncs its log with `sync_file_range`, which writes pages back but flushes neither the
+//! disk cache nor the file size. A power cut therefore loses data that sled reported as flushed.
+//! The symbol defined here overrides the C library's in the whole program. No other dependency
+//! calls it.
 //!
-//! Promises: the answer and `errno` are those of `fdatasync`, so that a sync that failed is seen. A program that links
-//! this crate has the symbol only if it names the crate in its source (`use ballast_sync_shim as _`); `backend/sled.rs` counts calls
-//! at each open and refuses to work without them.
+//! Promises: the return value and `errno` are those of `fdatasync`, so a failed sync is visible.
+//! The symbol is linked only if the program refers to this crate (`use ballast_sync_shim as _`);
+//! `backend/sled.rs` counts calls on each open and fails if there are none.
 //!
-//! For tests: with `BALLAST_UNSAFE_SLED_AS_PUBLISHED=1` in the environment the call does what the C library's does, so that the
-//! power-cut suite can show what this crate is for; [`fail_from`] makes syncs fail.
+//! For tests: `BALLAST_UNSAFE_SLED_AS_PUBLISHED=1` restores the C library's behaviour, so that the
+//! power-cut suite can show the loss. [`fail_from`] makes syncs fail.
 //!
-//! This crate alone in the workspace has unsafe code: a symbol of the C library cannot be defined without it.
+//! This is the server's only unsafe code: a C symbol cannot be defined without it.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use libc::{c_int, c_uint, off64_t};
 
-/// For tests of power cuts only.
+/// The environment variable that disables the shim, for power-cut tests only.
 pub const AS_PUBLISHED: &str = "BALLAST_UNSAFE_SLED_AS_PUBLISHED";
 
 static CALLS: AtomicU64 = AtomicU64::new(0);
@@ -35,16 +36,17 @@ pub fn is_as_published() -> bool {
     *PUBLISHED.get_or_init(|| std::env::var_os(AS_PUBLISHED).is_some_and(|value| value == "1"))
 }
 
-/// For tests: from the call on that is number `call` (from 1), calls fail with EIO. `u64::MAX` ends it.
+/// For tests: makes call number `call` (counted from 1) and all later calls fail with EIO.
+/// `u64::MAX` turns this off.
 pub fn fail_from(call: u64) {
     FAIL_FROM.store(call, Ordering::Relaxed);
 }
 
-/// Syncs the data of `fd`, whatever the range.
+/// Syncs all data of `fd`, ignoring the range.
 ///
 /// # Safety
 ///
-/// As the C library's function: any arguments are sound; a bad descriptor is answered with an error.
+/// Any arguments are safe; an invalid descriptor yields an error.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn sync_file_range(
     fd: c_int,
@@ -54,12 +56,13 @@ pub unsafe extern "C" fn sync_file_range(
 ) -> c_int {
     let call = CALLS.fetch_add(1, Ordering::Relaxed) + 1;
     if call >= FAIL_FROM.load(Ordering::Relaxed) {
-        // SAFETY: the C library gives each thread a valid place for its error number.
+        // SAFETY: `__errno_location` returns a valid thread-local pointer.
         unsafe { *libc::__errno_location() = libc::EIO };
         return -1;
     }
     if is_as_published() {
-        // SAFETY: the kernel checks all four arguments; on 64-bit targets they are passed as they are.
+        // SAFETY: the kernel checks all four arguments; on 64-bit targets they are passed as they
+        // are.
         return unsafe { libc::syscall(libc::SYS_sync_file_range, fd, offset, bytes, flags) }
             as c_int;
     }
@@ -77,7 +80,7 @@ mod tests {
     #[test]
     fn a_sync_that_fails_says_so_and_why() {
         let before = calls();
-        // SAFETY: no descriptor is touched: -1 is none.
+        // SAFETY: -1 is not a valid descriptor, so no file is touched.
         let answer = unsafe { sync_file_range(-1, 0, 0, 0) };
         let errno = std::io::Error::last_os_error().raw_os_error();
         assert_eq!((answer, errno), (-1, Some(libc::EBADF)));

@@ -1,4 +1,4 @@
-//! Opens stores and writes to them, for the tests of formats and of costs.
+//! Helpers that open and fill stores, for the format and cost tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) fn open(engine: Kind, dir: &Path) -> Result<Arc<Store>, StorageError>
     Ok(store)
 }
 
-/// Runs one entry.
+/// Applies one log entry.
 pub(crate) fn apply<T>(store: &Store, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
     let index = store.applied().index + 1;
     let mut txn = store.begin(LogPosition { term: 1, index });
@@ -33,7 +33,7 @@ pub(crate) fn apply<T>(store: &Store, work: impl FnOnce(&mut WriteTxn<'_>) -> T)
     out
 }
 
-/// Under a key of 40 bytes.
+/// Puts `value` under a 40-byte key.
 pub(crate) fn put(store: &Store, number: usize, value: Vec<u8>) {
     let key = format!("/registry/pods/default/pod-{number:013}");
     apply(store, |txn| txn.put(key.into(), value.into(), 0)).unwrap();
@@ -44,7 +44,7 @@ pub(crate) fn compact(store: &Store) {
     compaction.unwrap().wait().unwrap();
 }
 
-/// A small object that repeats little within itself and much of the others.
+/// A small pod with little repetition within itself and much in common with other pods.
 pub(crate) fn pod(number: usize) -> Vec<u8> {
     let mut random = StdRng::seed_from_u64(number as u64);
     let mut id = || format!("{:032x}", random.random::<u128>());

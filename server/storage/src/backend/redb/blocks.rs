@@ -1,11 +1,15 @@
-//! Pairs packed into blocks that fill redb's pages, whose sizes are powers of two.
+//! Packs pairs into blocks that fill redb's power-of-two pages.
 //!
-//!     block   piece | piece | ...        ascending; a value that does not fit goes on in the next block
-//!     piece   key length u8 | key | offset in the value * 2 + whether more follows, varint | length u16 LE | bytes
+//!     block   piece | piece | ...     ascending; a value may continue in the next block
+//!     piece   key length u8 | key | position varint | length u16 LE | bytes
 //!
-//! A block is stored under the key and offset of its last piece, so a value begins in the first block at or after `(key, 0)`.
+//! `position` is twice the piece's offset in the value, plus one if the value continues. A block is
+//! stored under the key and offset of its last piece, so a value begins in the first block at or
+//! after `(key, 0)`.
 //!
-//! Promises: a change rewrites only the blocks that hold its keys, and of neighbours that are rewritten together all but the last are full.
+//! Promises: a change rewrites only the blocks that hold its keys. When adjacent blocks are
+//! rewritten together, all but the last are full.
+//!
 //! Not here: checksums and compression (records.rs).
 //!
 //! etcd: bbolt gives a leaf as many pages as it needs.
@@ -21,12 +25,13 @@ type Block = &'static [u8];
 
 pub(super) const TABLE: TableDefinition<'static, Id, Block> = TableDefinition::new("records");
 
-/// A block is read whole for one value, and costs about 120 bytes: so small values get small pages and large values large ones.
+/// Reading one value reads its whole block, and each block has about 120 bytes of overhead. So
+/// small values get small pages and large values large ones.
 const PAGE_BYTES_MIN: usize = 4 << 10;
 const PAGE_BYTES_MAX: usize = 64 << 10;
-/// A value takes at most this share of its page, up to the largest.
+/// The page size is chosen so that a value takes at most this share, up to the largest size.
 const VALUE_PERCENT_MAX: usize = 28;
-/// What redb needs of a page beside the block and the key in its id: header, two lengths, the rest of the id.
+/// redb's overhead per leaf, excluding block and key: header, two lengths, the rest of the id.
 const LEAF_BYTES: usize = 4 + 8 + 5;
 
 /// Why records cannot be read or written.
@@ -80,7 +85,7 @@ impl<'a> Piece<'a> {
     }
 }
 
-/// The pieces of a block, up to the first error. `near` names it in the error.
+/// Parses a block. The caller must stop at the first error, which names the key `near`.
 fn pieces<'a>(
     mut block: &'a [u8],
     near: &'a [u8],
@@ -94,7 +99,8 @@ fn pieces<'a>(
 /// Reads the pairs of one transaction.
 pub(super) struct Reader {
     table: ReadOnlyTable<Id, Block>,
-    /// The block in which the last visit ended: keys that are read together were often written together.
+    /// The block in which the last visit ended: keys that are read together were often written
+    /// together.
     last: Option<(AccessGuard<'static, Id>, AccessGuard<'static, Block>)>,
 }
 
@@ -103,7 +109,7 @@ impl Reader {
         Self { table, last: None }
     }
 
-    /// What `read` makes of the value under `key`.
+    /// Looks up `key` and passes its value to `read`.
     pub(super) fn get<T>(
         &mut self,
         key: &[u8],
@@ -130,13 +136,13 @@ impl Reader {
         Ok(found)
     }
 
-    /// Gives `each` the pairs from `start` on, ascending, until it breaks.
+    /// Calls `each` for the pairs from `start` on, ascending, until it breaks.
     pub(super) fn visit(
         &mut self,
         start: &[u8],
         mut each: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fault>,
     ) -> Result<(), Fault> {
-        // The last key, and the pieces so far of its value while that continues.
+        // The last key seen, and its partial value if that spans blocks.
         let (mut key, mut gathered) = (Vec::new(), Vec::new());
         for entry in self.table.range((start, 0)..)? {
             let (id, block) = &*self.last.insert(entry?);
@@ -177,8 +183,8 @@ impl Reader {
     }
 }
 
-/// Changes the values under keys that ascend. `change` gets an item, the value that its key has, and an empty buffer for the new value; a
-/// buffer that stays empty deletes the key.
+/// Updates the values of `items`, whose keys must ascend. `change` receives an item, its current
+/// value and an empty buffer for the new value. Leaving the buffer empty deletes the key.
 pub(super) fn change<T>(
     table: &mut Table<'_, Id, Block>,
     mut items: &[(&[u8], T)],
@@ -234,7 +240,8 @@ impl Taken {
     }
 }
 
-/// Removes the block of the first item, and the blocks behind it as long as each has an item. Also says how many items they cover.
+/// Removes the first item's block, and following blocks while each contains an item. Returns them
+/// with the number of items they cover.
 fn take_neighbours<T>(
     table: &mut Table<'_, Id, Block>,
     items: &[(&[u8], T)],
@@ -260,7 +267,7 @@ fn take_neighbours<T>(
     if covered == 0 {
         return Err(Fault::incomplete(items[0].0));
     }
-    // Keys behind all others fill up the last block.
+    // Keys beyond the end of the table first fill up the last block.
     if blocks.is_empty()
         && let Some((id, block)) = table.last()?
     {
@@ -272,7 +279,7 @@ fn take_neighbours<T>(
     Ok((blocks, covered))
 }
 
-/// The pieces of neighbouring blocks, those of one value joined.
+/// Parses adjacent blocks and merges the pieces of each value.
 fn joined(blocks: &[Taken]) -> Result<Vec<Piece<'_>>, Fault> {
     let mut all: Vec<Piece<'_>> = Vec::new();
     for piece in blocks.iter().flat_map(|it| pieces(&it.bytes, &it.key)) {
@@ -291,7 +298,7 @@ fn joined(blocks: &[Taken]) -> Result<Vec<Piece<'_>>, Fault> {
     Ok(all)
 }
 
-/// Fills blocks and puts them into a gap of the table.
+/// Fills blocks and inserts them into a gap of the table.
 struct Packer<'a> {
     cursor: CursorMut<'a, Id, Block>,
     block: Taken,

@@ -1,7 +1,8 @@
-//! Compresses records one by one with zstd, by dictionaries that are trained on the records before them.
+//! Compresses each record with zstd, using dictionaries trained on earlier records.
 //!
-//! Objects of Kubernetes have more in common with each other than within themselves, and a read must not unpack a record's neighbours: hence
-//! dictionaries. The first is trained after [`FIRST_PERIOD_BYTES`], each further one after twice as much as the last, so they stay few.
+//! Kubernetes objects repeat each other more than themselves, but a read must not have to
+//! decompress a record's neighbours. Dictionaries solve both. The first is trained after
+//! [`FIRST_PERIOD_BYTES`], and the period doubles each time, so there are few of them.
 //!
 //! Not here: where records and dictionaries are stored (records.rs).
 
@@ -14,38 +15,39 @@ use prost::Message;
 use zstd::zstd_safe::{self, CCtx, CDict, DCtx, DDict};
 
 const LEVEL: i32 = 1;
-/// A shorter record saves too little for the time.
+/// Shorter records are not worth compressing.
 const RECORD_BYTES_MIN: usize = 192;
-/// Of so many random bytes 101 differ, give or take 4; of text or protobuf about 45.
+/// A sample of this size has 101 +/- 4 distinct bytes if random, about 45 if text or protobuf.
 const PROBED_BYTES: usize = 128;
 const DISTINCT_BYTES_MAX: u32 = 84;
 
-/// The last is trained after a terabyte. Number 0 is the empty dictionary.
+/// The last dictionary is trained after a terabyte. Number 0 means no dictionary.
 const DICTIONARIES_MAX: usize = 24;
 const FIRST_PERIOD_BYTES: u64 = 128 << 10;
-/// Taken evenly from the records of a period. Training on them takes the committer some tens of milliseconds.
+/// Bytes sampled evenly over a period. Training on them takes the committer tens of milliseconds.
 const SAMPLES_BYTES: u64 = 512 << 10;
 const SAMPLE_BYTES_MAX: usize = 16 << 10;
 const SAMPLED_PER_DICTIONARY_BYTE: u64 = 8;
-/// A dictionary is so much less than a power of two, to fit its page.
+/// A dictionary is this much smaller than a power of two, so that it fits its page.
 const PAGE_SPARE_BYTES: u64 = 64;
 
 thread_local! {
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-/// The dictionaries of a database, by number, for its readers.
+/// A database's decompression dictionaries, by number.
 #[derive(Default)]
 pub(super) struct Dictionaries([OnceLock<DDict<'static>>; DICTIONARIES_MAX]);
 
 impl Dictionaries {
-    /// None when it is no dictionary, or its number is not free.
+    /// Returns None if the dictionary is invalid or its number is taken.
     pub(super) fn add(&self, number: u8, dictionary: &[u8]) -> Option<()> {
         let place = self.0.get(usize::from(number))?;
         place.set(DDict::try_create(dictionary)?).ok()
     }
 
-    /// Replaces what is in `out`. None when the frame was not made with this dictionary.
+    /// Decompresses into `out`, replacing its contents. Returns None if the frame does not match
+    /// the dictionary.
     pub(super) fn decompress(&self, number: u8, frame: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let len = zstd_safe::get_frame_content_size(frame).ok()??;
         out.clear();
@@ -66,21 +68,22 @@ pub(super) struct Compressor {
     context: CCtx<'static>,
     number: u8,
     dictionary: Option<CDict<'static>>,
-    /// Bytes that could have been samples since the last training, or the open.
+    /// Bytes eligible for sampling since the last training or the open.
     seen: u64,
     samples: Vec<u8>,
     sample_lens: Vec<usize>,
 }
 
 impl Compressor {
-    /// Compresses with this dictionary from now on. None when it is no dictionary.
+    /// Compresses with this dictionary from now on. Returns None if it is invalid.
     pub(super) fn adopt(&mut self, number: u8, dictionary: &[u8]) -> Option<()> {
         self.dictionary = Some(CDict::try_create(dictionary, LEVEL)?);
         self.number = number;
         Some(())
     }
 
-    /// Puts a frame into the empty `out` and answers its dictionary's number. None when the record is better stored as it is.
+    /// Compresses into the empty `out` and returns the dictionary's number, or None if the record
+    /// should be stored uncompressed.
     pub(super) fn compress(&mut self, record: &Bytes, out: &mut Vec<u8>) -> Option<u8> {
         if record.len() < RECORD_BYTES_MIN || looks_random(record) || is_filler(record) {
             return None;
@@ -108,7 +111,7 @@ impl Compressor {
         }
     }
 
-    /// The next dictionary and its number, once a period is over.
+    /// At the end of a period, trains the next dictionary and returns it with its number.
     pub(super) fn train(&mut self) -> Option<(u8, Vec<u8>)> {
         if self.seen < self.period() || usize::from(self.number) + 1 == DICTIONARIES_MAX {
             return None;
@@ -117,17 +120,18 @@ impl Compressor {
         let samples = std::mem::take(&mut self.samples);
         let lens = std::mem::take(&mut self.sample_lens);
         let bytes = self.period().min(SAMPLES_BYTES) / SAMPLED_PER_DICTIONARY_BYTE;
-        // Samples that give no dictionary leave the present one in use.
+        // If training fails, the current dictionary stays in use.
         let trained =
             zstd::dict::from_continuous(&samples, &lens, (bytes - PAGE_SPARE_BYTES) as usize);
         Some((self.number + 1, trained.ok()?))
     }
 }
 
-/// Encrypted or compressed already, to judge by bytes from all over it. Far cheaper than to try.
+/// Guesses from a sample whether the record is encrypted or already compressed. This is far cheaper
+/// than trying to compress it.
 fn looks_random(record: &[u8]) -> bool {
     let mut seen = [0_u64; 4];
-    // From the end: a record begins with its key.
+    // Sample from the end, because a record starts with its key.
     let probed = record.iter().rev().step_by(record.len() / PROBED_BYTES);
     for byte in probed.take(PROBED_BYTES) {
         seen[usize::from(byte >> 6)] |= 1 << (byte & 63);
@@ -135,7 +139,8 @@ fn looks_random(record: &[u8]) -> bool {
     seen.iter().map(|bits| bits.count_ones()).sum::<u32>() > DISTINCT_BYTES_MAX
 }
 
-/// A value of one repeated byte is written to take up room, in quota drills and capacity tests. It does so here as in etcd.
+/// Whether the value is one repeated byte. Quota drills and capacity tests write such values to use
+/// up space, so they stay uncompressed, as in etcd.
 fn is_filler(record: &Bytes) -> bool {
     let value = KeyValue::decode(record.clone()).map_or_else(|_| record.clone(), |kv| kv.value);
     value

@@ -1,10 +1,11 @@
-//! The file of a database that is being filled. Nothing of it counts before the end, so no sync is one before.
+//! A redb file backend for bulk loads: it coalesces page writes and skips intermediate syncs.
 //!
-//! The engine writes page by page and in no order: here pages are gathered, and go into the file in pieces as long as may be, while the next are gathered.
-//! They go past the kernel's cache where they may: a page that goes through it costs several times the CPU, and all that waits there goes to the disk at once
-//! with the last sync, ahead of the syncs of whoever else writes to that disk.
+//! redb writes single pages in no particular order. This backend buffers them, and a thread writes
+//! one buffer in long runs while the other fills. It uses direct I/O where possible: the page cache
+//! costs several times the CPU, and the final sync would flush it all at once and delay other syncs
+//! on the same disk.
 //!
-//! Not here: which commits are relied on (redb.rs).
+//! Not here: which commits must be durable (redb.rs).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,12 +22,12 @@ use parking_lot::Mutex;
 use rustix::fs::{Advice, OFlags};
 use rustix::io::Errno;
 
-/// Gathered at most: more than a batch needs.
+/// The size of each buffer; more than one batch needs.
 const GATHERED_MAX: usize = 16 << 20;
-/// Written at once, and at most a page more: a sync of another file waits behind all that the disk was given, and with it whoever writes to this member
-/// or to another on the same disk.
+/// The longest write, give or take a page. Syncs of other files on this disk queue behind it, and
+/// client writes wait for those syncs.
 const AT_ONCE_MAX: u64 = 256 << 10;
-/// What goes past the cache begins and ends at multiples of this, in the file and in memory. Few disks ask for more.
+/// The alignment of direct I/O, in the file and in memory. Few disks need more.
 const BLOCK: usize = 4096;
 
 #[derive(Debug)]
@@ -39,26 +40,26 @@ pub(super) struct Filling {
 #[derive(Debug)]
 struct Pages {
     gathered: Gathered,
-    /// None while it is on its way into the file.
+    /// The second buffer; None while the writer thread has it.
     other: Option<Gathered>,
     to_write: SyncSender<Gathered>,
     written: Receiver<io::Result<Gathered>>,
-    /// Why a part of the file is missing, if one is: then no sync succeeds any more.
+    /// The first write error. Once it is set, every sync fails.
     lost: Option<(io::ErrorKind, String)>,
 }
 
-/// Pages by their place in the file; none overlaps another.
+/// Non-overlapping pages, by file offset.
 #[derive(Debug)]
 struct Gathered {
     pages: BTreeMap<u64, Range<usize>>,
-    /// Of all pages, in the order in which they came: one piece of memory, used again and again.
+    /// The pages' contents in arrival order. The allocation is reused.
     bytes: Vec<u8>,
-    /// Where there is room.
+    /// The first unused offset in `bytes`.
     free: usize,
 }
 
 impl Filling {
-    /// An empty file. Syncs are such while `relies` says so.
+    /// Creates an empty file. Syncs are skipped while `must_sync` is false.
     pub(super) fn create(path: &Path, relies: Arc<AtomicBool>) -> io::Result<Self> {
         Self::gathering(GATHERED_MAX, path, relies)
     }
@@ -96,7 +97,7 @@ impl Filling {
     }
 }
 
-/// None where the file system has no such thing.
+/// Opens the file for direct I/O; None if the file system does not support it.
 fn past_cache(path: &Path) -> Option<File> {
     let flags = OFlags::DIRECT.bits().cast_signed();
     let mut options = File::options();
@@ -104,7 +105,7 @@ fn past_cache(path: &Path) -> Option<File> {
 }
 
 impl Pages {
-    /// Waits until all that was handed over is in the file.
+    /// Waits until the submitted buffer has been written.
     fn settle(&mut self) -> io::Result<()> {
         if let Some((kind, why)) = &self.lost {
             return Err(io::Error::new(*kind, why.clone()));
@@ -112,19 +113,15 @@ impl Pages {
         if self.other.is_some() {
             return Ok(());
         }
-        let ended = |_| {
-            Err(io::Error::other(
-                "the thread that writes the file has ended",
-            ))
-        };
+        let ended = |_| Err(io::Error::other("the bulk writer thread has exited"));
         let written = self.written.recv().unwrap_or_else(ended);
-        // What cannot be written is lost, and the engine was told before that all is well.
+        // redb saw these writes succeed, so the error has to be permanent.
         let written = written.inspect_err(|e| self.lost = Some((e.kind(), e.to_string())))?;
         self.other = Some(written);
         Ok(())
     }
 
-    /// Has what is gathered written, after what was handed over before.
+    /// Waits for the previous buffer, then submits the current one to the writer thread.
     fn hand_over(&mut self) -> io::Result<()> {
         self.settle()?;
         if self.gathered.pages.is_empty() {
@@ -132,7 +129,7 @@ impl Pages {
         }
         if let Some(other) = self.other.take() {
             let gathered = std::mem::replace(&mut self.gathered, other);
-            // Without its thread there is no answer either.
+            // If the thread has exited, the next wait reports it.
             self.to_write.send(gathered).ok();
         }
         Ok(())
@@ -160,7 +157,7 @@ impl Gathered {
         self.free = self.bytes.as_ptr().align_offset(BLOCK);
     }
 
-    /// The pages that have bytes of this part, but for one that is of this part alone.
+    /// Whether a buffered page overlaps this range without matching it exactly.
     fn crosses(&self, start: u64, end: u64) -> bool {
         let mut before = self.pages.range(..end).rev();
         before.next().is_some_and(|(at, page)| {
@@ -169,7 +166,7 @@ impl Gathered {
         })
     }
 
-    /// False when there is no room for it.
+    /// Buffers a page. Returns false if it does not fit.
     fn put(&mut self, at: u64, page: &[u8]) -> bool {
         if let Some(before) = self.pages.get(&at) {
             self.bytes[before.clone()].copy_from_slice(page);
@@ -186,14 +183,14 @@ impl Gathered {
     }
 }
 
-/// Writes what is gathered into the file.
+/// Writes buffers to the file.
 struct Writer {
     file: Arc<File>,
     past_cache: Option<File>,
 }
 
 impl Writer {
-    /// Gives it back empty.
+    /// Writes the buffer and returns it empty.
     fn write(&mut self, mut gathered: Gathered) -> io::Result<Gathered> {
         let mut piece: Vec<Range<usize>> = Vec::new();
         let (mut start, mut end) = (0, 0);
@@ -229,13 +226,13 @@ impl Writer {
             && piece.iter().all(|part| part.len().is_multiple_of(BLOCK));
         if let Some(file) = self.past_cache.as_ref().filter(|_| is_even) {
             match write_all(file, start, &mut parts().collect::<Vec<_>>()) {
-                // This disk wants more than that.
+                // The disk needs a larger alignment: fall back to buffered I/O.
                 Err(Errno::INVAL) => self.past_cache = None,
                 written => return written.map_err(Into::into),
             }
         }
         write_all(&self.file, start, &mut parts().collect::<Vec<_>>())?;
-        // Begins to write them, and waits for none. Where that is not known, the last sync has more to do.
+        // Start writeback without waiting. If that is unsupported, the final sync does the work.
         rustix::fs::fadvise(&*self.file, start, Some(len), Advice::DontNeed).ok();
         Ok(())
     }
@@ -293,7 +290,7 @@ impl redb::StorageBackend for Filling {
         if pages.gathered.put(offset, data) {
             return Ok(());
         }
-        // One page larger than all that is gathered at once.
+        // The page is larger than the whole buffer.
         pages.settle()?;
         self.file.write_all_at(data, offset)
     }
@@ -305,10 +302,11 @@ mod tests {
     use rand::prelude::*;
     use redb::StorageBackend;
 
-    /// Bytes, less than a run takes.
+    /// A buffer size smaller than the longest runs of pages.
     const GATHERED: usize = 256 << 10;
 
-    /// As the engine does: long runs of neighbours, the same few pages again and again, now and then one that is larger than all that is gathered.
+    /// Mimics redb: long runs of adjacent pages, overwrites, and sometimes a page larger than the
+    /// buffer.
     #[test]
     fn what_was_written_last_is_read_whatever_overlaps() {
         let seed = rand::rng().random();
@@ -352,7 +350,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         let filling = Filling::create(&path, Arc::default()).unwrap();
-        // Beyond what any file system takes.
+        // No file system accepts this offset.
         filling.write(u64::MAX >> 1 & !4095, &[1; 4096]).unwrap();
         filling.sync_data().unwrap();
         for _ in 0..3 {

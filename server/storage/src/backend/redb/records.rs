@@ -1,11 +1,13 @@
-//! The revisioned records of a database in format 3: compressed, sealed, and packed into blocks.
+//! Stores revision records in format 3: compressed, checksummed and packed into blocks.
 //!
 //!     stored   body | form u8 | CRC32C over body, form and key, little-endian
-//!     form     255: the body is the record; else it is a zstd frame, made with the dictionary of this number
+//!     form     255: the body is the record; otherwise the dictionary number of a zstd frame
 //!
-//! Promises: a dictionary is written in the transaction of its first use and never changes. Only what passed its checksum reaches zstd. The
-//! tally is over the records as they were given, so it is equal in all formats.
-//! Not here: blocks (blocks.rs), what is worth compressing (compress.rs), the other tables (redb.rs).
+//! Promises: a dictionary is written in the transaction that first uses it and never changes. zstd
+//! sees only data with a valid checksum. The tally covers the uncompressed records, so it is the
+//! same in all formats.
+//!
+//! Not here: blocks (blocks.rs), which records to compress (compress.rs), other tables (redb.rs).
 
 use std::ops::ControlFlow;
 
@@ -20,7 +22,8 @@ use super::{SEAL_BYTES, Written};
 use crate::backend::tally::Digest;
 use crate::schema::Table;
 
-/// By number; sealed like a record with the key [`DICTIONARY`] and its number for a form.
+/// Dictionaries by number. Each is checksummed like a record whose key is [`DICTIONARY`] and whose
+/// form is the number.
 pub(super) const DICTIONARIES: TableDefinition<'static, u8, &[u8]> =
     TableDefinition::new("dictionaries");
 const DICTIONARY: &[u8] = b"dictionary";
@@ -34,7 +37,7 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// Makes the tables.
+    /// Creates the tables.
     pub(super) fn create(txn: &WriteTransaction) -> Result<Self, Fault> {
         txn.open_table(blocks::TABLE)?;
         txn.open_table(DICTIONARIES)?;
@@ -58,7 +61,7 @@ impl Records {
             .ok_or_else(|| Fault::damaged(DICTIONARY, "zstd cannot use it"))
     }
 
-    /// Of writes to one key the last counts.
+    /// Applies puts and deletes; the last write to a key wins.
     pub(super) fn write(
         &self,
         txn: &WriteTransaction,
@@ -118,7 +121,7 @@ impl Records {
         .collect()
     }
 
-    /// Gives `each` the records with `start <= key < end` until it breaks, and says whether it did.
+    /// Calls `each` for the records with `start <= key < end`, until it breaks.
     pub(super) fn visit(
         &self,
         txn: &ReadTransaction,
@@ -127,7 +130,7 @@ impl Records {
     ) -> Result<ControlFlow<()>, Fault> {
         let mut buffer = Vec::new();
         let mut flow = ControlFlow::Continue(());
-        // A scan of all records must also meet one whose damaged key sorts before the table.
+        // A full scan must also find a record whose damaged key sorts before the table.
         let start = if start == [Table::Key.prefix()] {
             &[]
         } else {
@@ -135,7 +138,7 @@ impl Records {
         };
         Reader::new(txn.open_table(blocks::TABLE)?).visit(start, |key, stored| {
             if key >= end {
-                // A damaged key must not pass for the end.
+                // Verify the checksum, or a damaged key could end the scan early.
                 return open_seal(key, stored).map(|_| ControlFlow::Break(()));
             }
             flow = each(key, self.unpack(key, stored, &mut buffer)?);
@@ -144,7 +147,7 @@ impl Records {
         Ok(flow)
     }
 
-    /// The record in what is stored under `key`.
+    /// Verifies and decompresses a stored record.
     fn unpack<'a>(
         &self,
         key: &[u8],
@@ -174,7 +177,7 @@ fn seal(key: &[u8], form: u8, body_crc: u32, body: &mut Vec<u8>) {
     body.extend(seal_of(key, form, body_crc));
 }
 
-/// Body and form.
+/// Verifies the checksum and returns body and form.
 fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<(&'a [u8], u8), Fault> {
     match stored.split_last_chunk() {
         Some(([body @ .., form], seal)) if *seal == seal_of(key, *form, crc32c(body)) => {

@@ -1,4 +1,4 @@
-//! redb as the engine, on its own: what the suite for all engines (tests/) does not see.
+//! Tests specific to the redb engine; tests/engine.rs covers all engines.
 
 use std::fs;
 
@@ -41,7 +41,7 @@ fn the_tally_is_that_of_what_can_be_read_across_overwrites_deletes_and_opens() {
     engine.write(&own).unwrap_err();
 }
 
-/// The file as a kill leaves it: what was written and not synced is there or not, as it happens.
+/// Simulates a kill by copying the file of the open database.
 #[test]
 fn what_is_written_lazily_is_read_at_once_and_survives_with_the_next_that_is_not() {
     let dir = tempfile::tempdir().unwrap();
@@ -70,7 +70,7 @@ fn what_is_written_lazily_is_read_at_once_and_survives_with_the_next_that_is_not
     assert_eq!(after.tally().unwrap(), Some(summed(&after)));
 }
 
-/// A bit of these bytes, which are in the file once or more, turned over each time they are there.
+/// Flips a bit in every occurrence of `part` in the file.
 fn flip(path: &Path, part: &[u8]) {
     let mut bytes = fs::read(path).unwrap();
     let places: Vec<usize> = bytes
@@ -120,7 +120,7 @@ fn a_file_without_a_tally_is_refused() {
     assert!(error.contains("x.redb"), "{error}");
 }
 
-/// Each pair of it is as it was written, and so is their sum.
+/// Swapping two pages leaves every checksum and the tally intact.
 #[test]
 fn pages_that_changed_places_are_found_by_a_scan() {
     pages_change_places('l');
@@ -162,7 +162,7 @@ fn pages_change_places(table: char) {
     assert!(error.to_string().contains("x.redb"), "{error}");
 }
 
-/// It writes as it closes.
+/// A backend that panics on write once `closes` is set. redb writes while closing.
 #[derive(Debug)]
 struct Spoilt {
     memory: redb::backends::InMemoryBackend,
@@ -183,7 +183,7 @@ impl redb::StorageBackend for Spoilt {
         self.memory.sync_data()
     }
     fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        assert!(!self.closes.load(Ordering::Relaxed), "no sense in this");
+        assert!(!self.closes.load(Ordering::Relaxed), "injected panic");
         self.memory.write(offset, data)
     }
 }
@@ -205,7 +205,7 @@ fn a_panic_at_the_close_ends_nothing_else() {
         closes.store(true, Ordering::Relaxed);
         let ended = caught(move || {
             let _engine = engine;
-            assert!(!unwinding, "of something else");
+            assert!(!unwinding, "something else panicked");
         });
         let reason = ended.err();
         assert_eq!(reason.is_some(), unwinding, "{reason:?}");

@@ -1,4 +1,4 @@
-//! sled as the engine, on its own: what the suite for all engines (tests/) does not see.
+//! Tests specific to the sled engine; tests/engine.rs covers all engines.
 
 use super::*;
 use crate::backend::batch;
@@ -132,8 +132,8 @@ fn a_database_that_lacks_a_part_is_refused_and_never_made_anew() {
     }
 }
 
-/// Damage anywhere: an error at the open or at a read, or a tally that does not fit. Where it is taken for the tear at the log's end, the
-/// database is that after an earlier batch, and its applied position, which is in each batch, says so to the log.
+/// Damage must cause an error or a tally mismatch. If sled mistakes it for a torn tail, the
+/// database rolls back to an earlier batch, whose applied position tells the log where to replay.
 #[test]
 fn a_flipped_byte_is_found() {
     const ROUNDS: usize = 24;

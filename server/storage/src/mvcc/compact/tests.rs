@@ -1,4 +1,4 @@
-//! What compactions cost, how they are joined, and the hashes that they leave.
+//! Tests the cost of compactions, their merging and the hashes they store.
 
 use std::sync::atomic::AtomicUsize;
 

@@ -1,4 +1,4 @@
-//! The tree against a `BTreeMap`, and its own invariants.
+//! Tests the tree against a `BTreeMap`, and checks its invariants.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ type Model = BTreeMap<Vec<u8>, (u32, bool)>;
 enum Op {
     Put(Vec<u8>, u32, bool),
     Remove(Vec<u8>),
-    /// Remove this many keys in order from here: what a compaction of a deleted range does.
+    /// Removes consecutive keys, like the compaction of a deleted range.
     RemoveRun(Vec<u8>, usize),
-    /// Put this many keys in order from here.
+    /// Puts consecutive keys.
     PutRun(u16, usize),
     Snapshot,
 }
@@ -47,7 +47,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Counts agree with what is there, all leaves lie at one depth, keys ascend and respect their separators.
+/// Checks counts, node sizes, and that all leaves are at the same depth.
 fn check_node(node: &Node<(u32, bool)>, depth: usize, leaf_depth: &mut Option<usize>) -> Counts {
     let mut total = Counts::default();
     match node {
@@ -152,7 +152,7 @@ fn run(ops: &[Op]) {
     }
     check(&tree, &model);
     for (tree, model) in &snapshots {
-        check(tree, model); // nothing that came later shows in them
+        check(tree, model); // later writes must not affect a clone
     }
 }
 

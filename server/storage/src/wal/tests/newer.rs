@@ -1,9 +1,9 @@
-//! A log that a newer release wrote is refused and left as it is.
+//! Tests that a log from a newer release is refused and left unchanged.
 
 use super::*;
 use crate::wal::record::{Encoder, HEADER_BYTES, chain};
 
-/// A log of three entries after a power cut: no mark says that anything behind them was synced.
+/// A log of three entries after a power cut, with no evidence that anything after them was synced.
 fn log_after_a_power_cut() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let wal = Wal::open(options(dir.path())).unwrap();
@@ -13,7 +13,7 @@ fn log_after_a_power_cut() -> tempfile::TempDir {
     dir
 }
 
-/// Appends a record with a right checksum. `kind` is its type and the three reserved bytes.
+/// Appends a record with a valid checksum. `kind` is its type and the three reserved bytes.
 fn append_record(dir: &Path, kind: u32, data: &[u8]) {
     let last = dump::records(dir).unwrap().pop().unwrap();
     let file = File::options()
@@ -70,7 +70,7 @@ fn a_known_record_in_another_layout_is_refused() {
         (RecordType::Snapshot as u32, &[0; 17]),
         (RecordType::Truncate as u32, &[0; 9]),
         (RecordType::Seal as u32, &[0]),
-        // With its padding as data.
+        // A mark that is too long, because its padding counts as data.
         (RecordType::Mark as u32, &mark.out[HEADER_BYTES..]),
     ] {
         let dir = log_after_a_power_cut();
