@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_random_follows_from_the_seed_and_only_where_one_was_given() {
+    fn only_seeded_threads_are_deterministic() {
         assert_eq!(drawn(Some(7)), drawn(Some(7)));
         let (order, number) = drawn(Some(7));
         let (other_order, other_number) = drawn(Some(8));

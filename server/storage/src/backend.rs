@@ -28,7 +28,7 @@ mod tally;
 pub use tally::Tally;
 
 /// Keys that start with this byte are reserved for the engine's own bookkeeping.
-pub const OWN_PREFIX: u8 = u8::MAX;
+pub const RESERVED_PREFIX: u8 = u8::MAX;
 
 /// An ordered list of writes; the last write to a key wins.
 #[derive(Clone, Debug, Default)]
@@ -75,7 +75,7 @@ pub type Pairs = Vec<(Bytes, Bytes)>;
 
 /// The most that [`Engine::scan_contiguous`] preallocates, plus slack for the last pair, which
 /// exceeds the requested size. Growing the buffer would copy it.
-const AS_ONE_BYTES: usize = 1 << 20;
+const CONTIGUOUS_BYTES_MAX: usize = 1 << 20;
 const LAST_PAIR_BYTES: usize = 16 << 10;
 
 /// See [`Engine::begin_long_read`].
@@ -117,13 +117,13 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
     }
     /// Like [`Self::scan`], but all pairs share one allocation. Keeping one pair keeps them all, so
     /// the caller should drop them soon.
-    fn scan_as_one(
+    fn scan_contiguous(
         &self,
         start: &[u8],
         end: &[u8],
         bytes_max: usize,
     ) -> Result<Pairs, StorageError> {
-        let mut all = Vec::with_capacity(bytes_max.min(AS_ONE_BYTES) + LAST_PAIR_BYTES);
+        let mut all = Vec::with_capacity(bytes_max.min(CONTIGUOUS_BYTES_MAX) + LAST_PAIR_BYTES);
         let mut lens = Vec::new();
         self.visit(start, end, bytes_max, &mut |key, value| {
             all.extend_from_slice(key);
@@ -195,7 +195,7 @@ impl Kind {
         const CACHE_BYTES: u64 = 2 << 20;
         match self {
             Kind::Redb => Ok(Some(Arc::new(redb::Redb::peek(path, CACHE_BYTES)?))),
-            Kind::Sled if contents::List::names_unknown(path) => {
+            Kind::Sled if contents::ContentsFile::has_unknown_label(path) => {
                 self.open_unchanged(path, CACHE_BYTES).map(Some)
             }
             Kind::Sled => Ok(None),
@@ -203,13 +203,16 @@ impl Kind {
     }
 
     /// Creates a database at `path`, tuned for bulk loading with [`Engine::write_unpublished`].
-    pub fn create_to_fill(
+    pub fn create_for_bulk_load(
         self,
         path: &Path,
         cache_bytes: u64,
     ) -> Result<Arc<dyn Engine>, StorageError> {
         match self {
-            Kind::Redb => Ok(Arc::new(redb::Redb::create_to_fill(path, cache_bytes)?)),
+            Kind::Redb => Ok(Arc::new(redb::Redb::create_for_bulk_load(
+                path,
+                cache_bytes,
+            )?)),
             Kind::Sled => self.open(path, cache_bytes),
         }
     }

@@ -22,7 +22,7 @@ pub enum Priority {
 }
 
 impl Priority {
-    const fn nicer_by(self) -> i32 {
+    const fn nice_increment(self) -> i32 {
         match self {
             Priority::Low => 6,
             Priority::Lowest => 10,
@@ -33,7 +33,7 @@ impl Priority {
 /// Lowers the calling thread's priority permanently.
 pub fn become_nicer(priority: Priority) {
     // On Linux, nice affects only the calling thread. A failure only costs request latency.
-    rustix::process::nice(priority.nicer_by()).ok();
+    rustix::process::nice(priority.nice_increment()).ok();
 }
 
 /// Pauses a thread between units of work while the CPU is contended.
@@ -42,11 +42,11 @@ pub fn become_nicer(priority: Priority) {
 /// low-priority thread. A thread that runs only half of the time barely affects them, and finishes
 /// hardly later, because it spends less time in the run queue.
 #[derive(Debug, Default)]
-pub struct Rests(Option<Watched>);
+pub struct Rests(Option<ThreadStats>);
 
 /// A thread's scheduler statistics, and their values at the end of its last pause.
 #[derive(Debug)]
-struct Watched {
+struct ThreadStats {
     /// Kept open, because opening it takes longer than reading it.
     schedstat: File,
     since: Times,
@@ -60,7 +60,7 @@ struct Times {
 }
 
 /// A thread that waited less than 1/8 of its running time is not competing for a core.
-const WAITED_PART: u32 = 8;
+const CONTENTION_DIVISOR: u32 = 8;
 
 impl Rests {
     /// A throttle for the calling thread. The default throttle never pauses.
@@ -69,21 +69,21 @@ impl Rests {
         let schedstat = File::open("/proc/thread-self/schedstat").ok();
         Self(schedstat.and_then(|schedstat| {
             let since = Times::read(&schedstat)?;
-            Some(Watched { schedstat, since })
+            Some(ThreadStats { schedstat, since })
         }))
     }
 
     /// If the thread had to wait for a core since the last call, sleeps for as long as it ran.
     pub fn take(&mut self) {
-        let Some(Watched { schedstat, since }) = &mut self.0 else {
+        let Some(ThreadStats { schedstat, since }) = &mut self.0 else {
             return;
         };
         let Some(now) = Times::read(schedstat) else {
             return;
         };
-        *since = match now.rest_since(*since) {
-            Some(rest) => {
-                thread::sleep(rest);
+        *since = match now.pause_since(*since) {
+            Some(pause) => {
+                thread::sleep(pause);
                 Times::read(schedstat).unwrap_or(now)
             }
             None => now,
@@ -105,10 +105,10 @@ impl Times {
         })
     }
 
-    fn rest_since(self, before: Self) -> Option<Duration> {
+    fn pause_since(self, before: Self) -> Option<Duration> {
         let ran = self.ran.saturating_sub(before.ran);
         let waited = self.waited.saturating_sub(before.waited);
-        (waited > ran / WAITED_PART).then_some(ran)
+        (waited > ran / CONTENTION_DIVISOR).then_some(ran)
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use rustix::process::getpriority_process;
 
     #[test]
-    fn the_priority_nicer_and_nobody_else_is() {
+    fn only_the_background_thread_gets_a_lower_priority() {
         let before = getpriority_process(None).unwrap();
         for (priority, by) in [(Priority::Lowest, 10), (Priority::Low, 6)] {
             let during = run("background", priority, || {
@@ -148,26 +148,26 @@ mod tests {
     }
 
     #[test]
-    fn it_rests_as_long_as_it_ran_when_it_had_to_wait() {
+    fn a_contended_thread_pauses_for_as_long_as_it_ran() {
         let times = |ran, waited| Times {
             ran: Duration::from_micros(ran),
             waited: Duration::from_micros(waited),
         };
         let before = times(5_000, 700);
-        assert_eq!(times(7_000, 900).rest_since(before), None);
+        assert_eq!(times(7_000, 900).pause_since(before), None);
         let ran = Some(Duration::from_millis(2));
-        assert_eq!(times(7_000, 1_000).rest_since(before), ran);
+        assert_eq!(times(7_000, 1_000).pause_since(before), ran);
         let mut rests = Rests::of_this_thread();
-        let watched = rests.0.as_ref().unwrap();
-        let until = watched.since.ran + Duration::from_millis(3);
-        while Times::read(&watched.schedstat).unwrap().ran < until {}
+        let stats = rests.0.as_ref().unwrap();
+        let until = stats.since.ran + Duration::from_millis(3);
+        while Times::read(&stats.schedstat).unwrap().ran < until {}
         rests.take();
         assert!(rests.0.unwrap().since.ran >= until);
     }
 
     #[test]
     #[should_panic(expected = "original message")]
-    fn a_panic_is_handed_on() {
+    fn a_panic_propagates_to_the_caller() {
         run("background", Priority::Lowest, || {
             panic!("original message")
         });

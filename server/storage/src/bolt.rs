@@ -19,17 +19,17 @@
 //!
 //! etcd: go.etcd.io/bbolt.
 
-pub mod arrive;
 pub mod check;
 pub mod etcd;
 pub mod read;
+pub mod receive;
 pub mod status;
 pub mod verify;
 pub mod write;
 
-pub use arrive::{Arriving, Handed};
 pub use check::check;
 pub use read::{BoltFile, Bucket, Cursor, Value};
+pub use receive::{PageReceiver, StreamedLeaves};
 pub use status::{SnapshotStatus, Trailer, status, verify_trailer};
 pub use verify::{Verified, verify};
 pub use write::{META_PAGES, Plan, Planner, WriteError, Writer};

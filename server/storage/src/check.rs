@@ -108,7 +108,7 @@ pub fn database(dir: &Path, problems: &mut Problems) -> Result<DatabaseFacts, St
     Ok(check.facts)
 }
 
-type Found = Result<(), String>;
+type RecordResult = Result<(), String>;
 
 struct Check<'a> {
     engine: &'a dyn Engine,
@@ -125,7 +125,7 @@ impl Check<'_> {
     fn each(
         &mut self,
         table: Table,
-        each: &mut dyn FnMut(&mut Self, &[u8], Bytes) -> Found,
+        each: &mut dyn FnMut(&mut Self, &[u8], Bytes) -> RecordResult,
     ) -> Result<(), StorageError> {
         let (start, end) = (table.prefix(), table.prefix() + 1);
         self.range(&[start], &[end], &mut |check, key, value| {
@@ -170,10 +170,10 @@ impl Check<'_> {
         value: &Bytes,
         scheduled: &mut i64,
         finished: &mut i64,
-    ) -> Found {
+    ) -> RecordResult {
         match key {
             meta::FORMAT => {
-                let format = u64::from_le_bytes(eight(value)?);
+                let format = u64::from_le_bytes(eight_bytes(value)?);
                 if format < FIRST_FORMAT {
                     return Err(format!("it is {format}, which no release wrote"));
                 }
@@ -186,10 +186,12 @@ impl Check<'_> {
             meta::SCHEDULED_COMPACT => *scheduled = number(value)?,
             meta::FINISHED_COMPACT => *finished = number(value)?,
             meta::CLUSTER_ID => {
-                self.facts.identity.cluster_id = u64::from_be_bytes(eight(value)?);
+                self.facts.identity.cluster_id = u64::from_be_bytes(eight_bytes(value)?);
             }
-            meta::MEMBER_ID => self.facts.identity.member_id = u64::from_be_bytes(eight(value)?),
-            meta::LIVE_BYTES => drop(eight(value)?),
+            meta::MEMBER_ID => {
+                self.facts.identity.member_id = u64::from_be_bytes(eight_bytes(value)?)
+            }
+            meta::LIVE_BYTES => drop(eight_bytes(value)?),
             meta::CLUSTER_VERSION | meta::DOWNGRADE => {
                 std::str::from_utf8(value).map_err(|_| "invalid UTF-8".to_owned())?;
             }
@@ -224,7 +226,7 @@ impl Check<'_> {
         let mut own = false;
         let mut members = HashSet::new();
         self.each(Table::Member, &mut |check, key, value| {
-            let id = u64::from_be_bytes(eight(key)?);
+            let id = u64::from_be_bytes(eight_bytes(key)?);
             let member = Member::decode(value).map_err(|error| error.to_string())?;
             own |= id == check.facts.identity.member_id;
             members.insert(id);
@@ -234,7 +236,7 @@ impl Check<'_> {
             Ok(())
         })?;
         self.each(Table::MemberRemoved, &mut |_, key, value| {
-            let id = u64::from_be_bytes(eight(key)?);
+            let id = u64::from_be_bytes(eight_bytes(key)?);
             if members.contains(&id) {
                 return Err("it is still in the member list".to_owned());
             }
@@ -288,14 +290,14 @@ impl Check<'_> {
     }
 }
 
-fn eight(bytes: &[u8]) -> Result<[u8; 8], String> {
+fn eight_bytes(bytes: &[u8]) -> Result<[u8; 8], String> {
     bytes
         .try_into()
         .map_err(|_| format!("expected an 8-byte number, found {} bytes", bytes.len()))
 }
 
 fn number(bytes: &[u8]) -> Result<i64, String> {
-    Ok(i64::from_be_bytes(eight(bytes)?))
+    Ok(i64::from_be_bytes(eight_bytes(bytes)?))
 }
 
 const fn table_name(table: Table) -> &'static str {

@@ -119,7 +119,7 @@ pub struct Committer {
     /// The engine's size after the last write, cached because every put checks the quota.
     size: ArcSwap<EngineSize>,
     /// Held during each engine write, so any other holder sees the engine between batches.
-    writing: Mutex<Option<Follow>>,
+    writing: Mutex<Option<ChangeTracker>>,
     /// Checksums of the records written since a compaction last collected them.
     sums: Mutex<Sums>,
     observer: OnceLock<Arc<dyn StoreObserver>>,
@@ -128,45 +128,46 @@ pub struct Committer {
 }
 
 /// The limit on tracked keys, which take about 100 bytes each.
-const NOTED_KEYS_MAX: usize = 1 << 20;
+const TRACKED_KEYS_MAX: usize = 1 << 20;
 
 /// Tracks the keys written while the database is being copied (mvcc/defrag.rs).
 #[derive(Debug, Default)]
-pub struct Follow {
-    keys: Vec<Noted>,
+pub struct ChangeTracker {
+    keys: Vec<ChangedKey>,
     /// The limit was exceeded, so the copy cannot be completed.
-    is_lost: bool,
+    overflowed: bool,
 }
 
 #[derive(Debug)]
-pub struct Noted {
+pub struct ChangedKey {
     pub key: Bytes,
     /// The length of the value written; 0 for a delete.
     pub value_bytes: usize,
 }
 
-impl Follow {
-    fn note(&mut self, batch: &Batch) {
-        if self.is_lost || self.keys.len() + batch.ops.len() > NOTED_KEYS_MAX {
-            self.is_lost = true;
+impl ChangeTracker {
+    fn track(&mut self, batch: &Batch) {
+        if self.overflowed || self.keys.len() + batch.ops.len() > TRACKED_KEYS_MAX {
+            self.overflowed = true;
             self.keys = Vec::new();
             return;
         }
-        self.keys.extend(batch.ops.iter().map(|(key, value)| Noted {
-            // Copy the key: it is a slice of the batch's buffer and would keep all values alive.
-            key: Bytes::copy_from_slice(key),
-            value_bytes: value.as_ref().map_or(0, Bytes::len),
-        }));
+        self.keys
+            .extend(batch.ops.iter().map(|(key, value)| ChangedKey {
+                // Copy the key: it is a slice of the batch's buffer and would keep all values alive.
+                key: Bytes::copy_from_slice(key),
+                value_bytes: value.as_ref().map_or(0, Bytes::len),
+            }));
     }
 
     /// The number of tracked keys; None after an overflow.
-    pub fn noted(&self) -> Option<usize> {
-        (!self.is_lost).then_some(self.keys.len())
+    pub fn changed(&self) -> Option<usize> {
+        (!self.overflowed).then_some(self.keys.len())
     }
 
     /// Returns the keys written since the last call; None after an overflow.
-    pub fn take(&mut self) -> Option<Vec<Noted>> {
-        (!self.is_lost).then(|| std::mem::take(&mut self.keys))
+    pub fn take(&mut self) -> Option<Vec<ChangedKey>> {
+        (!self.overflowed).then(|| std::mem::take(&mut self.keys))
     }
 }
 
@@ -185,7 +186,7 @@ struct State {
     /// When the next batch started to accumulate.
     since: Option<Instant>,
     /// Entries are queued, but all are waiting for a log sync.
-    starved: bool,
+    awaits_log_sync: bool,
     log_synced: u64,
     durable: LogPosition,
     closing: bool,
@@ -224,7 +225,7 @@ impl Committer {
 
     /// Makes a failed write leave an `UNSYNCED` marker in `dir`.
     #[must_use]
-    pub fn leaving_word_in(self, dir: &Path) -> Self {
+    pub fn with_marker_dir(self, dir: &Path) -> Self {
         Self {
             dir: Some(dir.to_owned()),
             ..self
@@ -268,7 +269,7 @@ impl Committer {
     pub fn push(&self, pending: Pending) -> u64 {
         let mut state = self.state.lock();
         state.pushed += 1;
-        if state.is_over() {
+        if state.is_stopped() {
             return state.pushed;
         }
         let overhead = self.size().write_overhead;
@@ -299,7 +300,7 @@ impl Committer {
         }
         state.log_synced = index;
         // In all other cases the committer can sleep until the next batch is due.
-        let wake = state.starved || state.wanted > state.written;
+        let wake = state.awaits_log_sync || state.wanted > state.written;
         drop(state);
         if wake {
             self.work.notify_one();
@@ -327,7 +328,7 @@ impl Committer {
     pub fn on_flushed(&self, call: FlushCall) {
         let mut state = self.state.lock();
         let upto = state.pushed;
-        if state.written < upto && !state.is_over() {
+        if state.written < upto && !state.is_stopped() {
             state.wanted = upto;
             state.flushes.push_back((upto, call));
             drop(state);
@@ -335,7 +336,7 @@ impl Committer {
             return;
         }
         let result = if state.written < upto {
-            Err(state.why_over())
+            Err(state.stopped_error())
         } else {
             Ok(state.durable)
         };
@@ -344,11 +345,13 @@ impl Committer {
     }
 
     /// Fails all waiting flush callbacks.
-    fn refuse_flushes(&self) {
+    fn fail_flushes(&self) {
         let refused: Vec<_> = {
             let mut state = self.state.lock();
             let calls = std::mem::take(&mut state.flushes).into_iter();
-            calls.map(|(_, call)| (call, state.why_over())).collect()
+            calls
+                .map(|(_, call)| (call, state.stopped_error()))
+                .collect()
         };
         for (call, why) in refused {
             call(Err(why));
@@ -363,8 +366,8 @@ impl Committer {
             self.work.notify_one();
         }
         while state.written < upto {
-            if state.is_over() {
-                return Err(state.why_over());
+            if state.is_stopped() {
+                return Err(state.stopped_error());
             }
             self.progress.wait(&mut state);
         }
@@ -399,7 +402,7 @@ impl Committer {
         drop(state);
         self.work.notify_all();
         self.progress.notify_all();
-        self.refuse_flushes();
+        self.fail_flushes();
         if let Some(call) = call {
             call(failure);
         }
@@ -421,7 +424,7 @@ impl Committer {
     /// Whether the committer is closing or has stopped.
     pub fn is_closing(&self) -> bool {
         let state = self.state.lock();
-        state.closing || state.is_over()
+        state.closing || state.is_stopped()
     }
 
     /// Asks the thread to exit without writing anything more.
@@ -429,7 +432,7 @@ impl Committer {
         self.state.lock().stopped = true;
         self.work.notify_all();
         self.progress.notify_all();
-        self.refuse_flushes();
+        self.fail_flushes();
     }
 
     /// Looks up each revision among the pending records.
@@ -470,10 +473,10 @@ impl Committer {
     /// engine. This blocks the committer, but not apply.
     pub fn between_batches<T>(
         &self,
-        work: impl FnOnce(&mut Option<Follow>, &mut dyn FnMut(Arc<dyn Engine>)) -> T,
+        work: impl FnOnce(&mut Option<ChangeTracker>, &mut dyn FnMut(Arc<dyn Engine>)) -> T,
     ) -> T {
-        let mut follow = self.writing.lock();
-        work(&mut follow, &mut |engine| {
+        let mut tracker = self.writing.lock();
+        work(&mut tracker, &mut |engine| {
             if let Ok(size) = engine.size() {
                 self.size.store(Arc::new(size));
             }
@@ -495,7 +498,7 @@ impl Committer {
 
     fn write(
         &self,
-        follow: &mut Option<Follow>,
+        tracker: &mut Option<ChangeTracker>,
         batch: &Batch,
         lazily: bool,
     ) -> Result<(), StorageError> {
@@ -503,7 +506,7 @@ impl Committer {
         {
             let state = self.state.lock();
             if state.failure.is_some() {
-                return Err(state.why_over());
+                return Err(state.stopped_error());
             }
         }
         let engine = self.engine();
@@ -517,13 +520,13 @@ impl Committer {
         if let (Err(error), Some(dir)) = (&written, &self.dir)
             && !matches!(error, StorageError::Stopped { .. })
         {
-            unsynced::leave_word(dir);
+            unsynced::mark_unsynced(dir);
         }
         written?;
         self.observer().committed(started.elapsed());
         self.size.store(Arc::new(engine.size()?));
-        if let Some(follow) = follow {
-            follow.note(batch);
+        if let Some(tracker) = tracker {
+            tracker.track(batch);
         }
         Ok(())
     }
@@ -541,7 +544,7 @@ impl Committer {
         let written = self.write(&mut self.writing.lock(), &batch, false);
         match written {
             Ok(()) => {
-                self.sum_up(&batch);
+                self.update_sums(&batch);
                 self.finish(&entries);
             }
             Err(error) => self.fail(error),
@@ -549,7 +552,7 @@ impl Committer {
         true
     }
 
-    fn sum_up(&self, batch: &Batch) {
+    fn update_sums(&self, batch: &Batch) {
         let mut sums = self.sums.lock();
         for (key, value) in &batch.ops {
             if let Some(value) = value
@@ -580,9 +583,9 @@ impl Committer {
                 if wait == Wait::No {
                     return Some(Vec::new());
                 }
-                state.starved = !state.queue.is_empty();
+                state.awaits_log_sync = !state.queue.is_empty();
                 self.work.wait(&mut state);
-                state.starved = false;
+                state.awaits_log_sync = false;
                 continue;
             }
             let urgent = wait == Wait::No
@@ -624,17 +627,17 @@ impl Committer {
 }
 
 impl State {
-    fn is_over(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.failure.is_some() || self.stopped
     }
 
     fn has_room(&self) -> bool {
         (self.bytes <= PENDING_BYTES_MAX && self.queue.len() <= PENDING_ENTRIES_MAX)
-            || self.is_over()
+            || self.is_stopped()
     }
 
     /// The error for operations that come after a failure or a close.
-    fn why_over(&self) -> StorageError {
+    fn stopped_error(&self) -> StorageError {
         let failure = self.failure.as_ref();
         StorageError::Stopped {
             first: failure.map_or_else(|| "the store is closed".to_owned(), ToString::to_string),

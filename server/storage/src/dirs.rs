@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_is_missing_is_made_and_a_second_time_nothing() {
+    fn make_creates_missing_parents_and_is_idempotent() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a/b/c");
         make(&deep, 0o700).unwrap();

@@ -11,35 +11,35 @@ use crate::clock;
 
 const STEP_BYTES: u64 = 4 << 20;
 /// Long enough for a log sync to commit the previous step's journal transaction.
-const REST: Duration = Duration::from_millis(10);
+const FREE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Gradually frees an unlinked file that has no other users. Stops on an error or when `pause`
 /// returns false; closing the file frees the remainder.
-pub(crate) fn free(file: &File, mut rest: impl FnMut(Duration) -> bool) {
+pub(crate) fn free(file: &File, mut pause: impl FnMut(Duration) -> bool) {
     let mut bytes = file.metadata().map_or(0, |metadata| metadata.len());
     while bytes > STEP_BYTES {
         bytes -= STEP_BYTES;
-        if file.set_len(bytes).is_err() || !rest(REST) {
+        if file.set_len(bytes).is_err() || !pause(FREE_PAUSE) {
             return;
         }
     }
 }
 
 /// The size of one prefetch read.
-const AHEAD_BYTES: usize = 256 << 10;
+const READ_AHEAD_BYTES: usize = 256 << 10;
 /// The shortest pause between reads. A pause lasts at least as long as the read before it, so
 /// prefetching takes at most half of the disk's time.
-const AHEAD_REST: Duration = Duration::from_millis(2);
+const READ_AHEAD_PAUSE_MIN: Duration = Duration::from_millis(2);
 
 /// Reads a file into the page cache. Stops when `pause` returns false.
 pub(crate) fn read_ahead(
     mut file: impl Read,
-    mut rest: impl FnMut(Duration) -> bool,
+    mut pause: impl FnMut(Duration) -> bool,
 ) -> std::io::Result<()> {
-    let mut piece = vec![0; AHEAD_BYTES];
+    let mut piece = vec![0; READ_AHEAD_BYTES];
     loop {
-        let begun = clock::now();
-        if file.read(&mut piece)? == 0 || !rest(begun.elapsed().max(AHEAD_REST)) {
+        let started = clock::now();
+        if file.read(&mut piece)? == 0 || !pause(started.elapsed().max(READ_AHEAD_PAUSE_MIN)) {
             return Ok(());
         }
     }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_freed_from_its_end_in_steps_until_told_to_stop() {
+    fn a_file_is_freed_in_steps_until_cancelled() {
         let file = tempfile::tempfile().unwrap();
         let blocks = || file.metadata().unwrap().len().div_ceil(STEP_BYTES);
         file.set_len(10 * STEP_BYTES - 1).unwrap();
@@ -65,17 +65,17 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_ahead_in_pieces_with_rests_until_told_to_stop() {
-        let file = vec![1; 8 * AHEAD_BYTES + 1];
-        for (pieces, unread) in [(3, 5 * AHEAD_BYTES + 1), (100, 0)] {
-            let (mut left, mut rests) = (&file[..], 0);
-            read_ahead(&mut left, |rest| {
-                assert!(rest >= AHEAD_REST);
-                rests += 1;
-                rests < pieces
+    fn a_file_is_read_ahead_with_pauses_until_cancelled() {
+        let file = vec![1; 8 * READ_AHEAD_BYTES + 1];
+        for (pieces, unread) in [(3, 5 * READ_AHEAD_BYTES + 1), (100, 0)] {
+            let (mut left, mut pauses) = (&file[..], 0);
+            read_ahead(&mut left, |pause| {
+                assert!(pause >= READ_AHEAD_PAUSE_MIN);
+                pauses += 1;
+                pauses < pieces
             })
             .unwrap();
-            assert_eq!((left.len(), rests), (unread, pieces.min(9)));
+            assert_eq!((left.len(), pauses), (unread, pieces.min(9)));
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::mvcc::revision::Revision;
 
 /// An extent ends once it reaches this size. It takes 24 bytes of memory, and is read in full to
 /// delete one record.
-const STRETCH_BYTES: u32 = 16 << 10;
+const EXTENT_BYTES: u32 = 16 << 10;
 
 /// The CRC and length of consecutive records as HashKV sees them: each key without the table
 /// prefix, then its value.
@@ -37,13 +37,13 @@ impl Sum {
     }
 
     pub(crate) fn append(&mut self, next: Self) {
-        self.crc = next.behind(self.crc);
+        self.crc = next.extend_crc(self.crc);
         self.bytes += next.bytes;
     }
 
     /// Extends `crc` by these records. `crc32c_combine` gives the same result, but rebuilds its
     /// matrices on every call.
-    pub(crate) fn behind(self, mut crc: u32) -> u32 {
+    pub(crate) fn extend_crc(self, mut crc: u32) -> u32 {
         for (powers, digit) in POWERS.iter().zip(self.bytes.to_le_bytes()) {
             if digit != 0 {
                 crc = multiply(crc, powers[usize::from(digit)]);
@@ -87,30 +87,30 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
 
 /// The records after the previous extent, up to and including `last`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stretch {
+pub(crate) struct Extent {
     pub(crate) last: Revision,
     pub(crate) sum: Sum,
 }
 
 /// Extents in ascending order.
 #[derive(Debug, Default)]
-pub(crate) struct Sums(pub(crate) Vec<Stretch>);
+pub(crate) struct Sums(pub(crate) Vec<Extent>);
 
 impl Sums {
     /// Adds the next record. Skips a key that is not a revision; the caller reports that.
     pub(crate) fn add(&mut self, engine_key: &[u8], value: &[u8]) {
         if let Some((revision, _)) = Revision::from_bytes(&engine_key[1..]) {
-            self.reach(revision).add(&engine_key[1..], value);
+            self.extend_to(revision).add(&engine_key[1..], value);
         }
     }
 
     /// Extends the last extent to `revision`, or starts a new one, and returns its sum.
-    pub(crate) fn reach(&mut self, revision: Revision) -> &mut Sum {
-        let open = self.0.pop_if(|last| last.sum.bytes < STRETCH_BYTES);
+    pub(crate) fn extend_to(&mut self, revision: Revision) -> &mut Sum {
+        let open = self.0.pop_if(|last| last.sum.bytes < EXTENT_BYTES);
         let sum = open.map(|open| open.sum).unwrap_or_default();
         &mut self
             .0
-            .push_mut(Stretch {
+            .push_mut(Extent {
                 last: revision,
                 sum,
             })
@@ -118,10 +118,10 @@ impl Sums {
     }
 
     /// Merges adjacent extents that deletes have shrunk.
-    pub(crate) fn tidy(&mut self) {
-        self.0.retain(|stretch| stretch.sum.bytes > 0);
+    pub(crate) fn merge_small(&mut self) {
+        self.0.retain(|extent| extent.sum.bytes > 0);
         self.0.dedup_by(|next, before| {
-            let fits = before.sum.bytes.saturating_add(next.sum.bytes) <= STRETCH_BYTES;
+            let fits = before.sum.bytes.saturating_add(next.sum.bytes) <= EXTENT_BYTES;
             if fits {
                 before.sum.append(next.sum);
                 before.last = next.last;
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(both, Sum::of(b"ab", b"cd"));
         for bytes in [1, 255, 256, 257, 70_000, 20_000_000, u32::MAX] {
             let expected = crc32c::crc32c_combine(0xdead_beef, 7, bytes as usize);
-            assert_eq!(Sum { crc: 7, bytes }.behind(0xdead_beef), expected);
+            assert_eq!(Sum { crc: 7, bytes }.extend_crc(0xdead_beef), expected);
         }
     }
 }

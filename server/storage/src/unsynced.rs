@@ -21,12 +21,12 @@ use rustix::io::Errno;
 use crate::backend::current::{self, CURRENT};
 use crate::error::StorageError;
 
-const WORD: &str = "UNSYNCED";
+const MARKER: &str = "UNSYNCED";
 const STICKY: u32 = 0o1000;
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// Rewrites the bytes from `at` to `end` unchanged, so that the next sync covers them.
-pub(crate) fn write_again(file: &File, mut at: u64, end: u64) -> io::Result<()> {
+pub(crate) fn rewrite(file: &File, mut at: u64, end: u64) -> io::Result<()> {
     let mut piece = Vec::new();
     while at < end {
         piece.resize(PIECE_BYTES.min(end - at) as usize, 0);
@@ -38,8 +38,8 @@ pub(crate) fn write_again(file: &File, mut at: u64, end: u64) -> io::Result<()> 
 }
 
 /// Records that a write to the database in `dir` failed.
-pub(crate) fn leave_word(dir: &Path) {
-    if let Err(error) = File::create(dir.join(WORD))
+pub(crate) fn mark_unsynced(dir: &Path) {
+    if let Err(error) = File::create(dir.join(MARKER))
         && change_mode(&dir.join(CURRENT), |mode| mode | STICKY).is_err()
     {
         tracing::error!(
@@ -51,20 +51,20 @@ pub(crate) fn leave_word(dir: &Path) {
 }
 
 /// Rewrites and syncs the database if it is marked, then clears the marker.
-pub(crate) fn settle(dir: &Path, database: &Path) -> Result<(), StorageError> {
-    let word = dir.join(WORD);
+pub(crate) fn rewrite_if_marked(dir: &Path, database: &Path) -> Result<(), StorageError> {
+    let marker = dir.join(MARKER);
     let current = dir.join(CURRENT);
     let is_sticky = mode_of(&current).is_ok_and(|mode| mode & STICKY != 0);
-    if !word.exists() && !is_sticky {
+    if !marker.exists() && !is_sticky {
         return Ok(());
     }
     tracing::warn!(database = %database.display(), "rewriting the database because a write failed in the previous run; check the disk");
-    settle_path(database).map_err(|error| StorageError::io("rewrite", database, error))?;
+    rewrite_path(database).map_err(|error| StorageError::io("rewrite", database, error))?;
     if is_sticky {
         change_mode(&current, |mode| mode & !STICKY)
             .map_err(|error| StorageError::io("change the mode of", &current, error))?;
     }
-    current::remove(&word)
+    current::remove(&marker)
 }
 
 fn mode_of(path: &Path) -> io::Result<u32> {
@@ -75,10 +75,10 @@ fn change_mode(path: &Path, change: impl FnOnce(u32) -> u32) -> io::Result<()> {
     std::fs::set_permissions(path, Permissions::from_mode(change(mode_of(path)?)))
 }
 
-fn settle_path(path: &Path) -> io::Result<()> {
+fn rewrite_path(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            settle_path(&entry?.path())?;
+            rewrite_path(&entry?.path())?;
         }
         return File::open(path)?.sync_all();
     }
@@ -89,7 +89,7 @@ fn settle_path(path: &Path) -> io::Result<()> {
         let Some(hole) = found(seek(&file, SeekFrom::Hole(data)))? else {
             break;
         };
-        write_again(&file, data, hole)?;
+        rewrite(&file, data, hole)?;
         at = hole;
     }
     file.sync_all()
@@ -108,21 +108,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn word_is_left_where_no_file_can_be_made() {
+    fn the_sticky_bit_is_the_marker_if_no_file_can_be_created() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name| dir.path().join(name);
         File::create(at(CURRENT)).unwrap();
         File::create(at("database")).unwrap();
-        std::os::unix::fs::symlink("no/such/folder", at(WORD)).unwrap();
-        leave_word(dir.path());
+        std::os::unix::fs::symlink("no/such/folder", at(MARKER)).unwrap();
+        mark_unsynced(dir.path());
         // A missing database fails only if the marker triggers a rewrite.
-        settle(dir.path(), &at("missing")).unwrap_err();
-        settle(dir.path(), &at("database")).unwrap();
-        settle(dir.path(), &at("missing")).unwrap();
+        rewrite_if_marked(dir.path(), &at("missing")).unwrap_err();
+        rewrite_if_marked(dir.path(), &at("database")).unwrap();
+        rewrite_if_marked(dir.path(), &at("missing")).unwrap();
     }
 
     #[test]
-    fn a_database_is_written_again_once_as_it_is_and_without_its_holes() {
+    fn a_marked_database_is_rewritten_once_and_keeps_its_contents_and_holes() {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("000001.sled");
         std::fs::create_dir_all(database.join("blobs")).unwrap();
@@ -131,13 +131,13 @@ mod tests {
         file.write_all_at(b"begin", 0).unwrap();
         file.write_all_at(b"end", 64 << 20).unwrap();
         let (before, old) = (std::fs::read(&path).unwrap(), file.metadata().unwrap());
-        leave_word(dir.path());
-        settle(dir.path(), &database).unwrap();
-        assert!(!dir.path().join(WORD).exists());
+        mark_unsynced(dir.path());
+        rewrite_if_marked(dir.path(), &database).unwrap();
+        assert!(!dir.path().join(MARKER).exists());
         assert_eq!(std::fs::read(&path).unwrap(), before);
         let blocks = |file: &std::fs::Metadata| std::os::unix::fs::MetadataExt::blocks(file);
         assert!(blocks(&file.metadata().unwrap()) <= blocks(&old) + 64);
         // Without the marker, the database is not touched.
-        settle(dir.path(), Path::new("nowhere")).unwrap();
+        rewrite_if_marked(dir.path(), Path::new("nowhere")).unwrap();
     }
 }

@@ -58,7 +58,7 @@ fn key_of(number: u64) -> Vec<u8> {
 }
 
 /// The state by which replicas are compared.
-fn picture(store: &Store) -> (HashKv, Vec<(bytes::Bytes, bytes::Bytes)>, LogPosition) {
+fn state(store: &Store) -> (HashKv, Vec<(bytes::Bytes, bytes::Bytes)>, LogPosition) {
     store.flush().unwrap();
     (
         store.hash_kv(0).unwrap(),
@@ -85,14 +85,14 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
         number += 1;
         write(&store, number);
     }
-    let mut before = picture(&store);
+    let mut before = state(&store);
     store.close().unwrap();
     drop(store);
     for (from, to) in [(Kind::Redb, Kind::Sled), (Kind::Sled, Kind::Redb)] {
         // An existing database opens with its own engine, whatever the options say.
         let store = open(dir.path(), to);
         assert_eq!((store.engine(), store.converts_to()), (from, Some(to)));
-        assert_eq!(picture(&store), before);
+        assert_eq!(state(&store), before);
         let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let converter = scope.spawn(|| {
@@ -114,12 +114,12 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
             assert_eq!((report.from, report.to), (from, to));
         });
         assert_eq!((store.engine(), store.converts_to()), (to, None));
-        before = picture(&store);
+        before = state(&store);
         store.close().unwrap();
         drop(store);
         // Reopen to verify the data on disk.
         let store = open(dir.path(), to);
-        assert_eq!(picture(&store), before);
+        assert_eq!(state(&store), before);
         store.close().unwrap();
     }
     assert_eq!(names(dir.path()), ["000003.redb", "CURRENT"]);
@@ -134,10 +134,10 @@ fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
     for number in 1..=4000 {
         write(&store, number);
     }
-    let expected = picture(&store);
+    let expected = state(&store);
     store.close().unwrap();
     drop(store);
-    let mut given_up = 0;
+    let mut aborted = 0;
     for round in 0..12 {
         let store = open(dir.path(), to);
         let from = store.engine();
@@ -154,12 +154,12 @@ fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
         match report {
             Ok(_) => assert_eq!(store.engine(), to),
             Err(StorageError::Stopped { .. } | StorageError::Engine { .. }) => {
-                given_up += 1;
+                aborted += 1;
                 assert_eq!(store.engine(), from);
             }
             Err(error) => panic!("{error}"),
         }
-        assert_eq!(picture(&store), expected);
+        assert_eq!(state(&store), expected);
         if store.engine() == to {
             to = if to == Kind::Sled {
                 Kind::Redb
@@ -169,5 +169,5 @@ fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
         }
         store.close().unwrap();
     }
-    assert!(given_up > 0);
+    assert!(aborted > 0);
 }

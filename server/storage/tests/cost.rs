@@ -35,7 +35,7 @@ fn values_that_cannot_be_compressed_fill_their_pages() {
 }
 
 #[test]
-fn objects_take_less_than_half_of_etcds_disk_and_count_so() {
+fn objects_take_less_than_half_of_etcds_space_and_sizes_show_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(Kind::Redb, dir.path()).unwrap();
     (0..8_000).for_each(|number| put(&store, number % 4_000, pod(number)));
@@ -48,7 +48,7 @@ fn objects_take_less_than_half_of_etcds_disk_and_count_so() {
 }
 
 #[test]
-fn a_value_of_one_repeated_byte_takes_its_room() {
+fn a_value_of_one_repeated_byte_is_not_compressed() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(Kind::Redb, dir.path()).unwrap();
     (0..100).for_each(|number| put(&store, number, vec![b'x'; 20_000]));

@@ -145,7 +145,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// Picks a file and an offset in a sector that is not all zeros.
-fn somewhere(random: &mut StdRng, files: &[(PathBuf, Vec<u8>)]) -> (usize, usize) {
+fn random_offset(random: &mut StdRng, files: &[(PathBuf, Vec<u8>)]) -> (usize, usize) {
     loop {
         let file = random.random_range(0..files.len());
         let bytes = &files[file].1;
@@ -165,15 +165,15 @@ fn somewhere(random: &mut StdRng, files: &[(PathBuf, Vec<u8>)]) -> (usize, usize
 
 /// When the damage was detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
-    AtTheOpen,
-    LaterOn,
+enum Detected {
+    OnOpen,
+    OnRead,
     Never,
     /// The engine panicked during a panic, which aborts the process.
-    ByTheEnd,
+    ByAbort,
 }
 
-fn says_what(error: &dyn std::fmt::Display, dir: &Path) {
+fn assert_names_path(error: &dyn std::fmt::Display, dir: &Path) {
     let text = error.to_string();
     assert!(
         text.contains(dir.to_str().unwrap()),
@@ -190,42 +190,50 @@ fn sum(contents: &Contents) -> u32 {
 }
 
 /// Reads the database in a child process, because redb may abort on damage.
-fn find(dir: &Path, sound_sum: u32) -> Found {
+fn read_in_child(dir: &Path, expected_sum: u32) -> Detected {
     let output = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "looks_into_a_directory", "--nocapture"])
+        .args([
+            "--exact",
+            "child_process_reads_the_damaged_database",
+            "--nocapture",
+        ])
         .env(DIRECTORY, dir)
-        .env(SUM, sound_sum.to_string())
+        .env(SUM, expected_sum.to_string())
         .output()
         .unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
     if output.status.signal().is_some() {
-        assert!(said.contains("/redb-"), "{} with:\n{said}", output.status);
-        return Found::ByTheEnd;
+        assert!(
+            printed.contains("/redb-"),
+            "{} with:\n{printed}",
+            output.status
+        );
+        return Detected::ByAbort;
     }
-    assert!(output.status.success(), "{said}");
-    [Found::AtTheOpen, Found::LaterOn, Found::Never]
+    assert!(output.status.success(), "{printed}");
+    [Detected::OnOpen, Detected::OnRead, Detected::Never]
         .into_iter()
-        .find(|found| said.contains(&format!("it was found: {found:?}")))
-        .unwrap_or_else(|| panic!("{said}"))
+        .find(|found| printed.contains(&format!("it was found: {found:?}")))
+        .unwrap_or_else(|| panic!("{printed}"))
 }
 
 /// The entry point of the child process. Does nothing in a normal test run.
 #[test]
-fn looks_into_a_directory() {
+fn child_process_reads_the_damaged_database() {
     if let Some(dir) = env::var_os(DIRECTORY) {
-        let sound_sum = env::var(SUM).unwrap().parse().unwrap();
-        let found = look(Kind::Redb, Path::new(&dir), sound_sum);
+        let expected_sum = env::var(SUM).unwrap().parse().unwrap();
+        let found = read_damaged(Kind::Redb, Path::new(&dir), expected_sum);
         eprintln!("it was found: {found:?}");
     }
 }
 
-fn look(kind: Kind, dir: &Path, sound_sum: u32) -> Found {
+fn read_damaged(kind: Kind, dir: &Path, expected_sum: u32) -> Detected {
     let store = match open(kind, dir) {
         Ok(store) => store,
         Err(error) => {
-            says_what(&error, dir);
-            return Found::AtTheOpen;
+            assert_names_path(&error, dir);
+            return Detected::OnOpen;
         }
     };
     let all = read(&store).and_then(|first| {
@@ -234,16 +242,16 @@ fn look(kind: Kind, dir: &Path, sound_sum: u32) -> Found {
     });
     match all {
         Ok((first, second)) => {
-            assert!(sum(&first) == sound_sum, "the store returned wrong data");
+            assert!(sum(&first) == expected_sum, "the store returned wrong data");
             assert!(
-                sum(&second) == sound_sum,
+                sum(&second) == expected_sum,
                 "the store returned wrong data after a defragmentation"
             );
-            Found::Never
+            Detected::Never
         }
         Err(ReadError::Storage(error)) => {
-            says_what(&error, dir);
-            Found::LaterOn
+            assert_names_path(&error, dir);
+            Detected::OnRead
         }
         Err(error) => panic!("expected a storage error: {error}"),
     }
@@ -258,7 +266,7 @@ fn seed() -> u64 {
     seed
 }
 
-fn a_flipped_bit_is_never_given_to_anybody(kind: Kind) {
+fn flip_bits_in_closed_store(kind: Kind) {
     let random = &mut StdRng::seed_from_u64(seed());
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path()).unwrap();
@@ -266,13 +274,13 @@ fn a_flipped_bit_is_never_given_to_anybody(kind: Kind) {
     let expected = sum(&read(&store).unwrap());
     store.close().unwrap();
     drop(store);
-    let sound = files(dir.path());
+    let intact = files(dir.path());
     let mut found = Vec::new();
     for _ in 0..FLIPS {
-        let (file, at) = somewhere(random, &sound);
+        let (file, at) = random_offset(random, &intact);
         let bit = random.random_range(0..8);
         let damaged = tempfile::tempdir().unwrap();
-        for (number, (path, bytes)) in sound.iter().enumerate() {
+        for (number, (path, bytes)) in intact.iter().enumerate() {
             let path = damaged.path().join(path.strip_prefix(dir.path()).unwrap());
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             let mut bytes = bytes.clone();
@@ -281,22 +289,22 @@ fn a_flipped_bit_is_never_given_to_anybody(kind: Kind) {
             }
             fs::write(path, bytes).unwrap();
         }
-        eprintln!("bit {bit} of byte {at} of {}", sound[file].0.display());
-        found.push(find(damaged.path(), expected));
+        eprintln!("bit {bit} of byte {at} of {}", intact[file].0.display());
+        found.push(read_in_child(damaged.path(), expected));
     }
     let times = |how| found.iter().filter(|&&found| found == how).count();
     eprintln!(
         "{kind}: {} at the open, {} later, {} of no consequence, {} by the end of the process",
-        times(Found::AtTheOpen),
-        times(Found::LaterOn),
-        times(Found::Never),
-        times(Found::ByTheEnd)
+        times(Detected::OnOpen),
+        times(Detected::OnRead),
+        times(Detected::Never),
+        times(Detected::ByAbort)
     );
-    assert!(times(Found::AtTheOpen) > 0);
+    assert!(times(Detected::OnOpen) > 0);
 }
 
 /// The file is damaged while the store is open.
-fn a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(kind: Kind) {
+fn flip_bits_in_open_store(kind: Kind) {
     let random = &mut StdRng::seed_from_u64(seed());
     let mut later = 0;
     for _ in 0..FLIPS / 8 {
@@ -304,20 +312,20 @@ fn a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(kind: Kind) {
         let store = open(kind, dir.path()).unwrap();
         fill(&store);
         let expected = read(&store).unwrap();
-        let sound = files(dir.path());
+        let intact = files(dir.path());
         for _ in 0..4 {
-            let (file, at) = somewhere(random, &sound);
+            let (file, at) = random_offset(random, &intact);
             let disk = fs::File::options()
                 .write(true)
-                .open(&sound[file].0)
+                .open(&intact[file].0)
                 .unwrap();
-            let byte = sound[file].1[at] ^ (1 << random.random_range(0..8));
+            let byte = intact[file].1[at] ^ (1 << random.random_range(0..8));
             disk.write_all_at(&[byte], at as u64).unwrap();
         }
         match read(&store) {
             Ok(found) => assert!(found == expected, "the store returned wrong data"),
             Err(ReadError::Storage(error)) => {
-                says_what(&error, dir.path());
+                assert_names_path(&error, dir.path());
                 later += 1;
             }
             Err(error) => panic!("expected a storage error: {error}"),
@@ -331,11 +339,11 @@ fn a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(kind: Kind) {
 // sled has its own checksums and opens too slowly for this many rounds; `e2e/tests/fault_flip.rs`
 // covers it.
 #[test]
-fn redb_gives_no_flipped_bit_to_anybody() {
-    a_flipped_bit_is_never_given_to_anybody(Kind::Redb);
+fn redb_never_returns_a_flipped_bit() {
+    flip_bits_in_closed_store(Kind::Redb);
 }
 
 #[test]
-fn redb_gives_no_bit_to_anybody_that_flips_under_an_open_store() {
-    a_bit_that_flips_under_an_open_store_is_never_given_to_anybody(Kind::Redb);
+fn redb_never_returns_a_bit_that_flips_while_the_store_is_open() {
+    flip_bits_in_open_store(Kind::Redb);
 }

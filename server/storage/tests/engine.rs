@@ -13,14 +13,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ballast_storage::backend::{Batch, Engine, Kind, OWN_PREFIX, Pairs, Tally};
+use ballast_storage::backend::{Batch, Engine, Kind, Pairs, RESERVED_PREFIX, Tally};
 use bytes::Bytes;
 use rand::prelude::*;
 use rand::rngs::StdRng;
 
 const CACHE_BYTES: u64 = 1 << 20;
 /// Sorts after all keys.
-const END: [u8; 1] = [OWN_PREFIX];
+const END: [u8; 1] = [RESERVED_PREFIX];
 
 fn open(kind: Kind, dir: &Path) -> Arc<dyn Engine> {
     kind.open(&dir.join(format!("000001.{kind}")), CACHE_BYTES)
@@ -219,7 +219,7 @@ fn the_size_grows_with_what_is_stored(kind: Kind) {
     assert!((4_000_000..40_000_000).contains(&again), "{again}");
 }
 
-fn a_file_that_is_no_database_is_refused_and_named(kind: Kind) {
+fn an_invalid_database_file_is_refused_and_named(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(format!("000001.{kind}"));
     std::fs::write(&path, vec![7; 100_000]).unwrap();
@@ -234,5 +234,5 @@ on_each_engine!(
     random_batches_match_a_map,
     a_long_value_is_never_seen_in_parts,
     the_size_grows_with_what_is_stored,
-    a_file_that_is_no_database_is_refused_and_named,
+    an_invalid_database_file_is_refused_and_named,
 );

@@ -162,7 +162,7 @@ fn make_format_2(dir: &Path) {
 }
 
 #[test]
-fn format_2_goes_on_until_a_defragmentation_brings_format_3() {
+fn format_2_is_kept_until_a_defragmentation_converts_it_to_format_3() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let format = |store: &Store| {

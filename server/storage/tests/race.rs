@@ -100,7 +100,7 @@ fn follow(store: &Store, stop: &AtomicBool) -> u64 {
     seen
 }
 
-fn nothing_is_missing_torn_or_wrong_while_history_is_deleted_and_the_file_is_changed(kind: Kind) {
+fn reads_stay_consistent_during_compaction_and_defragmentation(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreOptions {
         dir: dir.path().to_owned(),
@@ -139,4 +139,4 @@ fn nothing_is_missing_torn_or_wrong_while_history_is_deleted_and_the_file_is_cha
     store.close().unwrap();
 }
 
-on_each_engine!(nothing_is_missing_torn_or_wrong_while_history_is_deleted_and_the_file_is_changed,);
+on_each_engine!(reads_stay_consistent_during_compaction_and_defragmentation,);

@@ -208,7 +208,7 @@ fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: Kind) {
     assert_eq!(hash_at(&restored, 0).hash, hash_at(&store, 0).hash);
 }
 
-fn a_snapshot_is_of_one_moment_whatever_is_written_and_compacted_meanwhile(kind: Kind) {
+fn a_snapshot_is_isolated_from_later_writes_and_compactions(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let mut log = fill(&store);
@@ -241,7 +241,7 @@ fn a_snapshot_is_of_one_moment_whatever_is_written_and_compacted_meanwhile(kind:
     );
 }
 
-fn a_snapshot_that_nobody_wants_any_more_is_not_made_and_holds_nothing_up(kind: Kind) {
+fn a_cancelled_snapshot_does_not_block_compaction(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let mut log = fill(&store);
@@ -279,7 +279,7 @@ fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: Kind) {
 }
 
 /// Members whose compactions have progressed differently must still agree.
-fn where_every_key_is_deleted_the_hash_does_not_depend_on_how_far_a_compaction_is(kind: Kind) {
+fn the_hash_of_an_emptied_store_does_not_depend_on_compaction_progress(kind: Kind) {
     for compact_at in 3..=7 {
         let dir = tempfile::tempdir().unwrap();
         let store = open(kind, dir.path());
@@ -353,10 +353,10 @@ fn a_bump_compacts_everything_before_it_and_keeps_the_keys(kind: Kind) {
 }
 
 /// A key with its create and mod revisions and its version.
-type Told = (Bytes, i64, i64, i64);
+type IndexedKey = (Bytes, i64, i64, i64);
 
 /// The live bytes, and the keys at sampled revisions, read from the index alone.
-fn told_by_index(store: &Store) -> (u64, Vec<Vec<Told>>) {
+fn index_contents(store: &Store) -> (u64, Vec<Vec<IndexedKey>>) {
     let view = store.view();
     let revisions = view.compact_revision().max(1)..=view.revision();
     let seen = revisions.step_by(97).map(|revision| {
@@ -374,24 +374,24 @@ fn told_by_index(store: &Store) -> (u64, Vec<Vec<Told>>) {
 
 /// The first open loads the index file. A torn or stale index file is ignored in favour of the
 /// records.
-fn a_filled_database_opens_the_same_by_its_index_file_and_without(kind: Kind) {
+fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     fill(&store);
     let path = dir.path().join("snapshot.db");
     save(&store, &path, 1 << 20);
-    let expected = told_by_index(&store);
+    let expected = index_contents(&store);
     assert!(expected.1.len() > 10 && expected.1.iter().all(|seen| seen.len() > 100));
     let to = dir.path().join("b");
     let index = to.join("000001.index");
     restore(&BoltFile::open(&path).unwrap(), &to, &options(kind, 0)).unwrap();
     let whole = fs::read(&index).unwrap();
-    let by_file = told_by_index(&open(kind, &to));
+    let by_file = index_contents(&open(kind, &to));
     assert_eq!(by_file.1, expected.1);
     assert!(!index.exists());
     fs::write(&index, &whole[..whole.len() / 2]).unwrap();
     let torn = open(kind, &to);
-    assert_eq!(told_by_index(&torn), by_file);
+    assert_eq!(index_contents(&torn), by_file);
     Log::new(&torn).put("one more", b"x", 0);
     torn.close().unwrap();
     fs::write(&index, &whole).unwrap();
@@ -446,7 +446,7 @@ fn an_empty_store_has_a_snapshot_too(kind: Kind) {
     assert_eq!(open(kind, &to).view().revision(), 1);
 }
 
-fn a_database_of_something_else_is_not_restored(kind: Kind) {
+fn a_bolt_file_without_etcds_buckets_is_not_restored(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let mut planner = Planner::new();
     planner.begin_bucket(5).unwrap();
@@ -462,29 +462,29 @@ fn a_database_of_something_else_is_not_restored(kind: Kind) {
 
 /// How a snapshot is transferred.
 #[derive(Clone, Copy, Debug)]
-enum Comes {
+enum Transfer {
     InPages,
-    FrontToBack,
+    AsFile,
 }
 
 /// Transfers a snapshot from `from` to `to` without installing it.
-fn arrived(
+fn receive_snapshot(
     from: &Store,
     to: &Store,
     dir: &Path,
     chunk_bytes: usize,
-    comes: Comes,
+    transfer: Transfer,
 ) -> (Receiving, InstallOptions) {
     let path = dir.join("snapshot.received");
-    let receiving = match comes {
-        Comes::InPages => {
+    let receiving = match transfer {
+        Transfer::InPages => {
             let mut receiving = to.receive_pages(&path).unwrap();
             for pages in all_pages(from, chunk_bytes) {
                 receiving.take_pages(&pages).unwrap();
             }
             receiving
         }
-        Comes::FrontToBack => {
+        Transfer::AsFile => {
             let mut stream = from.snapshot(&|| true).unwrap().unwrap();
             let mut receiving = to.receive(&path).unwrap();
             let mut left = stream.size();
@@ -528,7 +528,7 @@ fn assert_same_file(all: &[Pages], path: &Path, size: u64) {
     assert!(put_together == file[..usize::try_from(size).unwrap()]);
 }
 
-fn pages_are_the_file_with_its_first_two_last(kind: Kind) {
+fn the_page_stream_equals_the_file_with_the_meta_pages_last(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     fill(&store);
@@ -543,13 +543,13 @@ fn pages_are_the_file_with_its_first_two_last(kind: Kind) {
 }
 
 /// Covers both kinds of transfer.
-fn a_snapshot_of_another_member_takes_the_databases_place(kind: Kind) {
-    takes_the_databases_place(kind, 64 << 10, Comes::InPages);
-    takes_the_databases_place(kind, 1_000, Comes::InPages);
-    takes_the_databases_place(kind, 64 << 10, Comes::FrontToBack);
+fn a_snapshot_from_another_member_replaces_the_database(kind: Kind) {
+    assert_installs(kind, 64 << 10, Transfer::InPages);
+    assert_installs(kind, 1_000, Transfer::InPages);
+    assert_installs(kind, 64 << 10, Transfer::AsFile);
 }
 
-fn takes_the_databases_place(kind: Kind, chunk_bytes: usize, comes: Comes) {
+fn assert_installs(kind: Kind, chunk_bytes: usize, transfer: Transfer) {
     let dir = tempfile::tempdir().unwrap();
     let leader = open(kind, &dir.path().join("a"));
     fill(&leader);
@@ -563,7 +563,7 @@ fn takes_the_databases_place(kind: Kind, chunk_bytes: usize, comes: Comes) {
         }
     });
     store.flush().unwrap();
-    let (received, options) = arrived(&leader, &store, dir.path(), chunk_bytes, comes);
+    let (received, options) = receive_snapshot(&leader, &store, dir.path(), chunk_bytes, transfer);
     store.install(received, &options).unwrap();
     assert!(!dir.path().join("snapshot.received").exists());
     assert!(behind.join("000002.index").exists());
@@ -601,7 +601,7 @@ fn takes_the_databases_place(kind: Kind, chunk_bytes: usize, comes: Comes) {
     assert_eq!(store.view().revision(), revision + 1);
 }
 
-fn a_snapshot_that_is_not_what_it_was_sent_as_changes_nothing(kind: Kind) {
+fn a_damaged_or_mislabelled_snapshot_changes_nothing(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let leader = open(kind, &dir.path().join("a"));
     fill(&leader);
@@ -609,7 +609,8 @@ fn a_snapshot_that_is_not_what_it_was_sent_as_changes_nothing(kind: Kind) {
     let store = open(kind, &behind);
     Log::new(&store).put("old", b"x", 0);
     store.flush().unwrap();
-    let (received, options) = arrived(&leader, &store, dir.path(), 4096, Comes::InPages);
+    let (received, options) =
+        receive_snapshot(&leader, &store, dir.path(), 4096, Transfer::InPages);
     let mut elsewhere = options.clone();
     elsewhere.applied.index += 1;
     let refused = store.install(received, &elsewhere).unwrap_err();
@@ -628,18 +629,18 @@ fn a_snapshot_that_is_not_what_it_was_sent_as_changes_nothing(kind: Kind) {
     left_out.remove(first);
     let mut doubled = pages.clone();
     doubled.insert(first, pages[first].clone());
-    let endless = pages[..pages.len() - 1].to_vec();
+    let without_metas = pages[..pages.len() - 1].to_vec();
     let mut cut = pages.clone();
     cut[first] = Pages::Records(bytes_of(&pages[first]).slice(..100));
-    let mut grows = pages.clone();
-    grows[first] = Pages::Records(Bytes::from(vec![0xff; 4096]));
+    let mut garbage = pages.clone();
+    garbage[first] = Pages::Records(Bytes::from(vec![0xff; 4096]));
     for (what, pages) in [
         ("do not match the file's branches", as_others),
         ("before page", left_out),
         ("do not match the file length", doubled),
-        ("damaged at byte 0", endless),
+        ("damaged at byte 0", without_metas),
         ("its key is not a revision", cut),
-        ("overflow pages", grows),
+        ("overflow pages", garbage),
     ] {
         let refused = install_of(&store, dir.path(), &pages, &options).unwrap_err();
         assert!(refused.to_string().contains(what), "{what}: {refused}");
@@ -675,19 +676,19 @@ fn install_of(
 }
 
 on_each_engine!(
-    pages_are_the_file_with_its_first_two_last,
-    a_snapshot_of_another_member_takes_the_databases_place,
-    a_snapshot_that_is_not_what_it_was_sent_as_changes_nothing,
+    the_page_stream_equals_the_file_with_the_meta_pages_last,
+    a_snapshot_from_another_member_replaces_the_database,
+    a_damaged_or_mislabelled_snapshot_changes_nothing,
     a_snapshot_passes_the_checks_and_restores_to_the_same_hash,
-    a_snapshot_is_of_one_moment_whatever_is_written_and_compacted_meanwhile,
-    a_snapshot_that_nobody_wants_any_more_is_not_made_and_holds_nothing_up,
+    a_snapshot_is_isolated_from_later_writes_and_compactions,
+    a_cancelled_snapshot_does_not_block_compaction,
     a_snapshot_begun_while_a_compaction_waits_is_whole,
     a_store_closes_while_a_snapshot_holds_up_a_compaction,
-    where_every_key_is_deleted_the_hash_does_not_depend_on_how_far_a_compaction_is,
+    the_hash_of_an_emptied_store_does_not_depend_on_compaction_progress,
     a_bump_compacts_everything_before_it_and_keeps_the_keys,
-    a_filled_database_opens_the_same_by_its_index_file_and_without,
+    a_restored_database_opens_the_same_with_and_without_its_index_file,
     a_bump_beyond_the_last_revision_is_refused,
     a_directory_with_a_database_is_not_restored_into,
     an_empty_store_has_a_snapshot_too,
-    a_database_of_something_else_is_not_restored,
+    a_bolt_file_without_etcds_buckets_is_not_restored,
 );

@@ -236,7 +236,7 @@ fn limit_count_and_keys_only_answer_as_etcd(kind: Kind) {
     );
 }
 
-fn revisions_out_of_bounds_are_answers(kind: Kind) {
+fn compacted_and_future_revisions_are_mvcc_errors(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     for i in 0..6 {
@@ -284,7 +284,7 @@ fn revisions_out_of_bounds_are_answers(kind: Kind) {
     assert_eq!(future, Err(MvccError::FutureRevision { current: 7 }));
 }
 
-fn etcd_18089_a_delete_at_the_compact_revision_is_still_told(kind: Kind) {
+fn etcd_18089_a_delete_at_the_compact_revision_is_still_an_event(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "w/a", "1");
@@ -314,7 +314,7 @@ fn etcd_6633_the_head_is_readable_after_all_of_it_was_compacted(kind: Kind) {
     assert_eq!(put(&store, "hd/1", "v"), 4);
 }
 
-fn what_is_flushed_is_there_after_a_crash_and_the_rest_comes_from_the_log(kind: Kind) {
+fn only_entries_synced_in_the_log_are_in_the_engine_after_a_crash(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(options(kind, dir.path())).unwrap();
     put(&store, "a", "1");
@@ -546,7 +546,7 @@ fn a_damaged_record_stops_the_open_and_is_named(kind: Kind) {
     }
 }
 
-fn an_interrupted_compaction_goes_on_at_the_next_open(kind: Kind) {
+fn an_interrupted_compaction_resumes_at_the_next_open(kind: Kind) {
     let dir = tempfile::tempdir().unwrap();
     let slow = StoreOptions {
         compaction_batch_limit: 1,
@@ -594,11 +594,11 @@ fn a_close_ends_a_defragmentation_and_leaves_no_orphan(kind: Kind) {
             put(&store, &format!("k{i}"), &value);
         }
         store.flush().unwrap();
-        let (told, begun) = std::sync::mpsc::channel();
+        let (notify, begun) = std::sync::mpsc::channel();
         let running = std::thread::spawn({
             let store = Arc::clone(&store);
             move || {
-                told.send(()).unwrap();
+                notify.send(()).unwrap();
                 store.defragment(Pace::Background)
             }
         });
@@ -632,16 +632,16 @@ on_each_engine!(
     a_transaction_sees_its_own_writes_and_nobody_else_does_before_commit,
     a_dropped_transaction_changes_nothing,
     limit_count_and_keys_only_answer_as_etcd,
-    revisions_out_of_bounds_are_answers,
-    etcd_18089_a_delete_at_the_compact_revision_is_still_told,
+    compacted_and_future_revisions_are_mvcc_errors,
+    etcd_18089_a_delete_at_the_compact_revision_is_still_an_event,
     etcd_6633_the_head_is_readable_after_all_of_it_was_compacted,
-    what_is_flushed_is_there_after_a_crash_and_the_rest_comes_from_the_log,
+    only_entries_synced_in_the_log_are_in_the_engine_after_a_crash,
     small_tables_come_back_in_order,
     history_is_the_same_from_memory_and_from_the_engine,
     defragmentation_gives_space_back_and_keeps_everything,
     an_unknown_format_and_a_lost_current_are_refused,
     hash_kv_is_etcds_before_during_and_after_compactions,
     a_damaged_record_stops_the_open_and_is_named,
-    an_interrupted_compaction_goes_on_at_the_next_open,
+    an_interrupted_compaction_resumes_at_the_next_open,
     a_close_ends_a_defragmentation_and_leaves_no_orphan,
 );

@@ -15,7 +15,7 @@ use ballast_api::leasepb::Lease;
 use ballast_api::mvccpb::KeyValue;
 use prost::Message;
 
-use super::{Batch, Engine, OWN_PREFIX};
+use super::{Batch, Engine, RESERVED_PREFIX};
 use crate::error::StorageError;
 use crate::schema::{FORMAT_VERSION, Table, meta};
 
@@ -88,7 +88,7 @@ pub(crate) fn refuse_unknown(engine: &dyn Engine, path: &Path) -> Result<(), Sto
         check(&format, &value)?;
     }
     let mut next = Vec::new();
-    while let Some((key, value)) = engine.scan(&next, &[OWN_PREFIX], 0)?.pop() {
+    while let Some((key, value)) = engine.scan(&next, &[RESERVED_PREFIX], 0)?.pop() {
         check(&key, &value)?;
         next = if key[0] == Table::Meta.prefix() {
             [&key[..], &[0]].concat()
@@ -104,12 +104,12 @@ const LIST: &str = "contents";
 /// A file that lists every label written so far, for an engine that cannot open read-only. It is
 /// only a hint: if it has an unknown label, a copy of the database is inspected.
 #[derive(Debug)]
-pub(super) struct List {
+pub(super) struct ContentsFile {
     file: File,
     labels: BTreeSet<String>,
 }
 
-impl List {
+impl ContentsFile {
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let mut options = File::options();
         let mut file = options
@@ -121,7 +121,7 @@ impl List {
         Ok(Self { file, labels })
     }
 
-    pub(super) fn names_unknown(dir: &Path) -> bool {
+    pub(super) fn has_unknown_label(dir: &Path) -> bool {
         let labels = File::open(dir.join(LIST)).and_then(|mut file| lines(&mut file));
         labels.is_ok_and(|labels| !labels.is_subset(&known()))
     }

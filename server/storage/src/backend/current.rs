@@ -33,7 +33,7 @@ use crate::files;
 use crate::schema::{FIRST_FORMAT, FORMAT_VERSION};
 
 pub(crate) const CURRENT: &str = "CURRENT";
-const CURRENT_ASIDE: &str = "CURRENT.new";
+const CURRENT_TMP: &str = "CURRENT.new";
 /// The suffix of a database that is not published yet.
 pub const UNPUBLISHED: &str = ".new";
 
@@ -64,11 +64,11 @@ impl Name {
 
     fn parse(name: &str) -> Option<Self> {
         let (digits, extension) = name.split_once('.')?;
-        let name_again = Self {
+        let parsed = Self {
             kind: Kind::named(extension)?,
             id: digits.parse().ok()?,
         };
-        (name_again.to_string() == name).then_some(name_again)
+        (parsed.to_string() == name).then_some(parsed)
     }
 
     /// The database's path once it is published.
@@ -102,7 +102,7 @@ pub enum Found {
 }
 
 /// Parses the contents of CURRENT. Refuses a format newer than this release.
-fn named_in(text: &str, current: &Path) -> Result<Name, StorageError> {
+fn parse_current(text: &str, current: &Path) -> Result<Name, StorageError> {
     // An administrator may have written the file by hand.
     let text = text.trim_start_matches('\u{feff}').trim();
     let with_format = text.strip_prefix("format ").and_then(|rest| {
@@ -123,7 +123,7 @@ fn named_in(text: &str, current: &Path) -> Result<Name, StorageError> {
 pub fn recover(dir: &Path) -> Result<Found, StorageError> {
     let current = dir.join(CURRENT);
     let named = match fs::read_to_string(&current) {
-        Ok(text) => Some(named_in(&text, &current)?),
+        Ok(text) => Some(parse_current(&text, &current)?),
         Err(e) if e.kind() == ErrorKind::NotFound => None,
         Err(e) => return Err(StorageError::io("read", &current, e)),
     };
@@ -156,12 +156,12 @@ pub fn recover(dir: &Path) -> Result<Found, StorageError> {
     }
     let index = index_path(Path::new(&named));
     for file in names(dir)? {
-        let is_left = if is_index(&file) {
+        let is_leftover = if is_index(&file) {
             Path::new(&file) != index
         } else {
             file != named && (file.ends_with(UNPUBLISHED) || is_database(&file))
         };
-        if is_left {
+        if is_leftover {
             tracing::info!(
                 file,
                 "removing leftover of an interrupted database replacement"
@@ -180,7 +180,7 @@ pub fn find(dir: &Path) -> Result<(Kind, PathBuf), StorageError> {
         why,
     };
     let text = fs::read_to_string(&current).map_err(|e| StorageError::io("read", &current, e))?;
-    let name = named_in(&text, &current)?;
+    let name = parse_current(&text, &current)?;
     // The unpublished path exists after a crash between the two steps of publishing.
     let path = [name.unpublished_path(dir), name.path(dir)]
         .into_iter()
@@ -192,19 +192,19 @@ pub fn find(dir: &Path) -> Result<(Kind, PathBuf), StorageError> {
 /// Points CURRENT at a database that is complete and synced at its unpublished path. On error the
 /// old database stays live.
 pub fn publish(dir: &Path, name: Name) -> Result<Published<'_>, StorageError> {
-    let aside = dir.join(CURRENT_ASIDE);
+    let tmp = dir.join(CURRENT_TMP);
     let current = dir.join(CURRENT);
     let published = Published::new(dir, name)?;
     published.sync()?; // the new database's name must be durable before CURRENT refers to it
-    let mut file = File::create(&aside).map_err(|e| StorageError::io("create", &aside, e))?;
+    let mut file = File::create(&tmp).map_err(|e| StorageError::io("create", &tmp, e))?;
     let text = match name.kind.format() {
         FIRST_FORMAT => format!("{name}\n"),
         format => format!("format {format}\n{name}\n"),
     };
     file.write_all(text.as_bytes())
         .and_then(|()| file.sync_all())
-        .map_err(|e| StorageError::io("write", &aside, e))?;
-    fs::rename(&aside, &current).map_err(|e| StorageError::io("rename", &current, e))?;
+        .map_err(|e| StorageError::io("write", &tmp, e))?;
+    fs::rename(&tmp, &current).map_err(|e| StorageError::io("rename", &current, e))?;
     Ok(published)
 }
 
@@ -252,7 +252,7 @@ pub fn remove_database(dir: &Path, name: Name) -> Result<(), StorageError> {
 pub fn remove_slowly(
     dir: &Path,
     name: Name,
-    rest: impl FnMut(Duration) -> bool,
+    pause: impl FnMut(Duration) -> bool,
 ) -> Result<(), StorageError> {
     let path = name.path(dir);
     // A database that is a directory (sled) is removed in one step.
@@ -261,7 +261,7 @@ pub fn remove_slowly(
         .then(|| File::options().write(true).open(&path));
     remove_database(dir, name)?;
     if let Some(Ok(file)) = file {
-        files::free(&file, rest);
+        files::free(&file, pause);
     }
     Ok(())
 }
@@ -343,7 +343,7 @@ mod tests {
     }
 
     /// Runs `test` for every combination of old and new engine.
-    fn everywhere(test: impl Fn(&dyn Fn(&str) -> String, [Name; 2])) {
+    fn for_each_engine_pair(test: impl Fn(&dyn Fn(&str) -> String, [Name; 2])) {
         for first in Kind::ALL {
             for second in Kind::ALL {
                 let names = [Name::first(first), Name::first(first).next(second)];
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn a_crash_at_any_step_leaves_the_old_or_the_new_database_and_no_orphan() {
-        everywhere(|text, [one, two]| {
+        for_each_engine_pair(|text, [one, two]| {
             // (files at the crash, contents of CURRENT, live database after recovery)
             let cases: [(&[&str], &str, Found); 7] = [
                 (&["ONE.new"], "", Found::Nothing),
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn publishing_replaces_and_the_next_open_finds_it() {
-        everywhere(|_, names| {
+        for_each_engine_pair(|_, names| {
             let dir = tempfile::tempdir().unwrap();
             for name in names {
                 make(dir.path(), &name.unpublished());
@@ -415,8 +415,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_to_decide_is_refused() {
-        everywhere(|text, _| {
+    fn a_missing_or_invalid_current_is_refused() {
+        for_each_engine_pair(|text, _| {
             for (files, current) in [
                 (&["ONE"][..], ""),
                 (&[][..], "ONE"),
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn an_indexs_name_is_its_databases() {
+    fn an_index_file_is_named_after_its_database() {
         let name = |database: &str| index_path(Path::new(database)).display().to_string();
         assert_eq!(name("db/000002.redb"), "db/000002.index");
         assert_eq!(name("db/000002.sled.new"), "db/000002.index.new");

@@ -66,12 +66,12 @@ impl Overlay {
         if offset + out.len() as u64 > state.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let of_file = state
+        let from_file = state
             .valid_bytes
             .saturating_sub(offset)
             .min(out.len() as u64) as usize;
-        self.file.read_exact_at(&mut out[..of_file], offset)?;
-        out[of_file..].fill(0);
+        self.file.read_exact_at(&mut out[..from_file], offset)?;
+        out[from_file..].fill(0);
         for (page, within, at, count) in pieces(offset, out.len()) {
             if let Some(bytes) = state.pages.get(&page) {
                 out[at..at + count].copy_from_slice(&bytes[within..within + count]);
@@ -91,10 +91,10 @@ impl Overlay {
                 std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
                 std::collections::hash_map::Entry::Vacant(entry) => {
                     let start = page * PAGE_BYTES;
-                    let of_file = valid_bytes.min(self.file_bytes).saturating_sub(start);
+                    let from_file = valid_bytes.min(self.file_bytes).saturating_sub(start);
                     let mut bytes = vec![0; PAGE_BYTES as usize];
-                    let of_file = of_file.min(PAGE_BYTES) as usize;
-                    self.file.read_exact_at(&mut bytes[..of_file], start)?;
+                    let from_file = from_file.min(PAGE_BYTES) as usize;
+                    self.file.read_exact_at(&mut bytes[..from_file], start)?;
                     entry.insert(bytes)
                 }
             };
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back_and_the_file_stays_as_it_is() {
+    fn writes_are_read_back_and_the_file_is_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         let before: Vec<u8> = (0..10_000_u32).map(|i| i as u8).collect();

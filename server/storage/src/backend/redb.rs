@@ -49,21 +49,21 @@ use redb::{
 };
 
 use self::blocks::Fault;
-use self::filling::Filling;
+use self::bulk_file::BulkFile;
 use self::records::Records;
 use super::overlay::Overlay;
 use super::tally::Digest;
-use super::{Batch, Engine, EngineSize, LongRead, OWN_PREFIX, Pairs, Tally};
+use super::{Batch, Engine, EngineSize, LongRead, Pairs, RESERVED_PREFIX, Tally};
 use crate::error::StorageError;
 use crate::schema::{self, Table};
 
 /// One redb table holds all of the store's tables, distinguished by their prefix byte.
 const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("ballast");
 
-const TALLY_KEY: [u8; 2] = [OWN_PREFIX, b't'];
-const SAVED_KEY: [u8; 2] = [OWN_PREFIX, b's'];
+const TALLY_KEY: [u8; 2] = [RESERVED_PREFIX, b't'];
+const SAVED_KEY: [u8; 2] = [RESERVED_PREFIX, b's'];
 /// Length of the checksum that follows each value.
-const SEAL_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 
 /// At least this many consecutive puts with ascending keys are inserted through a cursor, which
 /// fills pages and updates their parents once. Shorter runs are cheaper to insert one by one.
@@ -85,7 +85,7 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// The size that a nearly empty file reaches within a few commits (header, two roots, allocator
 /// state). It does not count towards the quota: otherwise an empty database would exceed the quota
 /// of a few pages that etcd's tests set.
-const OWN_BYTES: u64 = 96 * 1024;
+const EMPTY_DATABASE_BYTES: u64 = 96 * 1024;
 /// The smallest size reported: etcdctl divides by the database size.
 const PAGE_BYTES: u64 = 4096;
 
@@ -94,7 +94,7 @@ const FILE_BYTES_PER_STATE_BYTE: u64 = 8 << 10;
 
 /// Running totals over all batches.
 #[derive(Clone, Copy)]
-struct Written {
+struct Totals {
     tally: Tally,
     /// Bytes saved by compression.
     saved: u64,
@@ -106,7 +106,7 @@ pub(super) struct Redb {
     /// None only during drop.
     database: Option<Database>,
     /// During a bulk load: whether the current commit needs a real sync.
-    relies: Option<Arc<AtomicBool>>,
+    must_sync: Option<Arc<AtomicBool>>,
     /// As of the last batch.
     tally: Mutex<Tally>,
     saved: AtomicU64,
@@ -138,14 +138,17 @@ impl Redb {
     }
 
     /// Creates a database for bulk loading. It is not valid until the final synced write.
-    pub(super) fn create_to_fill(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
-        let relies = Arc::new(AtomicBool::new(true));
-        let filling = Filling::create(path, Arc::clone(&relies))
+    pub(super) fn create_for_bulk_load(
+        path: &Path,
+        cache_bytes: u64,
+    ) -> Result<Self, StorageError> {
+        let must_sync = Arc::new(AtomicBool::new(true));
+        let bulk_file = BulkFile::create(path, Arc::clone(&must_sync))
             .map_err(|e| StorageError::io("create", path, e))?;
         let mut engine = Self::new("create", path, cache_bytes, |builder| {
-            builder.create_with_backend(filling)
+            builder.create_with_backend(bulk_file)
         })?;
-        engine.relies = Some(relies);
+        engine.must_sync = Some(must_sync);
         engine.with_new_tables()
     }
 
@@ -176,7 +179,7 @@ impl Redb {
         open: impl FnOnce(&mut redb::Builder) -> Result<Database, redb::DatabaseError>,
     ) -> Result<Self, StorageError> {
         let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
-        let database = caught(|| open(Database::builder().set_cache_size(cache_bytes)))
+        let database = catch_panic(|| open(Database::builder().set_cache_size(cache_bytes)))
             .and_then(|opened| opened.map_err(|e| e.to_string()))
             .map_err(|detail| StorageError::Engine {
                 op,
@@ -188,7 +191,7 @@ impl Redb {
             // A second descriptor, used only for the size. It stays valid after a rename.
             file: File::open(path).map_err(|e| StorageError::io("open", path, e))?,
             database: Some(database),
-            relies: None,
+            must_sync: None,
             tally: Mutex::default(),
             saved: AtomicU64::default(),
             records: None,
@@ -276,7 +279,7 @@ impl Redb {
         if let Some(first) = self.broken.get() {
             return Err(self.error(op, &format!("stopped after: {first}")));
         }
-        match caught(work) {
+        match catch_panic(work) {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(Fault::Engine(error))) => Err(self.error(op, &error)),
             Ok(Err(Fault::Damaged { key, what })) => Err(StorageError::DamagedRecord {
@@ -298,7 +301,7 @@ impl Redb {
         &self,
         batch: &Batch,
         commit: Commit,
-        written: &mut Written,
+        written: &mut Totals,
     ) -> Result<redb::WriteTransaction, Fault> {
         let mut txn = self.database().begin_write()?;
         txn.set_durability(match commit {
@@ -324,28 +327,28 @@ impl Redb {
             };
             change(&mut tree, &run[appended..], &mut written.tally)?;
         }
-        let mut sealed = Vec::new();
-        seal(&TALLY_KEY, &written.tally.to_bytes(), &mut sealed);
-        tree.insert(&TALLY_KEY[..], &sealed[..])?;
+        let mut stored = Vec::new();
+        add_checksum(&TALLY_KEY, &written.tally.to_bytes(), &mut stored);
+        tree.insert(&TALLY_KEY[..], &stored[..])?;
         if written.saved != saved_before {
-            seal(&SAVED_KEY, &written.saved.to_be_bytes(), &mut sealed);
-            tree.insert(&SAVED_KEY[..], &sealed[..])?;
+            add_checksum(&SAVED_KEY, &written.saved.to_be_bytes(), &mut stored);
+            tree.insert(&SAVED_KEY[..], &stored[..])?;
         }
         drop(tree);
         Ok(txn)
     }
 
     fn write_with(&self, batch: &Batch, commit: Commit) -> Result<(), StorageError> {
-        if batch.ops.iter().any(|(key, _)| !is_of_store(key)) {
+        if batch.ops.iter().any(|(key, _)| !is_store_key(key)) {
             return Err(self.error("write", &"key is empty or has the reserved prefix"));
         }
         let mut tally = self.tally.lock();
-        let mut after = Written {
+        let mut after = Totals {
             tally: *tally,
             saved: self.saved.load(Ordering::Relaxed),
         };
-        if let Some(relies) = &self.relies {
-            relies.store(commit != Commit::Unpublished, Ordering::Release);
+        if let Some(must_sync) = &self.must_sync {
+            must_sync.store(commit != Commit::Unpublished, Ordering::Release);
         }
         let committed = self.run("write", || {
             Ok(self.prepare(batch, commit, &mut after)?.commit())
@@ -370,7 +373,10 @@ impl Redb {
             let table = txn.open_table(TABLE)?;
             for key in keys {
                 out.push(match table.get(key)? {
-                    Some(stored) => Some(Bytes::copy_from_slice(open_seal(key, stored.value())?)),
+                    Some(stored) => Some(Bytes::copy_from_slice(verify_checksum(
+                        key,
+                        stored.value(),
+                    )?)),
                     None => None,
                 });
             }
@@ -401,7 +407,7 @@ impl Redb {
             &[],
             &[Table::Key.prefix()],
             &[Table::Key.prefix() + 1],
-            &[OWN_PREFIX],
+            &[RESERVED_PREFIX],
         ];
         for part in borders.windows(2) {
             let range = (start.max(part[0]), end.min(part[1]));
@@ -423,7 +429,7 @@ impl Redb {
 impl Drop for Redb {
     fn drop(&mut self) {
         let database = self.database.take();
-        if let Err(reason) = caught(move || drop(database)) {
+        if let Err(reason) = catch_panic(move || drop(database)) {
             // All acknowledged writes are already synced; the next open repairs the file.
             tracing::error!(path = %self.path.display(), reason, "failed to close the database; the next start repairs it");
         }
@@ -505,7 +511,7 @@ impl Engine for Redb {
             .map_err(|e| StorageError::io("stat", &self.path, e))?;
         let bytes = meta.blocks() * STAT_BLOCK_BYTES;
         Ok(EngineSize {
-            allocated: bytes.saturating_sub(OWN_BYTES).max(PAGE_BYTES),
+            allocated: bytes.saturating_sub(EMPTY_DATABASE_BYTES).max(PAGE_BYTES),
             saved: self.saved.load(Ordering::Relaxed),
             write_overhead: bytes / FILE_BYTES_PER_STATE_BYTE,
         })
@@ -516,8 +522,8 @@ impl Engine for Redb {
     }
 }
 
-fn is_of_store(key: &[u8]) -> bool {
-    key.first().is_some_and(|first| *first != OWN_PREFIX)
+fn is_store_key(key: &[u8]) -> bool {
+    key.first().is_some_and(|first| *first != RESERVED_PREFIX)
 }
 
 fn overlay_of(op: &'static str, path: &Path) -> Result<Overlay, StorageError> {
@@ -543,7 +549,7 @@ fn visit_plain(
             return Err(Fault::damaged(key, "it is out of order"));
         }
         key.clone_into(&mut last);
-        if each(key, open_seal(key, stored.value())?).is_break() {
+        if each(key, verify_checksum(key, stored.value())?).is_break() {
             return Ok(ControlFlow::Break(()));
         }
     }
@@ -556,18 +562,18 @@ fn change(
     ops: &[(&[u8], Option<&Bytes>)],
     tally: &mut Tally,
 ) -> Result<(), Fault> {
-    let mut sealed = Vec::new();
+    let mut stored = Vec::new();
     for &(key, value) in ops {
         let old = match value {
             Some(value) => {
-                seal(key, value, &mut sealed);
+                add_checksum(key, value, &mut stored);
                 tally.add(key, Digest::of(value));
-                tree.insert(key, &sealed[..])?
+                tree.insert(key, &stored[..])?
             }
             None => tree.remove(key)?,
         };
         if let Some(old) = old {
-            tally.remove(key, Digest::of(open_seal(key, old.value())?));
+            tally.remove(key, Digest::of(verify_checksum(key, old.value())?));
         }
     }
     Ok(())
@@ -582,12 +588,12 @@ fn append(
 ) -> Result<usize, redb::Error> {
     let first = run.first().map_or(&[][..], |(key, _)| key);
     let mut cursor = tree.lower_bound_mut(Bound::Included(first))?;
-    let mut sealed = Vec::new();
+    let mut stored = Vec::new();
     let mut appended = 0;
     for (key, value) in run {
         let Some(value) = value else { break };
-        seal(key, value, &mut sealed);
-        match cursor.insert_before(&key[..], &sealed[..]) {
+        add_checksum(key, value, &mut stored);
+        match cursor.insert_before(&key[..], &stored[..]) {
             Ok(()) => tally.add(key, Digest::of(value)),
             Err(CursorError::UnorderedKey) => break,
             Err(error) => return Err(error.into()),
@@ -598,27 +604,27 @@ fn append(
     Ok(appended)
 }
 
-fn seal_of(key: &[u8], value: &[u8]) -> [u8; SEAL_BYTES] {
+fn checksum(key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
     crc32c_append(crc32c(key), value).to_le_bytes()
 }
 
 /// Verifies the checksum of a stored value and returns the value without it.
-fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Fault> {
+fn verify_checksum<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Fault> {
     match stored.split_last_chunk() {
-        Some((value, seal)) if *seal == seal_of(key, value) => Ok(value),
+        Some((value, crc)) if *crc == checksum(key, value) => Ok(value),
         _ => Err(Fault::damaged(key, "its checksum does not match")),
     }
 }
 
 /// Replaces the contents of `out` with the value and its checksum.
-fn seal(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
+fn add_checksum(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(value);
-    out.extend_from_slice(&seal_of(key, value));
+    out.extend_from_slice(&checksum(key, value));
 }
 
 /// What `work` answers, or why it panicked. Whatever state the panic left is not looked at again.
-fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic
             .downcast_ref::<String>()
@@ -630,8 +636,8 @@ fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 }
 
 mod blocks;
+mod bulk_file;
 mod compress;
-mod filling;
 mod records;
 #[cfg(test)]
 mod tests;

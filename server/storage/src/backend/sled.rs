@@ -44,9 +44,9 @@ use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 use sled::Db;
 
-use super::contents::List;
+use super::contents::ContentsFile;
 use super::tally::Digest;
-use super::{Batch, Engine, EngineSize, OWN_PREFIX, Pairs, Tally};
+use super::{Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, Tally};
 use crate::error::StorageError;
 
 /// The segment size of sled's log: the largest it allows. Fixed when the database is created.
@@ -57,8 +57,8 @@ const CONF_CHECKSUM_BYTES: usize = 4;
 /// Longer values are split into chunks of this size.
 const CHUNK_BYTES: usize = 100 << 10;
 
-const TALLY_KEY: [u8; 2] = [OWN_PREFIX, b't'];
-const CHUNK_PREFIX: [u8; 2] = [OWN_PREFIX, b'c'];
+const TALLY_KEY: [u8; 2] = [RESERVED_PREFIX, b't'];
+const CHUNK_PREFIX: [u8; 2] = [RESERVED_PREFIX, b'c'];
 
 /// The last stored byte tells a whole value from the head of a chunked one.
 const WHOLE: u8 = 0;
@@ -67,14 +67,14 @@ const HEAD: u8 = 1;
 /// The unit of `st_blocks`, regardless of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
 /// The size of an empty database: each open fills the last log segment with zeros.
-const OWN_BYTES: u64 = SEGMENT_BYTES as u64;
+const EMPTY_DATABASE_BYTES: u64 = SEGMENT_BYTES as u64;
 /// The smallest size reported: etcdctl divides by the database size.
 const SIZE_MIN: u64 = 4096;
 
 /// How often a waiting flush checks for a failed background write.
-const FLUSH_CHECK: Duration = Duration::from_millis(50);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A handle that was just dropped keeps the file locked until its last write finishes.
-const LOCK_RETRY: Duration = Duration::from_millis(2);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const LOCK_RETRIES_MAX: usize = 2_500;
 /// How often a reader retries after a concurrent overwrite removed the chunks it was reading.
 const READ_RETRIES_MAX: usize = 1_000;
@@ -86,15 +86,15 @@ pub(super) struct Sled {
     file: File,
     /// Bytes in the files other than the log. They change only on open.
     small_files: u64,
-    written: Mutex<Written>,
-    contents: Mutex<List>,
+    written: Mutex<Totals>,
+    contents: Mutex<ContentsFile>,
     /// The panic message after which all operations fail.
     broken: OnceLock<String>,
 }
 
 /// Running totals as of the last batch.
 #[derive(Clone, Copy, Debug, Default)]
-struct Written {
+struct Totals {
     tally: Tally,
     next_set: u64,
 }
@@ -155,13 +155,13 @@ impl Sled {
             small_files: 0,
             written: Mutex::default(),
             contents: Mutex::new(
-                List::open(path)
+                ContentsFile::open(path)
                     .map_err(|e| StorageError::io("open the list of contents in", path, e))?,
             ),
             broken: OnceLock::new(),
         };
         if !is_new {
-            engine.written = Mutex::new(engine.read_written()?);
+            engine.written = Mutex::new(engine.read_totals()?);
         }
         let calls = ballast_sync_shim::calls();
         engine.write(&Batch::default())?; // creates the tally in a new database
@@ -170,21 +170,21 @@ impl Sled {
                 "this binary was linked without ballast-sync-shim, so sled cannot sync".to_owned(),
             ));
         }
-        engine.sync_names()?;
+        engine.sync_metadata()?;
         engine.small_files = small_files(path)?;
         Ok(engine)
     }
 
-    fn read_written(&self) -> Result<Written, StorageError> {
+    fn read_totals(&self) -> Result<Totals, StorageError> {
         let bytes = self.run("open", || self.db.get(TALLY_KEY))?;
         bytes
             .as_deref()
-            .and_then(Written::from_bytes)
+            .and_then(Totals::from_bytes)
             .ok_or_else(|| self.error("open", "the tally is missing, so the last batches are lost"))
     }
 
     /// Syncs the settings file and the directories, which sled does not.
-    fn sync_names(&self) -> Result<(), StorageError> {
+    fn sync_metadata(&self) -> Result<(), StorageError> {
         let parent = self.path.parent().unwrap_or(Path::new("."));
         for path in [
             &self.path.join("conf"),
@@ -236,7 +236,7 @@ impl Sled {
                 let _ = send.send(catch_unwind(AssertUnwindSafe(|| self.db.flush())));
             });
             loop {
-                match done.recv_timeout(FLUSH_CHECK) {
+                match done.recv_timeout(FLUSH_POLL_INTERVAL) {
                     Ok(Ok(flushed)) => return flushed.map(drop),
                     Ok(Err(panic)) => std::panic::resume_unwind(panic),
                     Err(RecvTimeoutError::Timeout) => {
@@ -311,7 +311,7 @@ impl Sled {
     fn put(
         &self,
         batch: &mut sled::Batch,
-        written: &mut Written,
+        written: &mut Totals,
         key: &[u8],
         value: Option<&Bytes>,
     ) -> Result<(), StorageError> {
@@ -378,7 +378,7 @@ impl Engine for Sled {
         let mut after = *written;
         let mut ops = sled::Batch::default();
         for (key, value) in latest {
-            if key.first().is_none_or(|first| *first == OWN_PREFIX) {
+            if key.first().is_none_or(|first| *first == RESERVED_PREFIX) {
                 return Err(self.error("write", "key is empty or has the reserved prefix"));
             }
             self.put(&mut ops, &mut after, key, value)?;
@@ -401,7 +401,7 @@ impl Engine for Sled {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], bytes_max: usize) -> Result<Pairs, StorageError> {
-        let end = end.min(&[OWN_PREFIX][..]);
+        let end = end.min(&[RESERVED_PREFIX][..]);
         if start >= end {
             return Ok(Pairs::new());
         }
@@ -430,10 +430,13 @@ impl Engine for Sled {
             .metadata()
             .map_err(|e| StorageError::io("stat", &self.path, e))?;
         let allocated = meta.blocks() * STAT_BLOCK_BYTES + self.small_files;
-        // The data may be in the segment that `OWN_BYTES` excludes.
+        // The data may be in the segment that `EMPTY_DATABASE_BYTES` excludes.
         let pairs = self.written.lock().tally.bytes;
         Ok(EngineSize {
-            allocated: allocated.saturating_sub(OWN_BYTES).max(pairs).max(SIZE_MIN),
+            allocated: allocated
+                .saturating_sub(EMPTY_DATABASE_BYTES)
+                .max(pairs)
+                .max(SIZE_MIN),
             ..EngineSize::default()
         })
     }
@@ -443,7 +446,7 @@ impl Engine for Sled {
     }
 }
 
-impl Written {
+impl Totals {
     fn to_bytes(self) -> Vec<u8> {
         let mut out = self.tally.to_bytes().to_vec();
         out.put_u64(self.next_set);
@@ -531,7 +534,7 @@ fn wait_for_lock(path: &Path) -> Result<(), StorageError> {
     for _ in 0..LOCK_RETRIES_MAX {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(()),
-            Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY),
+            Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY_INTERVAL),
             Err(error) => return Err(StorageError::io("lock", &path, error.into())),
         }
     }

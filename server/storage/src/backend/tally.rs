@@ -40,7 +40,7 @@ impl Tally {
     pub fn add(&mut self, key: &[u8], value: Digest) {
         self.pairs = self.pairs.wrapping_add(1);
         self.bytes = self.bytes.wrapping_add(key.len() as u64 + value.len);
-        self.sum = self.sum.wrapping_add(number_of(key, value));
+        self.sum = self.sum.wrapping_add(pair_hash(key, value));
     }
 
     pub fn add_all(&mut self, pairs: &[(Bytes, Bytes)]) {
@@ -62,11 +62,11 @@ impl Tally {
     pub fn remove(&mut self, key: &[u8], value: Digest) {
         self.pairs = self.pairs.wrapping_sub(1);
         self.bytes = self.bytes.wrapping_sub(key.len() as u64 + value.len);
-        self.sum = self.sum.wrapping_sub(number_of(key, value));
+        self.sum = self.sum.wrapping_sub(pair_hash(key, value));
     }
 
     /// Describes a mismatch between this tally of written pairs and that of the pairs read.
-    pub fn differs_from(self, read: Self) -> String {
+    pub fn describe_mismatch(self, read: Self) -> String {
         format!(
             "{} pairs of {} bytes were written and {} of {} bytes can be read, or their contents differ",
             self.pairs, self.bytes, read.pairs, read.bytes
@@ -99,7 +99,7 @@ impl Tally {
 }
 
 /// Hashes a pair. The CRCs are mixed so that changes in two pairs do not cancel out.
-fn number_of(key: &[u8], value: Digest) -> u64 {
+fn pair_hash(key: &[u8], value: Digest) -> u64 {
     let key_crc = crc32c(key);
     let both = crc32c_append(key_crc, &value.crc.to_be_bytes());
     let mut x = u64::from(both) << 32 | u64::from(value.crc);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_does_not_matter_and_a_pair_leaves_as_it_came() {
+    fn order_does_not_matter_and_remove_undoes_add() {
         let mut tally = of(&[("a", "1"), ("b", "2"), ("c", "3")]);
         assert_eq!(tally, of(&[("c", "3"), ("a", "1"), ("b", "2")]));
         assert_eq!((tally.pairs, tally.bytes), (3, 6));

@@ -54,7 +54,7 @@ fn check_bucket(
     if depth == NESTING_MAX {
         return Err(file.damaged(0, "buckets nested too deeply"));
     }
-    let mut cursor = file.cursor_noting(bucket, seen);
+    let mut cursor = file.tracking_cursor(bucket, seen);
     while let Some((_, value)) = cursor.next()? {
         if let Value::Bucket(inner) = value {
             if bucket.root_page().is_none() {

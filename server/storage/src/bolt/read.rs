@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{
-    BUCKET_HEADER, ELEMENT, ELEMENT_BUCKET, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, Handed,
-    META_BYTES, Meta, NO_FREELIST, PAGE_HEADER, u16_at, u32_at, u64_at,
+    BUCKET_HEADER, ELEMENT, ELEMENT_BUCKET, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, META_BYTES,
+    Meta, NO_FREELIST, PAGE_HEADER, StreamedLeaves, u16_at, u32_at, u64_at,
 };
 use crate::error::StorageError;
 
@@ -172,7 +172,7 @@ impl BoltFile {
     }
 
     /// Like [`Self::cursor`], but adds each visited page to `seen`. A second visit is an error.
-    pub(super) fn cursor_noting<'a>(
+    pub(super) fn tracking_cursor<'a>(
         &'a self,
         bucket: &Bucket,
         seen: &'a RefCell<PageSet>,
@@ -188,27 +188,27 @@ impl BoltFile {
     pub(crate) fn has_leaves(
         &self,
         bucket: &Bucket,
-        handed: &Handed,
+        streamed: &StreamedLeaves,
     ) -> Result<Option<bool>, StorageError> {
         let Place::Page(root) = bucket.place else {
             return Ok(None);
         };
         let mut walk = Walk { last: 0, count: 0 };
-        let all = self.walk(root, handed, &mut walk, 0)?;
-        Ok(Some(all && walk.count == handed.count))
+        let all = self.walk(root, streamed, &mut walk, 0)?;
+        Ok(Some(all && walk.count == streamed.count))
     }
 
     fn walk(
         &self,
         id: u64,
-        handed: &Handed,
+        streamed: &StreamedLeaves,
         walk: &mut Walk,
         depth: usize,
     ) -> Result<bool, StorageError> {
         if !(2..self.meta.high_water).contains(&id) || depth == DEPTH_MAX {
             return Err(self.damaged(0, format!("invalid reference to page {id}")));
         }
-        if handed.contains(id) {
+        if streamed.contains(id) {
             // Requiring ascending ids rules out duplicates and cycles.
             let ascends = id > walk.last;
             walk.last = id;
@@ -222,7 +222,7 @@ impl BoltFile {
         }
         for index in 0..page.count {
             let (_, child) = page.branch(index).map_err(damaged)?;
-            if !self.walk(child, handed, walk, depth + 1)? {
+            if !self.walk(child, streamed, walk, depth + 1)? {
                 return Ok(false);
             }
         }

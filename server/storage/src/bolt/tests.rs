@@ -216,7 +216,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn any_buckets_come_back(buckets in any_buckets()) {
+    fn arbitrary_buckets_round_trip(buckets in any_buckets()) {
         let file = open(&build(&buckets)).unwrap();
         check(&file).unwrap();
         prop_assert_eq!(dump(&file).unwrap(), buckets);

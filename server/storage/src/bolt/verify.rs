@@ -52,10 +52,10 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
     }
     let file = BoltFile::open(path)?;
     check(&file)?;
-    let mut told = |record: &str, what: &str| problems.add(format!("{place}: {record}: {what}"));
+    let mut report = |record: &str, what: &str| problems.add(format!("{place}: {record}: {what}"));
     for name in [etcd::KEY, etcd::META] {
         if file.bucket(name.as_bytes())?.is_none() {
-            told(
+            report(
                 name,
                 "the bucket is missing, so this is not an etcd snapshot",
             );
@@ -70,33 +70,33 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
                 out.compact_revision = out.compact_revision.max(revision);
             }
             Ok(MetaEntry::Replaced | MetaEntry::Unknown) => {}
-            Err(what) => told(&record(etcd::META, key), &what),
+            Err(what) => report(&record(etcd::META, key), &what),
         },
     )?;
     each(&file, "lease", &mut |key, value| {
         let id = <[u8; 8]>::try_from(key).map(i64::from_be_bytes);
         match (id, Lease::decode(value)) {
             (Ok(id), Ok(lease)) if lease.id == id => drop(leases.insert(id)),
-            (_, Err(error)) => told(&record("lease", key), &error.to_string()),
-            _ => told(&record("lease", key), "its id does not match its key"),
+            (_, Err(error)) => report(&record("lease", key), &error.to_string()),
+            _ => report(&record("lease", key), "its id does not match its key"),
         }
     })?;
     each(&file, "alarm", &mut |key, _| {
         if let Err(error) = AlarmMember::decode(key) {
-            told(&record("alarm", key), &error.to_string());
+            report(&record("alarm", key), &error.to_string());
         }
     })?;
     let mut history = History::new(out.compact_revision);
     each(&file, etcd::KEY, &mut |key, value| {
         if let Err(what) = history.record(key, &value) {
-            told(&record(etcd::KEY, key), &what);
+            report(&record(etcd::KEY, key), &what);
         }
     })?;
     for (key, newest) in history.live() {
         out.keys += 1;
         if newest.lease != 0 && !leases.contains(&newest.lease) {
             let what = format!("attached to lease {:x}, which does not exist", newest.lease);
-            told(&format!("key {}", key.escape_ascii()), &what);
+            report(&format!("key {}", key.escape_ascii()), &what);
         }
     }
     out.revision = history.revision();

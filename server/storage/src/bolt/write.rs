@@ -121,15 +121,15 @@ impl Writer {
     pub fn new(plan: Plan) -> Self {
         let mut sink = PageSink::default();
         sink.metas(plan);
-        Self::behind_metas(sink, Some(plan))
+        Self::after_metas(sink, Some(plan))
     }
 
     /// Starts after the meta pages, which [`Self::finish_with_metas`] returns at the end.
     pub fn without_plan() -> Self {
-        Self::behind_metas(PageSink::default(), None)
+        Self::after_metas(PageSink::default(), None)
     }
 
-    fn behind_metas(mut sink: PageSink, plan: Option<Plan>) -> Self {
+    fn after_metas(mut sink: PageSink, plan: Option<Plan>) -> Self {
         sink.begin_page(FREELIST_PAGE, FLAG_FREELIST, 0);
         sink.end_page();
         Self {
@@ -293,7 +293,7 @@ impl Pages<Len> for Counter {
 struct PageSink {
     next: u64,
     /// Where in `out` the page being filled begins.
-    begun: usize,
+    page_start: usize,
     out: BytesMut,
 }
 
@@ -301,7 +301,7 @@ impl Default for PageSink {
     fn default() -> Self {
         Self {
             next: FIRST_PAGE,
-            begun: 0,
+            page_start: 0,
             out: BytesMut::new(),
         }
     }
@@ -328,15 +328,15 @@ impl PageSink {
         if self.out.capacity() - self.out.len() < PAGE_SIZE {
             self.out.reserve(RESERVE_BYTES);
         }
-        self.begun = self.out.len();
+        self.page_start = self.out.len();
         put_header(&mut self.out, id, flags, count, 0);
     }
 
     /// Pads the page and sets its overflow count. Returns the number of pages used.
     fn end_page(&mut self) -> u64 {
-        let pages = (self.out.len() - self.begun).div_ceil(PAGE_SIZE);
-        self.out.resize(self.begun + pages * PAGE_SIZE, 0);
-        let overflow = self.begun + OVERFLOW_AT;
+        let pages = (self.out.len() - self.page_start).div_ceil(PAGE_SIZE);
+        self.out.resize(self.page_start + pages * PAGE_SIZE, 0);
+        let overflow = self.page_start + OVERFLOW_AT;
         self.out[overflow..overflow + 4].copy_from_slice(&(pages as u32 - 1).to_le_bytes());
         pages as u64
     }

@@ -106,7 +106,7 @@ const LAZY: Limits = Limits {
 };
 
 #[test]
-fn a_batch_says_how_far_it_goes_and_never_passes_the_synced_log() {
+fn a_batch_records_its_position_and_never_passes_the_synced_log() {
     with_committer(LAZY, |committer, engine| {
         for index in 1..=3 {
             committer.push(entry(index));
@@ -197,10 +197,12 @@ fn a_large_database_takes_a_batch_once_it_outweighs_the_overhead() {
 }
 
 #[test]
-fn a_failed_write_is_final_and_told_to_everyone() {
+fn a_failed_write_is_final_and_fails_all_callers() {
     with_committer(LAZY, |committer, engine| {
-        let (told, hears) = std::sync::mpsc::channel();
-        committer.on_failure(Box::new(move |error| told.send(error.to_string()).unwrap()));
+        let (sender, receiver) = std::sync::mpsc::channel();
+        committer.on_failure(Box::new(move |error| {
+            sender.send(error.to_string()).unwrap()
+        }));
         engine.broken.store(true, Ordering::Relaxed);
         committer.set_log_synced(u64::MAX);
         committer.push(entry(1));
@@ -208,7 +210,7 @@ fn a_failed_write_is_final_and_told_to_everyone() {
             committer.flush(),
             Err(StorageError::Stopped { .. })
         ));
-        assert!(hears.recv().unwrap().contains("no space left"));
+        assert!(receiver.recv().unwrap().contains("no space left"));
         engine.broken.store(false, Ordering::Relaxed);
         committer.push(entry(2));
         assert!(committer.flush().is_err(), "nothing is tried again");
@@ -241,52 +243,52 @@ fn too_much_pending_makes_the_writer_wait_until_it_is_written() {
 }
 
 #[test]
-fn who_follows_learns_every_key_written() {
+fn the_change_tracker_sees_every_key_written() {
     with_committer(LAZY, |committer, _| {
         committer.set_log_synced(u64::MAX);
-        committer.between_batches(|follow, _| *follow = Some(Follow::default()));
+        committer.between_batches(|tracker, _| *tracker = Some(ChangeTracker::default()));
         committer.push(entry(1));
         committer.flush().unwrap();
         let mut batch = Batch::default();
         batch.delete(b"gone".to_vec());
         committer.write_now(&batch, false).unwrap();
-        let mut follow = committer
-            .between_batches(|follow, _| follow.take())
+        let mut tracker = committer
+            .between_batches(|tracker, _| tracker.take())
             .unwrap();
-        let noted = follow.take().unwrap();
-        assert!(noted.iter().any(|one| one.key == b"gone"[..]));
-        assert_eq!(noted.iter().filter(|one| one.key[0] == b'k').count(), 2);
+        let changed = tracker.take().unwrap();
+        assert!(changed.iter().any(|one| one.key == b"gone"[..]));
+        assert_eq!(changed.iter().filter(|one| one.key[0] == b'k').count(), 2);
     });
 }
 
 #[test]
-fn who_follows_too_slowly_is_told_that_keys_are_missing() {
+fn the_change_tracker_reports_an_overflow() {
     let batch = |count: usize| Batch {
         ops: vec![(Bytes::from_static(b"key"), None); count],
     };
-    let mut follow = Follow::default();
-    follow.note(&batch(NOTED_KEYS_MAX));
-    assert_eq!(follow.take().unwrap().len(), NOTED_KEYS_MAX);
-    follow.note(&batch(NOTED_KEYS_MAX));
-    follow.note(&batch(1));
-    assert!(follow.take().is_none());
-    follow.note(&batch(1));
-    assert!(follow.take().is_none());
+    let mut tracker = ChangeTracker::default();
+    tracker.track(&batch(TRACKED_KEYS_MAX));
+    assert_eq!(tracker.take().unwrap().len(), TRACKED_KEYS_MAX);
+    tracker.track(&batch(TRACKED_KEYS_MAX));
+    tracker.track(&batch(1));
+    assert!(tracker.take().is_none());
+    tracker.track(&batch(1));
+    assert!(tracker.take().is_none());
 }
 
 #[test]
-fn without_a_thread_a_step_writes_what_may_go_and_calls_those_who_asked_for_it() {
+fn a_manual_step_writes_synced_entries_and_runs_their_flush_callbacks() {
     let engine = Arc::new(Memory::default());
     let committer = Committer::new(
         Arc::clone(&engine) as Arc<dyn Engine>,
         LogPosition::default(),
         LAZY,
     );
-    let (told, hears) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let ask = |what: &'static str| {
-        let told = told.clone();
+        let sender = sender.clone();
         committer.on_flushed(Box::new(move |result| {
-            told.send((what, result.map(|at| at.index).ok())).unwrap();
+            sender.send((what, result.map(|at| at.index).ok())).unwrap();
         }));
     };
     ask("nothing waits");
@@ -301,9 +303,9 @@ fn without_a_thread_a_step_writes_what_may_go_and_calls_those_who_asked_for_it()
     committer.abandon();
     assert!(!committer.step(Wait::No));
     ask("too late");
-    let heard: Vec<_> = hears.try_iter().collect();
+    let results: Vec<_> = receiver.try_iter().collect();
     assert_eq!(
-        heard,
+        results,
         [
             ("nothing waits", Some(0)),
             ("the first", Some(1)),

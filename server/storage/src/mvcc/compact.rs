@@ -29,7 +29,7 @@ use crate::background::{self, Priority};
 use crate::error::StorageError;
 use crate::mvcc::hash::STORED_MAX;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::store::{Picture, Shared};
+use crate::mvcc::store::{Keyspace, Shared};
 use crate::mvcc::sweep::{Garbage, Sweep};
 use crate::schema::{Table, meta};
 use crate::sums::Sums;
@@ -37,10 +37,10 @@ use crate::sums::Sums;
 /// Keys pruned per step. A step blocks transactions for about 0.1 ms.
 const KEYS_PER_STEP: usize = 64;
 /// Keys examined per step, with or without garbage.
-const LOOKS_PER_STEP: usize = 1024;
+const KEYS_SCANNED_PER_STEP: usize = 1024;
 /// After this many steps the index walk pauses for as long as they took: a million keys take
 /// seconds of CPU.
-const STEPS_PER_REST: usize = 16;
+const STEPS_PER_PAUSE: usize = 16;
 /// Record bytes read per step: a few milliseconds of hashing and disk time.
 const STEP_BYTES_MAX: usize = 512 << 10;
 /// Only one in this many steps syncs. Deletes that a power cut undoes are repeated after the next
@@ -61,10 +61,10 @@ type DoneCall = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 impl Compaction {
     /// Waits until the records are gone from the engine (`physical`). Blocking.
     pub fn wait(&self) -> Result<(), StorageError> {
-        let (told, done) = std::sync::mpsc::sync_channel(1);
+        let (sender, done) = std::sync::mpsc::sync_channel(1);
         self.on_done(Box::new(move |result| {
             // This function holds the receiver, so the send cannot fail.
-            let _ = told.send(result);
+            let _ = sender.send(result);
         }));
         done.recv().unwrap_or_else(|_| Err(stopped(INTERRUPTED)))
     }
@@ -293,7 +293,7 @@ impl Shared {
             let mut sweep = Sweep::new(sums, garbage, revisions);
             self.compact_records(newest.revision, &mut sweep)?;
             let hashes = sweep.hashes().collect();
-            sums.tidy();
+            sums.merge_small();
             Ok::<_, StorageError>(hashes)
         })?;
         for hash in &hashes {
@@ -312,9 +312,9 @@ impl Shared {
         Ok(())
     }
 
-    fn rest_compaction(&self, pause: Duration) -> Result<(), StorageError> {
-        let goes_on = self.compact_queue.pause(pause);
-        goes_on.then_some(()).ok_or_else(|| stopped(INTERRUPTED))
+    fn pause_compaction(&self, pause: Duration) -> Result<(), StorageError> {
+        let is_running = self.compact_queue.pause(pause);
+        is_running.then_some(()).ok_or_else(|| stopped(INTERRUPTED))
     }
 
     /// Prunes the history of every key, and calls `gone` for each dropped record.
@@ -325,13 +325,13 @@ impl Shared {
     ) -> Result<(), StorageError> {
         let mut from = Vec::new();
         let mut dropped = Vec::new();
-        let mut begun = crate::clock::now();
+        let mut started = crate::clock::now();
         for steps in 1.. {
             // Reload for each step: an old tree keeps every node alive that is replaced meanwhile.
-            let picture = self.newest.load_full();
-            let mut walk = picture.tree.with_history_from(&from);
+            let keyspace = self.newest.load_full();
+            let mut walk = keyspace.tree.with_history_from(&from);
             let keys: Vec<&[u8]> = (&mut walk)
-                .take(LOOKS_PER_STEP)
+                .take(KEYS_SCANNED_PER_STEP)
                 .filter_map(|(key, index)| index.has_garbage(revision).then_some(key))
                 .take(KEYS_PER_STEP)
                 .collect();
@@ -339,9 +339,9 @@ impl Shared {
             dropped.drain(..).for_each(&mut gone);
             let Some((next, _)) = walk.next() else { break };
             next.clone_into(&mut from);
-            if steps % STEPS_PER_REST == 0 {
-                self.rest_compaction(begun.elapsed())?;
-                begun = crate::clock::now();
+            if steps % STEPS_PER_PAUSE == 0 {
+                self.pause_compaction(started.elapsed())?;
+                started = crate::clock::now();
             }
         }
         Ok(())
@@ -352,17 +352,17 @@ impl Shared {
             return;
         }
         let writer = self.writer.lock();
-        let mut picture = Picture::clone(&self.newest.load());
+        let mut keyspace = Keyspace::clone(&self.newest.load());
         for key in keys {
-            let Some(index) = picture.tree.get(key) else {
+            let Some(index) = keyspace.tree.get(key) else {
                 continue;
             };
             match index.compact(revision, dropped) {
-                Some(left) => picture.tree.upsert(key, |_| left),
-                None => drop(picture.tree.remove(key)),
+                Some(left) => keyspace.tree.upsert(key, |_| left),
+                None => drop(keyspace.tree.remove(key)),
             }
         }
-        self.newest.store(Arc::new(picture));
+        self.newest.store(Arc::new(keyspace));
         // Let a waiting transaction go before the next step.
         MutexGuard::unlock_fair(writer);
     }
@@ -399,7 +399,7 @@ impl Shared {
             if sweep.is_done() {
                 break;
             }
-            self.rest_compaction(self.options.compaction_sleep)?;
+            self.pause_compaction(self.options.compaction_sleep)?;
         }
         Ok(())
     }

@@ -30,9 +30,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, Kind, OWN_PREFIX};
+use crate::backend::{Batch, Engine, Kind, RESERVED_PREFIX};
 use crate::background::{self, Priority};
-use crate::committer::{BATCH_BYTES_MAX, Follow, Noted};
+use crate::committer::{BATCH_BYTES_MAX, ChangeTracker, ChangedKey};
 use crate::error::StorageError;
 use crate::mvcc::read::record_key;
 use crate::mvcc::revision::Revision;
@@ -49,10 +49,10 @@ const BATCHES_PER_SYNC: usize = 4;
 const COPY_BYTES_OFFLINE: usize = 4 << 20;
 /// After each batch the copy pauses for as long as the batch took, up to this limit. That leaves
 /// requests half of the disk and half of a core.
-const REST_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long the swap waits for reads that began before it to end.
 const READERS_WAIT_MAX: Duration = Duration::from_secs(2);
-const READERS_WAIT_STEP: Duration = Duration::from_millis(5);
+const READERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bytes per synced catch-up batch, at background and at urgent pace.
 const CATCH_UP_BYTES: usize = 256 << 10;
 const CATCH_UP_BYTES_URGENT: usize = 4 << 20;
@@ -66,27 +66,27 @@ const DELETE_BYTES: usize = 1 << 10;
 const SWAP_BYTES_MAX: usize = 1 << 20;
 /// The copy stops to catch up when more keys than this have changed. The threshold is high because
 /// pairs copied afterwards land between existing keys, in emptier pages.
-const NOTED_KEYS: usize = 1 << 18;
-const BATCHES_PER_LOOK: usize = 64;
+const BACKLOG_KEYS_MAX: usize = 1 << 18;
+const BATCHES_PER_BACKLOG_CHECK: usize = 64;
 
 /// How hard the copy tries to catch up with the writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Gear {
+enum CatchUpMode {
     Paced(Pace),
     /// Alternates with the committer, which throttles writers that are as fast as the copy.
-    InTurns,
+    Alternating,
 }
 
-impl Gear {
+impl CatchUpMode {
     /// The mode after a round that copied `done` bytes while `left` more were written; None when it
     /// is time to swap. Each round halves the backlog or escalates, so the rounds terminate.
     fn after(self, done: usize, left: usize) -> Option<Self> {
         match self {
             _ if left <= SWAP_BYTES_MAX => None,
             _ if left <= done / 2 => Some(self),
-            Gear::Paced(Pace::Background) => Some(Gear::Paced(Pace::Urgent)),
-            Gear::Paced(Pace::Urgent) => Some(Gear::InTurns),
-            Gear::InTurns => None,
+            CatchUpMode::Paced(Pace::Background) => Some(CatchUpMode::Paced(Pace::Urgent)),
+            CatchUpMode::Paced(Pace::Urgent) => Some(CatchUpMode::Alternating),
+            CatchUpMode::Alternating => None,
         }
     }
 }
@@ -116,7 +116,7 @@ impl Store {
     pub fn defragment(&self, pace: Pace) -> Result<DefragReport, StorageError> {
         let shared = &self.shared;
         let _one_at_a_time = shared.defragmenting.lock();
-        shared.is_of_now()?;
+        shared.check_current()?;
         let started = crate::clock::now();
         let old = *shared.database.lock();
         let next = old.next(shared.options.engine);
@@ -126,17 +126,19 @@ impl Store {
         let result = shared.rewrite(next, pace);
         shared.committer.observer().defragmented(started.elapsed());
         // Stop tracking changes, also after a failure.
-        shared.committer.between_batches(|follow, _| *follow = None);
+        shared
+            .committer
+            .between_batches(|tracker, _| *tracker = None);
         let dir = &shared.options.dir;
-        let is_let_go = match result {
-            Ok(is_let_go) => is_let_go,
+        let is_released = match result {
+            Ok(is_released) => is_released,
             Err(error) => {
                 shared.remove_unpublished(next);
                 return Err(error);
             }
         };
         *shared.database.lock() = next;
-        let removed = if is_let_go {
+        let removed = if is_released {
             current::remove_slowly(dir, old, |time| {
                 shared.pauses() && shared.compact_queue.pause(time)
             })
@@ -169,8 +171,8 @@ impl Shared {
         space::check(dir, self.sizes().copy_bytes() + decompressed)?;
         let path = name.unpublished_path(dir);
         let fresh = name.kind.open(&path, self.options.engine_cache_bytes)?;
-        let old = self.committer.between_batches(|follow, _| {
-            *follow = Some(Follow::default());
+        let old = self.committer.between_batches(|tracker, _| {
+            *tracker = Some(ChangeTracker::default());
             self.committer.engine()
         });
         // Copy only up to the current revision, or a faster writer would be chased forever; later
@@ -183,10 +185,10 @@ impl Shared {
         let upto = record_key(Revision::new(newest + 1, 0));
         let after_records = [Table::Key.prefix() + 1];
         self.copy(&*old, &*fresh, (b"", &upto), pace)?;
-        self.copy(&*old, &*fresh, (&after_records, &[OWN_PREFIX]), pace)?;
-        let mut left = self.close_in(&*old, &*fresh, pace)?;
-        self.committer.between_batches(|follow, swap| {
-            left.extend(take(follow, dir)?);
+        self.copy(&*old, &*fresh, (&after_records, &[RESERVED_PREFIX]), pace)?;
+        let mut left = self.converge(&*old, &*fresh, pace)?;
+        self.committer.between_batches(|tracker, swap| {
+            left.extend(take(tracker, dir)?);
             self.catch_up(&*old, &*fresh, &left, Pace::Urgent)?;
             self.check_copy(&*old, &*fresh)?;
             let key = Bytes::from(Table::Meta.key(meta::FORMAT));
@@ -201,9 +203,9 @@ impl Shared {
         })?;
         // The last close of the old file frees gigabytes at once. Wait for readers, so that this
         // cost does not fall on a read.
-        let give_up = crate::clock::now() + READERS_WAIT_MAX;
-        while Arc::strong_count(&old) > 1 && crate::clock::now() < give_up {
-            if !self.compact_queue.pause(READERS_WAIT_STEP) {
+        let deadline = crate::clock::now() + READERS_WAIT_MAX;
+        while Arc::strong_count(&old) > 1 && crate::clock::now() < deadline {
+            if !self.compact_queue.pause(READERS_POLL_INTERVAL) {
                 break;
             }
         }
@@ -217,15 +219,15 @@ impl Shared {
         !self.options.compaction_sleep.is_zero()
     }
 
-    fn rest(&self, worked: Duration, pace: Pace) {
+    fn pause_copy(&self, worked: Duration, pace: Pace) {
         if self.pauses() && pace == Pace::Background {
             // A close cuts the pause short; the next step then fails.
-            self.compact_queue.pause(worked.min(REST_MAX));
+            self.compact_queue.pause(worked.min(PAUSE_MAX));
         }
     }
 
     /// Called between batches. Fails if the disk is nearly full or a close is waiting.
-    fn go_on(&self) -> Result<(), StorageError> {
+    fn check_can_continue(&self) -> Result<(), StorageError> {
         if self.committer.is_closing() {
             return Err(StorageError::Stopped {
                 first: "the store is being closed".to_owned(),
@@ -250,7 +252,7 @@ impl Shared {
         }?;
         // Continue at normal priority, or busy writers would leave the copy ever further behind.
         while !is_done {
-            self.catch_up(old, fresh, &self.noted()?, Pace::Urgent)?;
+            self.catch_up(old, fresh, &self.changed()?, Pace::Urgent)?;
             is_done = copy()?;
         }
         Ok(())
@@ -272,9 +274,9 @@ impl Shared {
             COPY_BYTES_OFFLINE
         };
         for batches in 1.. {
-            self.go_on()?;
-            let begun = crate::clock::now();
-            let pairs = old.scan_as_one(next, end, chunk_bytes);
+            self.check_can_continue()?;
+            let started = crate::clock::now();
+            let pairs = old.scan_contiguous(next, end, chunk_bytes);
             // Failing to read the live database is fatal for the store, not just for the copy.
             let pairs = pairs.map_err(|error| self.committer.stop(error))?;
             let Some((last, _)) = pairs.last() else {
@@ -292,13 +294,13 @@ impl Shared {
             } else {
                 fresh.write_lazily(&Batch { ops })?;
             }
-            self.rest(begun.elapsed(), pace);
-            if batches % BATCHES_PER_LOOK == 0 {
-                let noted = self
-                    .committer
-                    .between_batches(|follow, _| follow.as_ref().and_then(Follow::noted));
+            self.pause_copy(started.elapsed(), pace);
+            if batches % BATCHES_PER_BACKLOG_CHECK == 0 {
+                let changed = self.committer.between_batches(|tracker, _| {
+                    tracker.as_ref().and_then(ChangeTracker::changed)
+                });
                 // None means an overflow, which the caller's next step reports.
-                if noted.is_none_or(|noted| noted > NOTED_KEYS) {
+                if changed.is_none_or(|changed| changed > BACKLOG_KEYS_MAX) {
                     return Ok(false);
                 }
             }
@@ -307,24 +309,24 @@ impl Shared {
     }
 
     /// Catches up in rounds, and returns the keys left for the swap.
-    fn close_in(
+    fn converge(
         &self,
         old: &dyn Engine,
         fresh: &dyn Engine,
         pace: Pace,
-    ) -> Result<Vec<Noted>, StorageError> {
-        let (mut gear, mut done) = (Gear::Paced(pace), usize::MAX);
+    ) -> Result<Vec<ChangedKey>, StorageError> {
+        let (mut mode, mut done) = (CatchUpMode::Paced(pace), usize::MAX);
         loop {
-            let noted = self.noted()?;
-            let left = noted.iter().map(weight).sum();
-            let Some(next) = gear.after(done, left) else {
-                return Ok(noted);
+            let changed = self.changed()?;
+            let left = changed.iter().map(weight).sum();
+            let Some(next) = mode.after(done, left) else {
+                return Ok(changed);
             };
-            (gear, done) = (next, left);
-            match gear {
-                Gear::Paced(pace) => self.catch_up(old, fresh, &noted, pace)?,
-                Gear::InTurns => {
-                    for turn in batches_of(&noted, TURN_BYTES) {
+            (mode, done) = (next, left);
+            match mode {
+                CatchUpMode::Paced(pace) => self.catch_up(old, fresh, &changed, pace)?,
+                CatchUpMode::Alternating => {
+                    for turn in batches_of(&changed, TURN_BYTES) {
                         self.committer.between_batches(|_, _| {
                             self.catch_up(old, fresh, turn, Pace::Urgent)
                         })?;
@@ -334,10 +336,10 @@ impl Shared {
         }
     }
 
-    fn noted(&self) -> Result<Vec<Noted>, StorageError> {
+    fn changed(&self) -> Result<Vec<ChangedKey>, StorageError> {
         let dir = &self.options.dir;
         self.committer
-            .between_batches(|follow, _| take(follow, dir))
+            .between_batches(|tracker, _| take(tracker, dir))
     }
 
     /// Copies the current values of the changed keys to the new database.
@@ -345,24 +347,24 @@ impl Shared {
         &self,
         old: &dyn Engine,
         fresh: &dyn Engine,
-        noted: &[Noted],
+        changed: &[ChangedKey],
         pace: Pace,
     ) -> Result<(), StorageError> {
         let bytes_max = match pace {
             Pace::Background => CATCH_UP_BYTES,
             Pace::Urgent => CATCH_UP_BYTES_URGENT,
         };
-        for noted in batches_of(noted, bytes_max) {
-            self.go_on()?;
-            let begun = crate::clock::now();
-            let keys: Vec<Bytes> = noted.iter().map(|one| one.key.clone()).collect();
+        for changed in batches_of(changed, bytes_max) {
+            self.check_can_continue()?;
+            let started = crate::clock::now();
+            let keys: Vec<Bytes> = changed.iter().map(|one| one.key.clone()).collect();
             let values = old
                 .get_many(&keys)
                 .map_err(|error| self.committer.stop(error))?;
             fresh.write_unpublished(&Batch {
                 ops: keys.into_iter().zip(values).collect(),
             })?;
-            self.rest(begun.elapsed(), pace);
+            self.pause_copy(started.elapsed(), pace);
         }
         Ok(())
     }
@@ -379,39 +381,39 @@ impl Shared {
         Err(self.committer.stop(StorageError::DamagedRecord {
             path: self.options.dir.clone(),
             record: "unknown".to_owned(),
-            what: written.differs_from(copied),
+            what: written.describe_mismatch(copied),
         }))
     }
 }
 
 /// Returns the keys written since the last call.
-fn take(follow: &mut Option<Follow>, dir: &Path) -> Result<Vec<Noted>, StorageError> {
-    let Some(follow) = follow else {
+fn take(tracker: &mut Option<ChangeTracker>, dir: &Path) -> Result<Vec<ChangedKey>, StorageError> {
+    let Some(tracker) = tracker else {
         return Ok(Vec::new());
     };
-    follow.take().ok_or_else(|| StorageError::Refused {
+    tracker.take().ok_or_else(|| StorageError::Refused {
         path: dir.to_owned(),
         why: "defragmentation cannot keep up with writes; retry under less load".to_owned(),
     })
 }
 
 /// The estimated cost of catching up a key, in bytes.
-fn weight(noted: &Noted) -> usize {
-    match noted.value_bytes {
+fn weight(changed: &ChangedKey) -> usize {
+    match changed.value_bytes {
         0 => DELETE_BYTES,
         bytes => bytes + PUT_BYTES,
     }
 }
 
 /// Splits into batches of at most `bytes_max`, with at least one key each.
-fn batches_of(mut noted: &[Noted], bytes_max: usize) -> impl Iterator<Item = &[Noted]> {
+fn batches_of(mut changed: &[ChangedKey], bytes_max: usize) -> impl Iterator<Item = &[ChangedKey]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
-        let fitting = noted.iter().take_while(|one| {
+        let fitting = changed.iter().take_while(|one| {
             bytes += weight(one);
             bytes <= bytes_max
         });
-        noted.split_off(..fitting.count().max(1))
+        changed.split_off(..fitting.count().max(1))
     })
 }
 
@@ -421,7 +423,7 @@ mod tests {
     use crate::mvcc::testing::{next, open, put};
 
     /// Starts a defragmentation and holds it at the start of its copy while `work` runs.
-    fn while_it_begins(
+    fn with_copy_paused(
         store: &Store,
         copy: &Path,
         work: impl FnOnce(),
@@ -442,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_database_and_not_yet_seen_is_copied_too() {
+    fn a_written_but_unpublished_transaction_is_copied() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         put(&store, "before", "value");
@@ -471,7 +473,7 @@ mod tests {
             let running = scope.spawn(|| store.defragment(Pace::Urgent));
             until("it begins", &|| {
                 let committer = &store.shared.committer;
-                committer.between_batches(|follow, _| follow.is_some()) || running.is_finished()
+                committer.between_batches(|tracker, _| tracker.is_some()) || running.is_finished()
             });
             leave.send(()).unwrap();
             running.join().unwrap().unwrap();
@@ -488,7 +490,7 @@ mod tests {
         put(&store, "before", "value");
         store.flush().unwrap();
         // A directory at the final path makes the rename fail after CURRENT is replaced.
-        let result = while_it_begins(&store, &at("000002.redb.new"), || {
+        let result = with_copy_paused(&store, &at("000002.redb.new"), || {
             std::fs::create_dir(at("000002.redb")).unwrap();
         });
         assert!(matches!(result, Err(StorageError::Stopped { .. })));
@@ -522,18 +524,18 @@ mod tests {
     }
 
     #[test]
-    fn the_gears_leave_little_for_the_swap_however_fast_the_writers_are() {
+    fn catching_up_converges_at_any_write_rate() {
         // The write rate, as a percentage of the copy's full speed.
         for percent in [1, 30, 60, 100, 300] {
-            let (mut gear, mut done, mut left) =
-                (Gear::Paced(Pace::Background), usize::MAX, 300 << 20);
+            let (mut mode, mut done, mut left) =
+                (CatchUpMode::Paced(Pace::Background), usize::MAX, 300 << 20);
             let mut rounds = 0;
-            while let Some(next) = gear.after(done, left) {
-                (gear, done, rounds) = (next, left, rounds + 1);
-                left = match gear {
-                    Gear::Paced(Pace::Background) => 2 * done * percent / 100,
-                    Gear::Paced(Pace::Urgent) => done * percent / 100,
-                    Gear::InTurns => done.div_ceil(TURN_BYTES) * BATCH_BYTES_MAX,
+            while let Some(next) = mode.after(done, left) {
+                (mode, done, rounds) = (next, left, rounds + 1);
+                left = match mode {
+                    CatchUpMode::Paced(Pace::Background) => 2 * done * percent / 100,
+                    CatchUpMode::Paced(Pace::Urgent) => done * percent / 100,
+                    CatchUpMode::Alternating => done.div_ceil(TURN_BYTES) * BATCH_BYTES_MAX,
                 };
             }
             assert!(
@@ -544,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn it_ends_beside_a_writer_that_never_rests() {
+    fn a_defragmentation_finishes_under_constant_writes() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let write = || put(&store, "key", vec![0; 2_000]);
@@ -564,20 +566,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_caught_up_at_once_is_bounded_by_keys_and_by_bytes_and_leaves_nothing_out() {
-        let noted = |value_bytes| Noted {
+    fn catch_up_batches_are_bounded_and_cover_every_key() {
+        let changed = |value_bytes| ChangedKey {
             key: Bytes::new(),
             value_bytes,
         };
-        let cut = |noted: &[Noted]| {
-            batches_of(noted, 1 << 20)
+        let cut = |changed: &[ChangedKey]| {
+            batches_of(changed, 1 << 20)
                 .map(<[_]>::len)
                 .collect::<Vec<_>>()
         };
         assert_eq!(cut(&[]), [0; 0]);
-        let deletes: Vec<_> = (0..2_100).map(|_| noted(0)).collect();
+        let deletes: Vec<_> = (0..2_100).map(|_| changed(0)).collect();
         assert_eq!(cut(&deletes), [1_024, 1_024, 52]);
-        let large = [400, 400, 400, 2_000, 10].map(|kib| noted(kib << 10));
+        let large = [400, 400, 400, 2_000, 10].map(|kib| changed(kib << 10));
         assert_eq!(cut(&large), [2, 1, 1, 1]);
     }
 }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::revision::Revision;
-use crate::mvcc::store::{Picture, Store};
+use crate::mvcc::store::{Keyspace, Store};
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::sums::Sum;
 
@@ -67,7 +67,7 @@ impl Hasher {
 
     /// Adds consecutive records by their precomputed sum.
     pub(super) fn append(&mut self, sum: Sum) {
-        self.crc = sum.behind(self.crc);
+        self.crc = sum.extend_crc(self.crc);
     }
 
     pub(super) fn finish(&self) -> u32 {
@@ -143,7 +143,7 @@ impl Store {
     pub fn hash(&self) -> Result<(u32, i64), StorageError> {
         let shared = &self.shared;
         let _hold = shared.holds.hold();
-        let (picture, mut small) = {
+        let (keyspace, mut small) = {
             let _writer = shared.writer.lock();
             (shared.newest.load_full(), shared.small.lock().clone())
         };
@@ -160,12 +160,12 @@ impl Store {
             crc = crc32c::crc32c_append(crc, value);
         }
         crc = crc32c::crc32c_append(crc, TABLE_NAME);
-        for record in shared.records(Revision::default(), picture.revision) {
+        for record in shared.records(Revision::default(), keyspace.revision) {
             let record = record?;
             crc = crc32c::crc32c_append(crc, &record.key());
             crc = crc32c::crc32c_append(crc, &record.value);
         }
-        Ok((crc, picture.revision))
+        Ok((crc, keyspace.revision))
     }
 
     /// The hashes of the latest compactions since startup, newest first.
@@ -197,26 +197,26 @@ impl Store {
         }
         // Keep compactions from deleting records during the scan.
         let _hold = shared.holds.hold();
-        let picture = shared.newest.load_full();
-        let compact_revision = picture.compact_revision;
+        let keyspace = shared.newest.load_full();
+        let compact_revision = keyspace.compact_revision;
         if revision > 0 && revision < compact_revision {
             return Err(MvccError::Compacted { compact_revision }.into());
         }
-        if revision > picture.revision {
+        if revision > keyspace.revision {
             return Err(MvccError::FutureRevision {
-                current: picture.revision,
+                current: keyspace.revision,
             }
             .into());
         }
         let at = if revision <= 0 {
-            picture.revision
+            keyspace.revision
         } else {
             revision
         };
 
         let mut kept = shared
             .sorter
-            .revisions(|kept| gather_kept(&picture, at, kept))
+            .revisions(|kept| gather_kept(&keyspace, at, kept))
             .peekable();
         let mut hasher = Hasher::new(compact_revision, at);
         for record in shared.records(Revision::default(), at) {
@@ -234,28 +234,28 @@ impl Store {
             hash: hasher.finish(),
             compact_revision,
             hash_revision: at,
-            current_revision: picture.revision,
+            current_revision: keyspace.revision,
         })
     }
 }
 
 /// The records at or before the compact revision that a hash at revision `at` covers.
-fn gather_kept(picture: &Picture, at: i64, kept: &mut Vec<Revision>) {
+fn gather_kept(keyspace: &Keyspace, at: i64, kept: &mut Vec<Revision>) {
     let mut keeps_any = false;
     let mut keep = |revision: Revision| {
-        if revision.main <= picture.compact_revision {
+        if revision.main <= keyspace.compact_revision {
             kept.push(revision);
         }
     };
-    for (_, index) in picture.tree.from(b"") {
+    for (_, index) in keyspace.tree.from(b"") {
         if let Some(revision) = index.keep(at) {
             keeps_any = true;
             keep(revision);
         }
     }
     if !keeps_any {
-        for (_, index) in picture.tree.from(b"") {
-            if let Some(left) = index.compact(picture.compact_revision, &mut Vec::new()) {
+        for (_, index) in keyspace.tree.from(b"") {
+            if let Some(left) = index.compact(keyspace.compact_revision, &mut Vec::new()) {
                 left.for_each_record(|record| keep(record.revision()));
             }
         }

@@ -81,15 +81,15 @@ impl History {
             version: kv.version,
             lease: kv.lease,
         };
-        let own = check_own(&kv, newest);
+        let own = check_fields(&kv, newest);
         // Copy the key: a slice would keep its whole page in memory.
         let before = self.keys.insert(Bytes::copy_from_slice(&kv.key), newest);
-        let story = match before {
+        let succession = match before {
             Some(before) => check_successor(before, newest),
             None if revision.main > self.compact_revision => check_first(newest),
             None => Ok(()),
         };
-        order.and(own).and(story)
+        order.and(own).and(succession)
     }
 
     fn check_order(&self, revision: Revision) -> Result<(), String> {
@@ -120,7 +120,7 @@ impl History {
 }
 
 /// Checks that a record's fields agree with each other and with its revision.
-fn check_own(kv: &KeyValue, newest: Newest) -> Result<(), String> {
+fn check_fields(kv: &KeyValue, newest: Newest) -> Result<(), String> {
     let main = newest.revision.main;
     if kv.key.is_empty() {
         return Err("it has no key".to_owned());
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn each_inconsistency_is_reported_once() {
         let bump = (Revision::new(3, 0).to_bytes().to_vec(), Vec::new());
         for (compact, records, what) in [
             (-1, vec![put("a", 3, 3, 1)], "between 1 and it are missing"),

@@ -142,12 +142,12 @@ pub(super) fn rename(from: &Path, to: &Path) {
     match std::fs::rename(&from, &to) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => useless(&from, &error),
+        Err(error) => discard(&from, &error),
     }
 }
 
 /// Removes an unusable index file. If that fails, the next start rejects or removes it.
-fn useless(path: &Path, error: &std::io::Error) {
+fn discard(path: &Path, error: &std::io::Error) {
     tracing::warn!(path = %path.display(), %error, "failed to write the index file; the next start reads all records");
     if let Err(error) = current::remove(path) {
         tracing::warn!(%error, "failed to remove the index file; the next start removes it");
@@ -172,7 +172,7 @@ impl IndexWriter {
             file.write_all(&[0; HEAD_BYTES])?;
             Ok(file)
         });
-        let file = created.map_err(|error| useless(&path, &error)).ok()?;
+        let file = created.map_err(|error| discard(&path, &error)).ok()?;
         Some(Self {
             file,
             path,
@@ -193,7 +193,7 @@ impl IndexWriter {
         match self.write_chunk() {
             Ok(()) => Some(self),
             Err(error) => {
-                useless(&self.path, &error);
+                discard(&self.path, &error);
                 None
             }
         }
@@ -219,7 +219,7 @@ impl IndexWriter {
         };
         let head = head(tally, self.entries);
         if let Err(error) = written.and_then(|()| self.file.write_all_at(&head, 0)) {
-            useless(&self.path, &error);
+            discard(&self.path, &error);
         }
     }
 }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_for_the_same_database_alone() {
+    fn an_index_file_is_accepted_only_for_its_own_database() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1.index");
         let tally = Tally {

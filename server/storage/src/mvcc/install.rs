@@ -26,12 +26,12 @@ use crate::LogPosition;
 use crate::backend::current::Name;
 use crate::backend::{Kind, current};
 use crate::bolt::etcd::{self, meta_key};
-use crate::bolt::{Arriving, BoltFile, Value};
+use crate::bolt::{BoltFile, PageReceiver, Value};
 use crate::committer::encode_position;
 use crate::error::StorageError;
 use crate::mvcc::index_file;
 use crate::mvcc::pages::Pages;
-use crate::mvcc::restore::{self, Filler, SMALL_BATCH_BYTES};
+use crate::mvcc::restore::{self, BulkLoader, SMALL_BATCH_BYTES};
 use crate::mvcc::store::{Shared, Store};
 use crate::schema::{Table, meta};
 use crate::space;
@@ -50,26 +50,26 @@ pub struct InstallOptions {
 #[derive(Debug)]
 pub struct Receiving {
     /// None once installation has started.
-    parts: Option<(Arriving, Filler)>,
+    parts: Option<(PageReceiver, BulkLoader)>,
     kind: Kind,
     file: PathBuf,
     database: PathBuf,
     /// Released last, after the files are removed or published.
-    _turn: Turn,
+    _permit: ReceivePermit,
 }
 
 /// The exclusive right to receive a snapshot.
 #[derive(Debug)]
-struct Turn(Arc<AtomicBool>);
+struct ReceivePermit(Arc<AtomicBool>);
 
-impl Turn {
-    fn take(receives: &Arc<AtomicBool>) -> Option<Self> {
-        let taken = receives.swap(true, Ordering::AcqRel);
-        (!taken).then(|| Self(Arc::clone(receives)))
+impl ReceivePermit {
+    fn take(is_receiving: &Arc<AtomicBool>) -> Option<Self> {
+        let taken = is_receiving.swap(true, Ordering::AcqRel);
+        (!taken).then(|| Self(Arc::clone(is_receiving)))
     }
 }
 
-impl Drop for Turn {
+impl Drop for ReceivePermit {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -83,8 +83,8 @@ impl Store {
     /// another snapshot is in progress. Blocking.
     pub fn receive_pages(&self, file: &Path) -> Result<Receiving, StorageError> {
         let mut receiving = self.receive(file)?;
-        if let Some((arriving, _)) = &mut receiving.parts {
-            arriving.skip_metas();
+        if let Some((receiver, _)) = &mut receiving.parts {
+            receiver.skip_metas();
         }
         Ok(receiving)
     }
@@ -92,11 +92,13 @@ impl Store {
     /// Like [`Self::receive_pages`], for a snapshot sent as a plain file.
     pub fn receive(&self, file: &Path) -> Result<Receiving, StorageError> {
         let options = &self.shared.options;
-        let turn = Turn::take(&self.shared.receives).ok_or_else(|| StorageError::Refused {
-            path: options.dir.clone(),
-            why: "another snapshot is being received".to_owned(),
+        let permit = ReceivePermit::take(&self.shared.is_receiving).ok_or_else(|| {
+            StorageError::Refused {
+                path: options.dir.clone(),
+                why: "another snapshot is being received".to_owned(),
+            }
         })?;
-        self.shared.is_of_now()?;
+        self.shared.check_current()?;
         let kind = options.engine;
         let database = options.dir.join(format!(
             "{RECEIVED}.{}{}",
@@ -106,13 +108,13 @@ impl Store {
         current::remove(&database)?; // left over from an earlier attempt
         Ok(Receiving {
             parts: Some((
-                Arriving::new(file)?,
-                Filler::open(kind, &database, SMALL_BATCH_BYTES)?,
+                PageReceiver::new(file)?,
+                BulkLoader::open(kind, &database, SMALL_BATCH_BYTES)?,
             )),
             kind,
             file: file.to_owned(),
             database,
-            _turn: turn,
+            _permit: permit,
         })
     }
 
@@ -124,12 +126,12 @@ impl Store {
     ) -> Result<(), StorageError> {
         let shared = &self.shared;
         let _one_at_a_time = shared.defragmenting.lock();
-        shared.is_of_now()?;
+        shared.check_current()?;
         let started = crate::clock::now();
-        let Some((arriving, filler)) = received.parts.take() else {
+        let Some((receiver, loader)) = received.parts.take() else {
             return Ok(());
         };
-        let (file, handed) = arriving.finish()?;
+        let (file, streamed) = receiver.finish()?;
         check_position(&file, options.applied)?;
         let own = |name: &[u8]| shared.small.lock().get(&Table::Meta.key(name)[..]).cloned();
         let mut more = vec![
@@ -140,7 +142,7 @@ impl Store {
         for name in [meta::CLUSTER_ID, meta::MEMBER_ID] {
             more.extend(own(name).map(|id| (name, id)));
         }
-        let report = restore::take_over(&file, &handed, filler, more)?;
+        let report = restore::complete_install(&file, &streamed, loader, more)?;
         let dir = &shared.options.dir;
         let old = *shared.database.lock();
         let next = old.next(received.kind);
@@ -168,7 +170,7 @@ impl Store {
 
 impl Shared {
     /// Fails if this store's database has been replaced as the live one.
-    pub(super) fn is_of_now(&self) -> Result<(), StorageError> {
+    pub(super) fn check_current(&self) -> Result<(), StorageError> {
         if self.superseded.load(Ordering::Acquire) {
             return Err(StorageError::Stopped {
                 first: "the database has been replaced".to_owned(),
@@ -203,16 +205,16 @@ impl Receiving {
     /// Adds the next pages, after [`Store::receive_pages`]. Blocking.
     pub fn take_pages(&mut self, pages: &Pages) -> Result<(), StorageError> {
         self.check_space()?;
-        let Some((arriving, filler)) = &mut self.parts else {
+        let Some((receiver, loader)) = &mut self.parts else {
             return Ok(());
         };
         match pages {
-            Pages::Other(bytes) => arriving.take(bytes),
+            Pages::Other(bytes) => receiver.take(bytes),
             Pages::Records(bytes) => {
                 let path = &self.file;
-                arriving.take_records(bytes, &mut |key, value| filler.record(path, key, value))
+                receiver.write_records(bytes, &mut |key, value| loader.record(path, key, value))
             }
-            Pages::Metas(bytes) => arriving.take_metas(bytes),
+            Pages::Metas(bytes) => receiver.write_metas(bytes),
         }
     }
 
@@ -220,7 +222,7 @@ impl Receiving {
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         self.check_space()?;
         match &mut self.parts {
-            Some((arriving, _)) => arriving.take(bytes),
+            Some((receiver, _)) => receiver.take(bytes),
             None => Ok(()),
         }
     }

@@ -5,8 +5,8 @@
 //!
 //! etcd: server/storage/mvcc.
 
-mod census;
 mod compact;
+mod completeness;
 mod defrag;
 mod hash;
 pub mod history;

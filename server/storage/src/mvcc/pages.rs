@@ -21,7 +21,7 @@ use crate::backend::{Batch, LongRead};
 use crate::bolt::Writer;
 use crate::clock;
 use crate::error::StorageError;
-use crate::mvcc::snapshot::{Entries, Pinned, Step, take_out};
+use crate::mvcc::snapshot::{Entries, Pinned, Step, split_chunk};
 use crate::mvcc::store::Store;
 
 /// A stream of snapshot pages. Blocking; may be dropped at any time.
@@ -30,9 +30,9 @@ pub struct PageStream {
     entries: Entries,
     stage: Stage,
     /// Whether the buffered pages belong to the `key` bucket.
-    of_records: bool,
+    has_records: bool,
     /// The new value of `has_records`, applied once the buffered pages are sent.
-    turn: Option<bool>,
+    next_has_records: Option<bool>,
     /// The guard that speeds up bulk reads, and when it was taken.
     long_read: Option<(LongRead, Instant)>,
 }
@@ -70,8 +70,8 @@ impl Store {
             long_read: Some(long_read),
             entries,
             stage: Stage::Writing(Box::new(Writer::without_plan())),
-            of_records: false,
-            turn: None,
+            has_records: false,
+            next_has_records: None,
         })
     }
 }
@@ -95,7 +95,7 @@ impl PageStream {
     /// Returns the next chunk of at most `bytes_max`; None after the meta pages.
     pub fn next_pages(&mut self, bytes_max: usize) -> Result<Option<Pages>, StorageError> {
         let bytes_max = bytes_max.max(1);
-        let is_new = |(_, begun): &(_, Instant)| begun.elapsed() < LONG_READ_MAX;
+        let is_new = |(_, started): &(_, Instant)| started.elapsed() < LONG_READ_MAX;
         if !self.long_read.as_ref().is_some_and(is_new) {
             // Take the new guard before dropping the old one.
             self.long_read = Some((self.entries.begin_long_read()?, clock::now()));
@@ -104,15 +104,15 @@ impl PageStream {
             match &mut self.stage {
                 Stage::Writing(writer) => {
                     let ready = writer.out_mut();
-                    let goes_first = self.turn.is_some() && !ready.is_empty();
-                    if goes_first || ready.len() >= bytes_max {
-                        return Ok(Some(piece(ready, bytes_max, self.of_records)));
+                    let must_drain = self.next_has_records.is_some() && !ready.is_empty();
+                    if must_drain || ready.len() >= bytes_max {
+                        return Ok(Some(piece(ready, bytes_max, self.has_records)));
                     }
-                    self.of_records = self.turn.take().unwrap_or(self.of_records);
+                    self.has_records = self.next_has_records.take().unwrap_or(self.has_records);
                     self.step()?;
                 }
                 Stage::Rest(rest, _) if !rest.is_empty() => {
-                    return Ok(Some(piece(rest, bytes_max, self.of_records)));
+                    return Ok(Some(piece(rest, bytes_max, self.has_records)));
                 }
                 Stage::Rest(_, metas) => {
                     let metas = std::mem::take(metas);
@@ -130,7 +130,7 @@ impl PageStream {
         };
         match self.entries.step(writer)? {
             Step::Entry => {}
-            Step::Bucket { of_records } => self.turn = Some(of_records),
+            Step::Bucket { has_records } => self.next_has_records = Some(has_records),
             Step::End => {
                 if let Stage::Writing(writer) = std::mem::replace(&mut self.stage, Stage::Done) {
                     let ended = writer.finish_with_metas();
@@ -143,9 +143,9 @@ impl PageStream {
     }
 }
 
-fn piece(ready: &mut BytesMut, bytes_max: usize, of_records: bool) -> Pages {
-    let bytes = take_out(ready, bytes_max);
-    if of_records {
+fn piece(ready: &mut BytesMut, bytes_max: usize, has_records: bool) -> Pages {
+    let bytes = split_chunk(ready, bytes_max);
+    if has_records {
         Pages::Records(bytes)
     } else {
         Pages::Other(bytes)

@@ -21,7 +21,7 @@ use crate::backend::{Engine, Pairs};
 use crate::committer::{PendingRecord, put_record_key};
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::revision::Revision;
-use crate::mvcc::store::{Event, EventKind, Picture, Shared};
+use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::mvcc::values::Values;
 use crate::schema::Table;
 
@@ -31,7 +31,7 @@ const SCAN_CHUNK_BYTES: usize = 1 << 20;
 /// An immutable view of the key space at one revision. Cheap to clone; hold it only briefly.
 #[derive(Clone, Debug)]
 pub struct View {
-    picture: Arc<Picture>,
+    keyspace: Arc<Keyspace>,
     shared: Arc<Shared>,
 }
 
@@ -125,17 +125,17 @@ impl<E: Into<ReadError>> From<E> for ReadStop {
 }
 
 impl View {
-    pub(super) fn new(picture: Arc<Picture>, shared: Arc<Shared>) -> Self {
-        Self { picture, shared }
+    pub(super) fn new(keyspace: Arc<Keyspace>, shared: Arc<Shared>) -> Self {
+        Self { keyspace, shared }
     }
 
     pub fn revision(&self) -> i64 {
-        self.picture.revision
+        self.keyspace.revision
     }
 
     /// The oldest readable revision; -1 if nothing was ever compacted.
     pub fn compact_revision(&self) -> i64 {
-        self.picture.compact_revision
+        self.keyspace.compact_revision
     }
 
     /// Reads a range. If a compaction has deleted records that this view needs, a read at the
@@ -147,9 +147,9 @@ impl View {
         end: &[u8],
         options: &RangeOptions,
     ) -> Result<RangeResult, ReadError> {
-        let mut picture = Arc::clone(&self.picture);
+        let mut keyspace = Arc::clone(&self.keyspace);
         loop {
-            let (record, at) = match range(&picture, &self.shared, &[], key, end, options) {
+            let (record, at) = match range(&keyspace, &self.shared, &[], key, end, options) {
                 Ok(result) => return Ok(result),
                 Err(ReadStop::Error(error)) => return Err(error),
                 Err(ReadStop::Missing { record, at }) => (record, at),
@@ -162,7 +162,7 @@ impl View {
                 let compact_revision = newest.compact_revision;
                 return Err(MvccError::Compacted { compact_revision }.into());
             }
-            picture = newest;
+            keyspace = newest;
         }
     }
 
@@ -176,11 +176,11 @@ impl View {
     /// `start` is below the compact revision; equal is allowed (etcd#18089).
     pub fn events(&self, start: i64, bytes_max: usize) -> Result<(Vec<Event>, i64), ReadError> {
         let start = start.max(0);
-        let compacted = |picture: &Picture| {
-            let compact_revision = picture.compact_revision;
+        let compacted = |keyspace: &Keyspace| {
+            let compact_revision = keyspace.compact_revision;
             (start < compact_revision).then_some(MvccError::Compacted { compact_revision })
         };
-        if let Some(error) = compacted(&self.picture) {
+        if let Some(error) = compacted(&self.keyspace) {
             return Err(error.into());
         }
         if start > self.revision() {
@@ -235,7 +235,7 @@ impl View {
             bytes += value.len();
             let kv = self.shared.decode(revision, value)?;
             let prev = self
-                .picture
+                .keyspace
                 .tree
                 .get(&kv.key)
                 .and_then(|index| index.before(Revision::new(revision.main, 0)))
@@ -300,41 +300,41 @@ impl Gaps {
 }
 
 /// Resolves and validates the requested revision.
-fn revision_of(picture: &Picture, asked: i64) -> Result<i64, MvccError> {
-    if asked > picture.revision {
+fn revision_of(keyspace: &Keyspace, asked: i64) -> Result<i64, MvccError> {
+    if asked > keyspace.revision {
         return Err(MvccError::FutureRevision {
-            current: picture.revision,
+            current: keyspace.revision,
         });
     }
     if asked <= 0 {
-        return Ok(picture.revision);
+        return Ok(keyspace.revision);
     }
-    if asked < picture.compact_revision {
+    if asked < keyspace.compact_revision {
         return Err(MvccError::Compacted {
-            compact_revision: picture.compact_revision,
+            compact_revision: keyspace.compact_revision,
         });
     }
     Ok(asked)
 }
 
-/// Reads a range of `picture`. `local` are records of a transaction that is not published yet.
+/// Reads a range of `keyspace`. `local` are records of a transaction that is not published yet.
 pub(super) fn range(
-    picture: &Picture,
+    keyspace: &Keyspace,
     shared: &Shared,
     local: &[PendingRecord],
     key: &[u8],
     end: &[u8],
     options: &RangeOptions,
 ) -> Result<RangeResult, ReadStop> {
-    let at = revision_of(picture, options.revision)?;
+    let at = revision_of(keyspace, options.revision)?;
     let span = Span::new(key, end);
-    let revision = picture.revision;
+    let revision = keyspace.revision;
     // The recent changes do not include an open transaction's writes.
     let recent = local.is_empty().then_some(&shared.values);
     if options.count_only {
         return Ok(RangeResult {
             kvs: Vec::new(),
-            count: count(picture, recent, &span, at),
+            count: count(keyspace, recent, &span, at),
             revision,
         });
     }
@@ -347,7 +347,7 @@ pub(super) fn range(
     let mut kvs = Vec::new();
     let mut all = true;
     let mut bytes = 0;
-    for_each(picture, &span, at, |key, record| {
+    for_each(keyspace, &span, at, |key, record| {
         if found.len() + kvs.len() == limit {
             all = false;
             return false;
@@ -373,10 +373,10 @@ pub(super) fn range(
     let count = if all {
         seen
     } else {
-        count(picture, recent, &span, at)
+        count(keyspace, recent, &span, at)
     };
     if !options.keys_only {
-        let current = at == picture.revision;
+        let current = at == keyspace.revision;
         for (record, kv) in found.iter().zip(shared.fetch(local, &found, current)?) {
             match kv {
                 Some(kv) => kvs.push(KeyValue::clone(&kv)),
@@ -398,22 +398,22 @@ pub(super) fn range(
 
 /// Calls `visit` for each key of the span that exists at `at`, ascending, until it returns false.
 fn for_each(
-    picture: &Picture,
+    keyspace: &Keyspace,
     span: &Span<'_>,
     at: i64,
     mut visit: impl FnMut(&[u8], crate::mvcc::key_index::Record) -> bool,
 ) {
     if span.single {
-        if let Some(record) = picture.tree.get(span.start).and_then(|index| index.at(at)) {
+        if let Some(record) = keyspace.tree.get(span.start).and_then(|index| index.at(at)) {
             visit(span.start, record);
         }
         return;
     }
-    let current = at >= picture.revision;
+    let current = at >= keyspace.revision;
     let entries = if current {
-        picture.tree.live_from(span.start)
+        keyspace.tree.live_from(span.start)
     } else {
-        picture.tree.from(span.start)
+        keyspace.tree.from(span.start)
     };
     for (key, index) in entries {
         if !span.is_before_end(key) {
@@ -430,39 +430,39 @@ fn for_each(
     }
 }
 
-fn count(picture: &Picture, recent: Option<&Values>, span: &Span<'_>, at: i64) -> i64 {
+fn count(keyspace: &Keyspace, recent: Option<&Values>, span: &Span<'_>, at: i64) -> i64 {
     if span.single {
         return i64::from(
-            picture
+            keyspace
                 .tree
                 .get(span.start)
                 .and_then(|index| index.at(at))
                 .is_some(),
         );
     }
-    if at < picture.revision {
+    if at < keyspace.revision {
         // Paginated lists read at their first page's revision. Derive the count from recent changes
         // to avoid a scan per page.
         let growth =
-            |recent: &Values| recent.growth(at, picture.revision, |key| span.contains(key));
+            |recent: &Values| recent.growth(at, keyspace.revision, |key| span.contains(key));
         if let Some(growth) = recent.and_then(growth) {
-            return count_now(picture, span) - growth;
+            return count_now(keyspace, span) - growth;
         }
         let mut count = 0;
-        for_each(picture, span, at, |_, _| {
+        for_each(keyspace, span, at, |_, _| {
             count += 1;
             true
         });
         return count;
     }
-    count_now(picture, span)
+    count_now(keyspace, span)
 }
 
-fn count_now(picture: &Picture, span: &Span<'_>) -> i64 {
-    let before_end = span
-        .end
-        .map_or(picture.tree.live_len(), |end| picture.tree.live_before(end));
-    before_end.saturating_sub(picture.tree.live_before(span.start)) as i64
+fn count_now(keyspace: &Keyspace, span: &Span<'_>) -> i64 {
+    let before_end = span.end.map_or(keyspace.tree.live_len(), |end| {
+        keyspace.tree.live_before(end)
+    });
+    before_end.saturating_sub(keyspace.tree.live_before(span.start)) as i64
 }
 
 /// A record as the engine holds it.
@@ -666,7 +666,7 @@ pub(super) struct RecordScan {
     end: Bytes,
     chunk: std::vec::IntoIter<(Bytes, Bytes)>,
     /// Whether the records of a chunk share one allocation.
-    as_one: bool,
+    contiguous: bool,
     done: bool,
 }
 
@@ -677,23 +677,23 @@ impl RecordScan {
             next: Table::Key.key(&from.to_bytes()),
             end: record_key(Revision::new(until, 0)),
             chunk: Vec::new().into_iter(),
-            as_one: false,
+            contiguous: false,
             done: false,
         }
     }
 
     /// Uses one allocation per chunk, for callers that do not keep the records.
-    pub(super) fn in_one_piece(self) -> Self {
+    pub(super) fn contiguous(self) -> Self {
         Self {
-            as_one: true,
+            contiguous: true,
             ..self
         }
     }
 
     fn read(&self) -> Result<Pairs, StorageError> {
         let (start, end) = (&self.next, &self.end);
-        if self.as_one {
-            self.engine.scan_as_one(start, end, SCAN_CHUNK_BYTES)
+        if self.contiguous {
+            self.engine.scan_contiguous(start, end, SCAN_CHUNK_BYTES)
         } else {
             self.engine.scan(start, end, SCAN_CHUNK_BYTES)
         }

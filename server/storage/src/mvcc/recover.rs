@@ -30,7 +30,7 @@ use crate::mvcc::index_file::{self, Entry};
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::small::SmallTables;
 use crate::mvcc::sorted::Sorter;
-use crate::mvcc::store::{Picture, Shared, Store, StoreOptions};
+use crate::mvcc::store::{Keyspace, Shared, Store, StoreOptions};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::runner::{Runner, Threads, Wait, Worker};
@@ -58,7 +58,7 @@ impl Store {
         let Loaded {
             found,
             mut index,
-            is_new,
+            is_bulk_loaded,
             ..
         } = match peeked {
             Some(loaded) if loaded.written == engine.tally()? => loaded,
@@ -100,8 +100,8 @@ impl Store {
             "opened the database"
         );
         let shared = Arc::new(Shared {
-            committer: Committer::new(engine, found.applied, limits).leaving_word_in(&options.dir),
-            newest: ArcSwap::from_pointee(Picture {
+            committer: Committer::new(engine, found.applied, limits).with_marker_dir(&options.dir),
+            newest: ArcSwap::from_pointee(Keyspace {
                 tree: index.tree,
                 revision,
                 compact_revision,
@@ -117,7 +117,7 @@ impl Store {
             hashes: StoredHashes::new(found.finished),
             defragmenting: Mutex::default(),
             superseded: AtomicBool::default(),
-            receives: Arc::default(),
+            is_receiving: Arc::default(),
             database: Mutex::new(database),
             options,
         });
@@ -132,13 +132,13 @@ impl Store {
             shared.compact_queue.push(job);
         }
         let committer = runner
-            .start("committer", Box::new(Committing(Arc::clone(&shared))))
+            .start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))
             .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))?;
         let mut threads = vec![spawn("compaction", &shared, |shared| {
             shared.run_compactions(index.sums);
         })?];
         threads.extend(committer);
-        if is_new {
+        if is_bulk_loaded {
             match spawn("read-ahead", &shared, Shared::read_ahead) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
@@ -168,9 +168,9 @@ impl Shared {
 }
 
 /// The committer's worker.
-struct Committing(Arc<Shared>);
+struct CommitterWorker(Arc<Shared>);
 
-impl Worker for Committing {
+impl Worker for CommitterWorker {
     fn step(&mut self, wait: Wait) -> bool {
         self.0.committer.step(wait)
     }
@@ -193,7 +193,7 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
     crate::dirs::make(dir, 0o700)?;
     let name = match current::recover(dir)? {
         current::Found::Database(name) => {
-            unsynced::settle(dir, &name.path(dir))?;
+            unsynced::rewrite_if_marked(dir, &name.path(dir))?;
             name
         }
         current::Found::Nothing => {
@@ -213,7 +213,7 @@ fn open_engine(options: &StoreOptions) -> Result<(Name, Arc<dyn Engine>), Storag
     };
     let engine = name.kind.open(&name.path(dir), options.engine_cache_bytes);
     // Opening an engine writes to it, and there is no committer yet to mark a failure.
-    let engine = engine.inspect_err(|_| unsynced::leave_word(dir))?;
+    let engine = engine.inspect_err(|_| unsynced::mark_unsynced(dir))?;
     Ok((name, engine))
 }
 
@@ -222,7 +222,7 @@ struct Loaded {
     found: Recovered,
     index: Rebuilt,
     /// The database was loaded from a snapshot and has not been opened since.
-    is_new: bool,
+    is_bulk_loaded: bool,
     written: Option<Tally>,
 }
 
@@ -241,8 +241,8 @@ impl Loaded {
     fn read(engine: &Arc<dyn Engine>, path: &Path) -> Result<Self, StorageError> {
         contents::refuse_unknown(&**engine, path)?;
         let found = Recovered::read(&**engine, path)?;
-        let by_file = from_file(&**engine, &current::index_path(path), found.tally)?;
-        let is_new = by_file.is_some();
+        let by_file = load_index_file(&**engine, &current::index_path(path), found.tally)?;
+        let is_bulk_loaded = by_file.is_some();
         let index = if let Some(index) = by_file {
             index
         } else {
@@ -253,7 +253,7 @@ impl Loaded {
         Ok(Self {
             found,
             index,
-            is_new,
+            is_bulk_loaded,
             written: engine.tally()?,
         })
     }
@@ -271,7 +271,7 @@ fn check_tally(
         Some(written) if written != read => Err(StorageError::DamagedRecord {
             path: path.to_owned(),
             record: "unknown".to_owned(),
-            what: written.differs_from(read),
+            what: written.describe_mismatch(read),
         }),
         _ => Ok(()),
     }
@@ -360,11 +360,11 @@ struct Rebuilt {
 }
 
 /// Entries are inserted in sorted batches of this size, for CPU cache locality.
-const SORTED_AT_ONCE: usize = 1 << 13;
+const INSERT_BATCH_ENTRIES: usize = 1 << 13;
 
 /// Loads the index from a valid index file. Skipping the records is safe: the bulk load has just
 /// validated them, and the next open reads them all.
-fn from_file(
+fn load_index_file(
     engine: &dyn Engine,
     path: &Path,
     small: Tally,
@@ -378,13 +378,13 @@ fn from_file(
     let is_whole = background::run("index", Priority::Low, || {
         out.rests = Rests::of_this_thread();
         index_file::read(path, written, &mut |entry, sum| {
-            out.sums.reach(entry.head.revision()).append(sum);
+            out.sums.extend_to(entry.head.revision()).append(sum);
             read.pairs += 1;
             read.bytes += entry.live_bytes().cast_unsigned();
             out.add(entry);
         })
     });
-    out.take_in();
+    out.insert_waiting();
     let is_all = (read.pairs, read.bytes) == (written.pairs, written.bytes);
     Ok((is_whole && is_all).then_some(out))
 }
@@ -409,7 +409,7 @@ fn rebuild(engine: &Arc<dyn Engine>, path: &Path) -> Result<Rebuilt, StorageErro
                 out.add(entry);
             }
         }
-        out.take_in();
+        out.insert_waiting();
         Ok::<_, StorageError>(out)
     })?;
     Ok(Rebuilt { sums, ..out })
@@ -423,7 +423,7 @@ fn read_records(
 ) {
     let mut next = vec![Table::Key.prefix()];
     loop {
-        let chunk = engine.scan_as_one(&next, &[Table::Key.prefix() + 1], SCAN_CHUNK_BYTES);
+        let chunk = engine.scan_contiguous(&next, &[Table::Key.prefix() + 1], SCAN_CHUNK_BYTES);
         let failed = chunk.is_err();
         if let Ok(pairs) = &chunk {
             let Some((last, _)) = pairs.last() else {
@@ -455,14 +455,14 @@ impl Rebuilt {
         self.live_bytes += entry.live_bytes();
         self.revision = entry.head.main;
         self.waiting.push(entry);
-        if self.waiting.len() == SORTED_AT_ONCE {
-            self.take_in();
+        if self.waiting.len() == INSERT_BATCH_ENTRIES {
+            self.insert_waiting();
             self.rests.take();
         }
     }
 
     /// Inserts the waiting entries into the tree.
-    fn take_in(&mut self) {
+    fn insert_waiting(&mut self) {
         // The sort must be stable, to keep each key's revisions in order.
         self.waiting.sort_by(|a, b| a.key.cmp(&b.key));
         for entry in self.waiting.drain(..) {

@@ -23,7 +23,7 @@ use prost::Message;
 use crate::backend::current::{self, Name};
 use crate::backend::{Batch, Engine, Kind, contents};
 use crate::bolt::etcd::{self, MetaEntry};
-use crate::bolt::{BoltFile, Bucket, Handed, Value, check};
+use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
 use crate::mvcc::index_file::{self, Entry, IndexWriter};
 use crate::mvcc::revision::Revision;
@@ -83,8 +83,8 @@ pub fn restore(
     }
     let name = Name::first(options.engine);
     let database = name.unpublished_path(dir);
-    let filler = Filler::open(name.kind, &database, BATCH_BYTES)?;
-    let mut restore = Restore::new(file, filler, options);
+    let loader = BulkLoader::open(name.kind, &database, BATCH_BYTES)?;
+    let mut restore = Restore::new(file, loader, options);
     restore.buckets()?;
     let report = restore.finish(Vec::new())?;
     index_file::rename(&database, &name.path(dir));
@@ -94,7 +94,7 @@ pub fn restore(
 
 /// Loads a new database in batches, and writes its index file.
 #[derive(Debug)]
-pub(super) struct Filler {
+pub(super) struct BulkLoader {
     engine: Arc<dyn Engine>,
     format: u64,
     batch: Batch,
@@ -107,7 +107,7 @@ pub(super) struct Filler {
     records: u64,
 }
 
-impl Filler {
+impl BulkLoader {
     /// Creates the database.
     pub(super) fn open(
         kind: Kind,
@@ -115,7 +115,7 @@ impl Filler {
         batch_bytes_max: usize,
     ) -> Result<Self, StorageError> {
         Ok(Self {
-            engine: kind.create_to_fill(path, CACHE_BYTES)?,
+            engine: kind.create_for_bulk_load(path, CACHE_BYTES)?,
             format: kind.format(),
             batch: Batch::default(),
             batch_bytes: 0,
@@ -177,20 +177,20 @@ impl Filler {
 
 /// Completes an unpublished database from a snapshot of the same cluster, keeping its members and
 /// adding the meta entries in `more`. Records from streamed leaves are already loaded.
-pub(super) fn take_over(
+pub(super) fn complete_install(
     file: &BoltFile,
-    handed: &Handed,
-    filler: Filler,
+    streamed: &StreamedLeaves,
+    loader: BulkLoader,
     more: Vec<(&'static [u8], Bytes)>,
 ) -> Result<RestoreReport, StorageError> {
-    if handed.count == 0 {
+    if streamed.count == 0 {
         check(file)?;
     }
     check_buckets(file)?;
     let options = RestoreOptions::default();
-    let mut restore = Restore::new(file, filler, &options);
+    let mut restore = Restore::new(file, loader, &options);
     restore.keeps_members = true;
-    restore.handed = Some(handed).filter(|handed| handed.count > 0);
+    restore.streamed = Some(streamed).filter(|streamed| streamed.count > 0);
     restore.buckets()?;
     // Skipping data would let the member claim the snapshot's position without all of its state.
     if let Some(unknown) = restore.report.unknown.first() {
@@ -216,10 +216,10 @@ fn check_buckets(file: &BoltFile) -> Result<(), StorageError> {
 
 struct Restore<'a> {
     file: &'a BoltFile,
-    filler: Filler,
+    loader: BulkLoader,
     options: &'a RestoreOptions,
     /// Leaves whose records are already loaded.
-    handed: Option<&'a Handed>,
+    streamed: Option<&'a StreamedLeaves>,
     scheduled: i64,
     finished: i64,
     /// Whether to keep the snapshot's members instead of replacing them.
@@ -228,12 +228,12 @@ struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    fn new(file: &'a BoltFile, filler: Filler, options: &'a RestoreOptions) -> Self {
+    fn new(file: &'a BoltFile, loader: BulkLoader, options: &'a RestoreOptions) -> Self {
         Self {
             file,
-            filler,
+            loader,
             options,
-            handed: None,
+            streamed: None,
             scheduled: -1,
             finished: -1,
             keeps_members: false,
@@ -268,8 +268,8 @@ impl<'a> Restore<'a> {
             return Ok(());
         }
         if table == Some(Table::Key)
-            && let Some(handed) = self.handed
-            && let Some(has_all) = self.file.has_leaves(bucket, handed)?
+            && let Some(streamed) = self.streamed
+            && let Some(has_all) = self.file.has_leaves(bucket, streamed)?
         {
             let missing = || {
                 self.file
@@ -285,7 +285,7 @@ impl<'a> Restore<'a> {
                 continue;
             };
             match table {
-                Some(Table::Key) => self.filler.record(self.file.path(), &key, value)?,
+                Some(Table::Key) => self.loader.record(self.file.path(), &key, value)?,
                 Some(Table::Alarm) if !self.keeps_members => self.alarm(&key, value)?,
                 Some(Table::Auth) if etcd::enables_auth(name, &key, &value) => {
                     self.report.auth_enabled = !self.options.disable_auth;
@@ -368,16 +368,16 @@ impl<'a> Restore<'a> {
 
     fn put(&mut self, table: Table, key: &[u8], value: Bytes) -> Result<(), StorageError> {
         contents::refuse_unknown_field(&table.key(key), &value, self.file.path())?;
-        self.filler.put(table, key, value)
+        self.loader.put(table, key, value)
     }
 
     fn finish(mut self, more: Vec<(&'static [u8], Bytes)>) -> Result<RestoreReport, StorageError> {
         let options = self.options;
-        self.report.records = self.filler.records;
+        self.report.records = self.loader.records;
         // An empty store is at revision 1, and a compaction may have deleted the newest record
         // (etcd#17780).
         let mut revision = self
-            .filler
+            .loader
             .last
             .main
             .max(self.scheduled)
@@ -394,7 +394,7 @@ impl<'a> Restore<'a> {
             // Write an empty record as etcdutl does, so that HashKV matches an etcd restored from
             // the same file.
             let key = Bytes::copy_from_slice(&Revision::new(revision, 0).to_bytes());
-            self.filler.record(self.file.path(), &key, Bytes::new())?;
+            self.loader.record(self.file.path(), &key, Bytes::new())?;
             self.scheduled = revision;
         }
         let be = |number: i64| Bytes::copy_from_slice(&number.to_be_bytes());
@@ -417,9 +417,9 @@ impl<'a> Restore<'a> {
             let bytes = member.encode_to_vec().into();
             self.put(Table::Member, &member.id.to_be_bytes(), bytes)?;
         }
-        let format = Bytes::copy_from_slice(&self.filler.format.to_le_bytes());
+        let format = Bytes::copy_from_slice(&self.loader.format.to_le_bytes());
         self.put(Table::Meta, meta::FORMAT, format)?;
-        self.filler.finish()?;
+        self.loader.finish()?;
         self.report.revision = revision;
         Ok(self.report)
     }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_keep_the_order_and_come_back() {
+    fn the_encoding_preserves_order_and_round_trips() {
         let mut last = Vec::new();
         for (main, sub) in [
             (0, 0),

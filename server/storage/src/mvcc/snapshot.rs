@@ -27,12 +27,12 @@ use crate::background::{self, Priority};
 use crate::bolt::{Plan, Planner, WriteError, Writer, etcd};
 use crate::committer::PendingRecord;
 use crate::error::StorageError;
-use crate::mvcc::census::Attendance;
+use crate::mvcc::completeness::CompletenessCheck;
 use crate::mvcc::hold::Hold;
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::read::RecordScan;
 use crate::mvcc::revision::{REVISION_BYTES, Revision};
-use crate::mvcc::store::{Picture, Shared, Store};
+use crate::mvcc::store::{Keyspace, Shared, Store};
 use crate::mvcc::tree::Tree;
 use crate::schema::{Table, meta};
 
@@ -101,14 +101,14 @@ fn plan(
         };
         if pinned.is_settled() {
             shared.sorter.sort(
-                |all| Planned::gather(&pinned.picture.tree, all),
+                |all| Planned::gather(&pinned.keyspace.tree, all),
                 |all| {
                     all.iter()
                         .try_for_each(|it| entry(it.tombstone, it.value_len as usize))
                 },
             )?;
         } else {
-            let revision = pinned.picture.revision;
+            let revision = pinned.keyspace.revision;
             let read_all =
                 shared.visit_lengths(revision, wanted, &mut |tombstone, value_len| {
                     entry(tombstone, value_len)
@@ -150,7 +150,7 @@ impl Planned {
 /// The store as it was at one log position.
 #[derive(Debug)]
 pub(super) struct Pinned {
-    picture: Arc<Picture>,
+    keyspace: Arc<Keyspace>,
     applied: LogPosition,
     membership: Bytes,
     buckets: Vec<etcd::SmallBucket>,
@@ -163,7 +163,7 @@ impl Pinned {
     pub(super) fn new(shared: &Arc<Shared>) -> Result<Self, StorageError> {
         // Lock order: the hold comes before the writer lock.
         let hold = shared.holds.hold();
-        let (picture, applied, small) = {
+        let (keyspace, applied, small) = {
             let _writer = shared.writer.lock();
             let small = shared.small.lock().clone();
             (shared.newest.load_full(), *shared.applied.lock(), small)
@@ -186,7 +186,7 @@ impl Pinned {
         let buckets = etcd::small_buckets(&tables.collect(), applied, finished).map_err(damaged)?;
         let membership = small.get(&Table::Meta.key(meta::RAFT_MEMBERSHIP)[..]);
         Ok(Self {
-            picture,
+            keyspace,
             applied,
             membership: membership.cloned().unwrap_or_default(),
             buckets,
@@ -197,7 +197,7 @@ impl Pinned {
 
     /// False during a compaction, when the engine has records that the index has dropped.
     fn is_settled(&self) -> bool {
-        self.finished == self.picture.compact_revision
+        self.finished == self.keyspace.compact_revision
     }
 }
 
@@ -216,7 +216,7 @@ pub(super) struct Entries {
     pinned: Pinned,
     buckets: std::vec::IntoIter<etcd::SmallBucket>,
     feed: Feed,
-    attendance: Attendance,
+    completeness: CompletenessCheck,
 }
 
 /// The entries of the bucket being written.
@@ -232,7 +232,7 @@ pub(super) enum Step {
     Entry,
     /// A bucket started; all earlier pages belong to other buckets.
     Bucket {
-        of_records: bool,
+        has_records: bool,
     },
     /// All buckets are written.
     End,
@@ -243,7 +243,11 @@ impl Entries {
         Self {
             shared: Arc::clone(shared),
             buckets: std::mem::take(&mut pinned.buckets).into_iter(),
-            attendance: Attendance::new(&pinned.picture, pinned.is_settled(), &shared.sorter),
+            completeness: CompletenessCheck::new(
+                &pinned.keyspace,
+                pinned.is_settled(),
+                &shared.sorter,
+            ),
             pinned,
             feed: Feed::Entries(Vec::new().into_iter()),
         }
@@ -253,7 +257,7 @@ impl Entries {
     pub(super) fn step(&mut self, writer: &mut Writer) -> Result<Step, StorageError> {
         let entry = match &mut self.feed {
             Feed::Entries(entries) => entries.next(),
-            Feed::Records(records) => records.next(&self.shared, &mut self.attendance)?,
+            Feed::Records(records) => records.next(&self.shared, &mut self.completeness)?,
         };
         let failed = |error| failed(&self.shared, &error);
         if let Some((key, value)) = entry {
@@ -261,25 +265,25 @@ impl Entries {
             return Ok(Step::Entry);
         }
         let Some((name, entries)) = self.buckets.next() else {
-            self.check_attendance()?;
+            self.check_complete()?;
             return Ok(Step::End);
         };
-        let of_records = name == etcd::KEY;
-        self.feed = if of_records {
-            let revision = self.pinned.picture.revision;
+        let has_records = name == etcd::KEY;
+        self.feed = if has_records {
+            let revision = self.pinned.keyspace.revision;
             Feed::Records(Box::new(Records::new(&self.shared, revision)))
         } else {
             Feed::Entries(entries.into_iter())
         };
         let name = Bytes::from_static(name.as_bytes());
         writer.begin_bucket(name).map_err(failed)?;
-        Ok(Step::Bucket { of_records })
+        Ok(Step::Bucket { has_records })
     }
 
     /// Stops the store if a record was missing: the snapshot would otherwise look complete.
-    fn check_attendance(&mut self) -> Result<(), StorageError> {
+    fn check_complete(&mut self) -> Result<(), StorageError> {
         let dir = &self.shared.options.dir;
-        let checked = self.attendance.check(&self.pinned.picture, dir);
+        let checked = self.completeness.check(&self.pinned.keyspace, dir);
         checked.map_err(|error| self.shared.committer.stop(error))
     }
 
@@ -292,7 +296,7 @@ impl Entries {
     }
 
     pub(super) fn revision(&self) -> i64 {
-        self.pinned.picture.revision
+        self.pinned.keyspace.revision
     }
 
     pub(super) fn applied(&self) -> LogPosition {
@@ -346,7 +350,7 @@ impl SnapshotStream {
                 let sha = self.sha.finalize_reset();
                 return Ok(Some(Bytes::copy_from_slice(&sha)));
             }
-            let chunk = take_out(ready, bytes_max);
+            let chunk = split_chunk(ready, bytes_max);
             self.sha.update(&chunk);
             return Ok(Some(chunk));
         }
@@ -370,7 +374,7 @@ impl SnapshotStream {
 
 /// Splits off up to `bytes_max`. Reserves space for the next chunk now, while little has to be
 /// copied.
-pub(super) fn take_out(ready: &mut BytesMut, bytes_max: usize) -> Bytes {
+pub(super) fn split_chunk(ready: &mut BytesMut, bytes_max: usize) -> Bytes {
     let bytes = ready.split_to(bytes_max.min(ready.len())).freeze();
     if bytes.len() == bytes_max {
         ready.reserve(bytes_max);
@@ -390,7 +394,7 @@ impl Records {
         let from = Revision::default();
         let (pending, until) = shared.pending_records(from, revision);
         Self {
-            written: RecordScan::new(shared.committer.engine(), from, until).in_one_piece(),
+            written: RecordScan::new(shared.committer.engine(), from, until).contiguous(),
             pending: pending.into_iter(),
         }
     }
@@ -398,15 +402,15 @@ impl Records {
     fn next(
         &mut self,
         shared: &Shared,
-        attendance: &mut Attendance,
+        completeness: &mut CompletenessCheck,
     ) -> Result<Option<(Bytes, Bytes)>, StorageError> {
         if let Some(pair) = self.written.next() {
             let (key, value) = pair?;
-            attendance.saw(shared.revision_of(&key)?.0);
+            completeness.observe(shared.revision_of(&key)?.0);
             return Ok(Some((key.slice(1..), value)));
         }
         Ok(self.pending.next().map(|record| {
-            attendance.saw(record.revision);
+            completeness.observe(record.revision);
             let mut key = record.revision.to_bytes().to_vec();
             if record.tombstone {
                 key.push(b't');

@@ -110,7 +110,7 @@ pub struct Store {
 
 /// The index and revisions at one moment.
 #[derive(Clone, Debug)]
-pub(super) struct Picture {
+pub(super) struct Keyspace {
     pub(super) tree: Tree<KeyIndex>,
     pub(super) revision: i64,
     /// -1 if nothing was ever compacted, as in etcd.
@@ -122,7 +122,7 @@ pub(super) struct Picture {
 pub(super) struct Shared {
     pub(super) options: StoreOptions,
     pub(super) committer: Committer,
-    pub(super) newest: ArcSwap<Picture>,
+    pub(super) newest: ArcSwap<Keyspace>,
     pub(super) values: Values,
     /// Held for a whole transaction, and while a compaction changes the index.
     pub(super) writer: Mutex<()>,
@@ -141,7 +141,7 @@ pub(super) struct Shared {
     /// Another database has replaced this store's as the live one (install.rs).
     pub(super) superseded: AtomicBool,
     /// Whether a snapshot is being received or installed.
-    pub(super) receives: Arc<AtomicBool>,
+    pub(super) is_receiving: Arc<AtomicBool>,
     /// The live database.
     pub(super) database: Mutex<Name>,
 }
@@ -253,8 +253,8 @@ impl Store {
 
     /// All (key, lease) attachments, for rebuilding the lessor.
     pub fn leased_keys(&self) -> Vec<(Bytes, i64)> {
-        let picture = self.shared.newest.load_full();
-        picture
+        let keyspace = self.shared.newest.load_full();
+        keyspace
             .tree
             .live_from(b"")
             .filter(|(_, index)| index.lease() != 0)

@@ -18,7 +18,7 @@ use crate::mvcc::hash::{Hasher, StoredHash};
 use crate::mvcc::read::record_key;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Shared;
-use crate::sums::{Stretch, Sum, Sums};
+use crate::sums::{Extent, Sum, Sums};
 
 /// A record that was dropped from the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,36 +48,42 @@ struct Hashing {
     previous: i64,
     revision: i64,
     /// Skips garbage at or before the previous compact revision.
-    usual: Hasher,
+    without_old_garbage: Hasher,
     /// Includes that garbage, as etcd does if a compaction keeps no record. None once a record is
     /// kept.
-    of_all: Option<Hasher>,
+    with_old_garbage: Option<Hasher>,
 }
 
 impl Hashing {
-    fn record(&mut self, (at, tombstone): (Revision, bool), goes: bool, key: &[u8], value: &[u8]) {
-        if !goes && at.main <= self.revision {
-            self.of_all = None;
+    fn record(
+        &mut self,
+        (at, tombstone): (Revision, bool),
+        is_dropped: bool,
+        key: &[u8],
+        value: &[u8],
+    ) {
+        if !is_dropped && at.main <= self.revision {
+            self.with_old_garbage = None;
         }
-        if let Some(of_all) = &mut self.of_all {
-            of_all.write(at, tombstone, key, value);
+        if let Some(with_old_garbage) = &mut self.with_old_garbage {
+            with_old_garbage.write(at, tombstone, key, value);
         }
-        if !goes || at.main > self.previous {
-            self.usual.write(at, tombstone, key, value);
+        if !is_dropped || at.main > self.previous {
+            self.without_old_garbage.write(at, tombstone, key, value);
         }
     }
 
     /// Adds an extent that has no garbage and is entirely inside or outside the hashed range.
-    fn stretch(&mut self, stretch: &Stretch) {
-        if stretch.last.main <= self.revision {
-            self.of_all = None;
-            self.usual.append(stretch.sum);
+    fn extent(&mut self, extent: &Extent) {
+        if extent.last.main <= self.revision {
+            self.with_old_garbage = None;
+            self.without_old_garbage.append(extent.sum);
         }
     }
 }
 
 pub(super) struct Sweep<'a> {
-    stretches: std::slice::IterMut<'a, Stretch>,
+    extents: std::slice::IterMut<'a, Extent>,
     /// The start of the next extent.
     from: Revision,
     garbage: Peekable<std::vec::IntoIter<Garbage>>,
@@ -98,11 +104,11 @@ impl<'a> Sweep<'a> {
         let hashes = jobs.map(|(previous, revision)| Hashing {
             previous,
             revision,
-            usual: Hasher::new(previous, revision),
-            of_all: Some(Hasher::new(previous, revision)),
+            without_old_garbage: Hasher::new(previous, revision),
+            with_old_garbage: Some(Hasher::new(previous, revision)),
         });
         Self {
-            stretches: sums.0.iter_mut(),
+            extents: sums.0.iter_mut(),
             from: Revision::default(),
             garbage: garbage.into_iter().peekable(),
             hashes: hashes.collect(),
@@ -120,18 +126,18 @@ impl<'a> Sweep<'a> {
         let mut read = 0;
         while self.found.len() <= records
             && read < bytes
-            && let Some(stretch) = self.stretches.next()
+            && let Some(extent) = self.extents.next()
         {
-            let last = stretch.last;
+            let last = extent.last;
             let end = Revision::new(last.main, last.sub + 1);
             let has_garbage = self.garbage.peek().is_some_and(|it| it.revision() < end);
             let ends_here = |hash: &Hashing| (self.from.main..last.main).contains(&hash.revision);
             if has_garbage || self.hashes.iter().any(ends_here) {
-                read += stretch.sum.bytes as usize;
-                stretch.sum = self.read(shared, end, stretch.sum)?;
+                read += extent.sum.bytes as usize;
+                extent.sum = self.read(shared, end, extent.sum)?;
             } else {
                 for hash in &mut self.hashes {
-                    hash.stretch(stretch);
+                    hash.extent(extent);
                 }
             }
             self.from = end;
@@ -150,9 +156,9 @@ impl<'a> Sweep<'a> {
                 return;
             };
             let garbage = self.garbage.next_if(|it| it.revision() == record.0);
-            let goes_with = garbage.map_or(u32::MAX, |it| it.job);
-            for (job, hash) in (0..=goes_with).zip(&mut self.hashes) {
-                hash.record(record, job == goes_with, key, value);
+            let dropped_by = garbage.map_or(u32::MAX, |it| it.job);
+            for (job, hash) in (0..=dropped_by).zip(&mut self.hashes) {
+                hash.record(record, job == dropped_by, key, value);
             }
             if garbage.is_some() {
                 let bytes = engine_key.len() + value.len();
@@ -180,7 +186,7 @@ impl<'a> Sweep<'a> {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.stretches.len() == 0 && self.found.is_empty()
+        self.extents.len() == 0 && self.found.is_empty()
     }
 
     /// The hashes of the finished sweep, oldest first.
@@ -188,7 +194,11 @@ impl<'a> Sweep<'a> {
         self.hashes.iter().map(|hash| StoredHash {
             revision: hash.revision,
             compact_revision: hash.previous,
-            hash: hash.of_all.as_ref().unwrap_or(&hash.usual).finish(),
+            hash: hash
+                .with_old_garbage
+                .as_ref()
+                .unwrap_or(&hash.without_old_garbage)
+                .finish(),
         })
     }
 }

@@ -62,18 +62,18 @@ struct Counts {
 
 /// Which entries an iterator yields.
 #[derive(Clone, Copy, Debug)]
-enum Which {
+enum Filter {
     All,
     Live,
     WithHistory,
 }
 
-impl Which {
-    fn is_among(self, counts: Counts) -> bool {
+impl Filter {
+    fn matches_any(self, counts: Counts) -> bool {
         match self {
-            Which::All => true,
-            Which::Live => counts.live > 0,
-            Which::WithHistory => counts.with_history > 0,
+            Filter::All => true,
+            Filter::Live => counts.live > 0,
+            Filter::WithHistory => counts.with_history > 0,
         }
     }
 }
@@ -307,17 +307,17 @@ impl<V: Live + Clone> Tree<V> {
 
     /// Entries from `start` on, ascending.
     pub fn from<'a>(&'a self, start: &[u8]) -> Iter<'a, V> {
-        Iter::new(self, start, Which::All)
+        Iter::new(self, start, Filter::All)
     }
 
     /// Live entries from `start` on, ascending.
     pub fn live_from<'a>(&'a self, start: &[u8]) -> Iter<'a, V> {
-        Iter::new(self, start, Which::Live)
+        Iter::new(self, start, Filter::Live)
     }
 
     /// Entries that have a history, from `start` on, ascending.
     pub fn with_history_from<'a>(&'a self, start: &[u8]) -> Iter<'a, V> {
-        Iter::new(self, start, Which::WithHistory)
+        Iter::new(self, start, Filter::WithHistory)
     }
 }
 
@@ -408,7 +408,7 @@ fn upsert<V: Live + Clone>(
 
 /// Where to split a node that grew at index `grown`. Appends split at the end, or ascending keys
 /// would leave every node half full.
-fn cut_of(len: usize, grown: usize) -> usize {
+fn split_point(len: usize, grown: usize) -> usize {
     if grown + 1 == len { len - 1 } else { len / 2 }
 }
 
@@ -418,7 +418,7 @@ impl<V: Live> Leaf<V> {
         if len <= ENTRIES_MAX && (self.keys.bytes.len() <= KEY_BYTES_MAX || len < 2) {
             return None;
         }
-        let at = cut_of(len, grown);
+        let at = split_point(len, grown);
         let right = Leaf {
             keys: self.keys.split_off(at),
             values: self.values.split_off(at),
@@ -442,7 +442,7 @@ impl<V> Inner<V> {
         }
         // Both halves keep at least two children.
         let len = self.children.len();
-        let at = cut_of(len, grown).clamp(2, len - 2);
+        let at = split_point(len, grown).clamp(2, len - 2);
         let separator = self.separators.get(at - 1).to_vec();
         let right = Inner {
             separators: self.separators.split_off(at),
@@ -530,15 +530,15 @@ pub struct Iter<'a, V> {
     /// The inner nodes above the leaf, each with the child to visit next.
     path: Vec<(&'a Inner<V>, usize)>,
     leaf: Option<(&'a Leaf<V>, usize)>,
-    which: Which,
+    filter: Filter,
 }
 
 impl<'a, V: Live> Iter<'a, V> {
-    fn new(tree: &'a Tree<V>, start: &[u8], which: Which) -> Self {
+    fn new(tree: &'a Tree<V>, start: &[u8], filter: Filter) -> Self {
         let mut iter = Self {
             path: Vec::with_capacity(8),
             leaf: None,
-            which,
+            filter,
         };
         let mut node = &*tree.root;
         loop {
@@ -565,7 +565,7 @@ impl<'a, V: Live> Iter<'a, V> {
             while inner
                 .counts
                 .get(*next)
-                .is_some_and(|c| !self.which.is_among(*c))
+                .is_some_and(|c| !self.filter.matches_any(*c))
             {
                 *next += 1;
             }
@@ -595,7 +595,7 @@ impl<'a, V: Live> Iterator for Iter<'a, V> {
             if let Some(value) = leaf.values.get(*i) {
                 let at = *i;
                 *i += 1;
-                if !self.which.is_among(count_of(value)) {
+                if !self.filter.matches_any(count_of(value)) {
                     continue;
                 }
                 return Some((leaf.keys.get(at), value));

@@ -60,7 +60,7 @@ struct Changes {
 #[derive(Debug)]
 struct Change {
     revision: i64,
-    came: bool,
+    created: bool,
     key: Box<[u8]>,
 }
 
@@ -144,7 +144,11 @@ impl Values {
         };
         let between = changes.queue.range(at(after)..at(upto).max(at(after)));
         let counted = between.filter(|change| counts(&change.key));
-        Some(counted.map(|change| if change.came { 1 } else { -1 }).sum())
+        Some(
+            counted
+                .map(|change| if change.created { 1 } else { -1 })
+                .sum(),
+        )
     }
 
     /// The transactions with `from <= revision <= to`, if all of them are still cached.
@@ -164,7 +168,7 @@ impl Values {
 impl Changes {
     fn remember(&mut self, revision: i64, events: &[Event]) {
         for event in events {
-            let came = match event.kind {
+            let created = match event.kind {
                 EventKind::Put if event.prev.is_some() => continue,
                 EventKind::Put => true,
                 EventKind::Delete => false,
@@ -174,7 +178,7 @@ impl Changes {
             let key = Box::from(&event.kv.key[..]);
             self.queue.push_back(Change {
                 revision,
-                came,
+                created,
                 key,
             });
         }
@@ -205,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_counts_keys_that_came_and_went_and_knows_when_it_has_forgotten() {
+    fn growth_counts_creations_and_deletions_until_they_are_evicted() {
         let values = Values::new(0, 1);
         let put = |key, prev| event(EventKind::Put, key, prev);
         let txns = [

@@ -22,7 +22,7 @@ use crate::mvcc::compact::{CompactJob, Compaction};
 use crate::mvcc::key_index::{KeyIndex, Record};
 use crate::mvcc::read::{self, RangeOptions, RangeResult, ReadStop, Span, View};
 use crate::mvcc::revision::{REVISION_BYTES, Revision};
-use crate::mvcc::store::{Event, EventKind, Picture, Shared};
+use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::schema::{Table, meta};
 
 /// Values up to this size are copied out of their network frame, so that a small value cannot keep
@@ -38,7 +38,7 @@ pub struct WriteTxn<'a> {
     at: LogPosition,
     /// The revision before the transaction.
     base: i64,
-    picture: Picture,
+    keyspace: Keyspace,
     records: Vec<PendingRecord>,
     events: Vec<Event>,
     /// Records to evict from the cache on commit.
@@ -74,13 +74,13 @@ impl<'a> WriteTxn<'a> {
             at.index >= shared.applied.lock().index,
             "an entry is applied once"
         );
-        let picture = Picture::clone(&shared.newest.load());
+        let keyspace = Keyspace::clone(&shared.newest.load());
         Self {
             shared,
             _writer: writer,
             at,
-            base: picture.revision,
-            picture,
+            base: keyspace.revision,
+            keyspace,
             records: Vec::new(),
             events: Vec::new(),
             stale: Vec::new(),
@@ -92,7 +92,7 @@ impl<'a> WriteTxn<'a> {
 
     /// The current revision, including this transaction's writes.
     pub fn revision(&self) -> i64 {
-        self.picture.revision
+        self.keyspace.revision
     }
 
     /// Like [`View::range`]. A read at the current revision sees this transaction's writes.
@@ -102,7 +102,14 @@ impl<'a> WriteTxn<'a> {
         end: &[u8],
         options: &RangeOptions,
     ) -> Result<RangeResult, ReadError> {
-        match read::range(&self.picture, self.shared, &self.records, key, end, options) {
+        match read::range(
+            &self.keyspace,
+            self.shared,
+            &self.records,
+            key,
+            end,
+            options,
+        ) {
             Ok(result) => Ok(result),
             Err(ReadStop::Error(error)) => Err(error),
             // No compaction can overtake the writer.
@@ -122,7 +129,7 @@ impl<'a> WriteTxn<'a> {
         let mut written = None;
         let stale = &mut self.stale;
         let live_bytes = &mut self.live_bytes;
-        self.picture.tree.upsert(&key, |old| {
+        self.keyspace.tree.upsert(&key, |old| {
             let live = old.filter(|index| !index.head().is_tombstone());
             let (create, version) = live.map_or((revision.main, 1), |old| {
                 (old.head().create, old.head().version + 1)
@@ -152,7 +159,7 @@ impl<'a> WriteTxn<'a> {
             successor(old, head, lease, stale)
         });
         let kv = written.expect("upsert calls its change");
-        self.note(EventKind::Put, revision, kv.clone(), kv, prev);
+        self.push_record(EventKind::Put, revision, kv.clone(), kv, prev);
         Ok(Touched { key, old_lease })
     }
 
@@ -160,7 +167,7 @@ impl<'a> WriteTxn<'a> {
     pub fn delete_range(&mut self, key: &[u8], end: &[u8]) -> Result<Vec<Touched>, StorageError> {
         let span = Span::new(key, end);
         let keys: Vec<Bytes> = self
-            .picture
+            .keyspace
             .tree
             .live_from(key)
             .map(|(key, _)| key)
@@ -181,7 +188,7 @@ impl<'a> WriteTxn<'a> {
         let mut prev = None;
         let mut old_lease = 0;
         let stale = &mut self.stale;
-        self.picture.tree.upsert(&key, |old| {
+        self.keyspace.tree.upsert(&key, |old| {
             if let Some(old) = old {
                 // Nested transactions may put a key and then delete it. `prev` is then the value
                 // from before the transaction.
@@ -203,11 +210,11 @@ impl<'a> WriteTxn<'a> {
             successor(old, head, 0, stale)
         });
         self.live_bytes += (1 + REVISION_BYTES + 1 + bytes) as i64;
-        let told = KeyValue {
+        let event_kv = KeyValue {
             mod_revision: revision.main,
             ..stored.clone()
         };
-        self.note(EventKind::Delete, revision, stored, told, prev);
+        self.push_record(EventKind::Delete, revision, stored, event_kv, prev);
         Touched { key, old_lease }
     }
 
@@ -215,15 +222,15 @@ impl<'a> WriteTxn<'a> {
         Revision::new(self.base + 1, self.records.len() as i64)
     }
 
-    fn note(
+    fn push_record(
         &mut self,
         kind: EventKind,
         revision: Revision,
         stored: KeyValue,
-        told: KeyValue,
+        event_kv: KeyValue,
         prev: Option<Revision>,
     ) {
-        self.picture.revision = revision.main;
+        self.keyspace.revision = revision.main;
         let tombstone = kind == EventKind::Delete;
         self.records.push(PendingRecord {
             revision,
@@ -232,7 +239,7 @@ impl<'a> WriteTxn<'a> {
         });
         self.events.push(Event {
             kind,
-            kv: told,
+            kv: event_kv,
             prev,
         });
     }
@@ -249,13 +256,13 @@ impl<'a> WriteTxn<'a> {
     /// Compacts history before `revision`. Readers see the effect on commit; the records are
     /// deleted in the background.
     pub fn compact(&mut self, revision: i64) -> Result<Compaction, MvccError> {
-        let compact_revision = self.picture.compact_revision;
+        let compact_revision = self.keyspace.compact_revision;
         if revision <= compact_revision {
             return Err(MvccError::Compacted { compact_revision });
         }
-        if revision > self.picture.revision {
+        if revision > self.keyspace.revision {
             return Err(MvccError::FutureRevision {
-                current: self.picture.revision,
+                current: self.keyspace.revision,
             });
         }
         self.table_put(
@@ -264,7 +271,7 @@ impl<'a> WriteTxn<'a> {
             Bytes::copy_from_slice(&revision.to_be_bytes()),
         );
         let (job, compaction) = CompactJob::new(revision, compact_revision);
-        self.picture.compact_revision = revision;
+        self.keyspace.compact_revision = revision;
         self.compact = Some(job);
         Ok(compaction)
     }
@@ -272,7 +279,7 @@ impl<'a> WriteTxn<'a> {
     /// Publishes the view and hands the batch, with its log position, to the committer.
     pub fn commit(self) -> Committed {
         let shared = self.shared;
-        let revision = self.picture.revision;
+        let revision = self.keyspace.revision;
         let puts: Vec<(Revision, Arc<KeyValue>)> = self
             .records
             .iter()
@@ -309,8 +316,8 @@ impl<'a> WriteTxn<'a> {
         if !events.is_empty() {
             shared.values.remember(revision, &events);
         }
-        let picture = Arc::new(self.picture);
-        shared.newest.store(Arc::clone(&picture));
+        let keyspace = Arc::new(self.keyspace);
+        shared.newest.store(Arc::clone(&keyspace));
         *shared.applied.lock() = self.at;
         if let Some(job) = self.compact {
             shared.compact_queue.push(job.after(number));
@@ -318,7 +325,7 @@ impl<'a> WriteTxn<'a> {
         Committed {
             revision,
             events,
-            view: Arc::new(View::new(picture, Arc::clone(shared))),
+            view: Arc::new(View::new(keyspace, Arc::clone(shared))),
         }
     }
 }

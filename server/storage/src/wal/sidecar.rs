@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_comes_back_and_a_torn_one_proves_nothing() {
+    fn a_mark_round_trips_and_a_torn_one_is_ignored() {
         let mark = Synced {
             nonce: 1,
             sequence: 2,

@@ -84,7 +84,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_stop_and_after_a_kill() {
+fn acknowledged_records_survive_a_stop_and_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let vote = WalVote {
         term: 4,
@@ -192,7 +192,7 @@ fn purge_deletes_whole_segments_and_keeps_as_many_as_asked() {
 }
 
 #[test]
-fn a_log_that_begins_at_a_snapshot_goes_on_behind_it() {
+fn a_log_that_begins_at_a_snapshot_continues_after_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path());
     options.start = LogPosition {
@@ -264,15 +264,15 @@ fn truncated_entries_are_gone_and_overwritten_ones_are_the_new_ones() {
 
 /// A runner that lets the test step the writer.
 #[derive(Default)]
-struct Given(Mutex<Option<Box<dyn Worker>>>);
+struct ManualRunner(Mutex<Option<Box<dyn Worker>>>);
 
-impl std::fmt::Debug for Given {
+impl std::fmt::Debug for ManualRunner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Given")
+        f.write_str("ManualRunner")
     }
 }
 
-impl Runner for Given {
+impl Runner for ManualRunner {
     fn start(&self, _: &str, worker: Box<dyn Worker>) -> std::io::Result<Option<JoinHandle<()>>> {
         *self.0.lock() = Some(worker);
         Ok(None)
@@ -280,26 +280,26 @@ impl Runner for Given {
 }
 
 #[test]
-fn without_a_thread_a_step_syncs_what_waits_and_what_no_step_took_is_gone() {
+fn a_manual_step_syncs_the_queue_and_a_crash_loses_later_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let given = Given::default();
-    let wal = Wal::open_on(options(dir.path()), &given).unwrap();
-    let mut writer = given.0.lock().take().unwrap();
-    let (told, hears) = mpsc::channel();
+    let runner = ManualRunner::default();
+    let wal = Wal::open_on(options(dir.path()), &runner).unwrap();
+    let mut writer = runner.0.lock().take().unwrap();
+    let (notify, notified) = mpsc::channel();
     let append = |index| {
-        let told = told.clone();
+        let notify = notify.clone();
         let done = Box::new(move |result: Result<(), _>| {
             result.unwrap();
-            told.send(index).unwrap();
+            notify.send(index).unwrap();
         });
         wal.append(vec![entry(index, 1, "x")], done);
     };
     append(1);
     append(2);
     assert_eq!(last_index(&wal), 2);
-    assert_eq!((wal.synced_index(), hears.try_iter().count()), (0, 0));
+    assert_eq!((wal.synced_index(), notified.try_iter().count()), (0, 0));
     assert!(writer.step(Wait::No));
-    assert_eq!(hears.try_iter().collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(notified.try_iter().collect::<Vec<_>>(), [1, 2]);
     assert!(writer.step(Wait::No), "the mark is synced");
     append(3);
     // Simulate a crash.
@@ -343,7 +343,7 @@ fn requests_that_wait_share_one_sync() {
 }
 
 #[test]
-fn a_log_of_others_is_refused() {
+fn a_log_that_is_locked_or_from_another_cluster_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let wal = Wal::open(options(dir.path())).unwrap();
     let in_use = Wal::open(options(dir.path())).unwrap_err();
@@ -358,31 +358,31 @@ fn a_log_of_others_is_refused() {
 }
 
 #[test]
-fn after_a_failure_nothing_is_acknowledged_and_the_node_is_told() {
+fn after_a_failure_nothing_is_acknowledged_and_the_node_is_notified() {
     /// Simulates a disk failure by panicking in the writer's thread.
     #[derive(Debug, Default)]
-    struct Breaks(AtomicBool);
-    impl WalObserver for Breaks {
+    struct FailingDisk(AtomicBool);
+    impl WalObserver for FailingDisk {
         fn around_sync(&self, sync: &mut dyn FnMut()) {
             assert!(!self.0.load(Ordering::SeqCst), "broken on purpose");
             sync();
         }
     }
     let dir = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Breaks::default());
+    let disk = Arc::new(FailingDisk::default());
     let mut options = options(dir.path());
     options.observer = Arc::clone(&disk) as Arc<dyn WalObserver>;
     let wal = Wal::open(options.clone()).unwrap();
     append(&wal, 1..=1, 10);
-    let (told, telling) = mpsc::channel();
-    wal.on_failure(Box::new(move |error| told.send(error).unwrap()));
+    let (notify, notified) = mpsc::channel();
+    wal.on_failure(Box::new(move |error| notify.send(error).unwrap()));
     disk.0.store(true, Ordering::SeqCst);
     let (sender, receiver) = mpsc::channel();
     wal.append(
         vec![entry(2, 1, "x")],
         Box::new(move |result| drop(sender.send(result))),
     );
-    let error = telling.recv_timeout(Duration::from_mins(1)).unwrap();
+    let error = notified.recv_timeout(Duration::from_mins(1)).unwrap();
     assert!(error.to_string().contains("panicked"), "{error}");
     // The callback is either dropped with the thread or called with an error.
     assert!(!matches!(
@@ -400,7 +400,7 @@ fn after_a_failure_nothing_is_acknowledged_and_the_node_is_told() {
 
 /// Ways to corrupt a segment.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Spoil {
+enum Corruption {
     CutSevenBytesOutOf(Target),
     ZeroFromTheMiddleOf(Target),
     FlipAByteOf(Target),
@@ -415,7 +415,7 @@ enum Target {
     LastRecord,
 }
 
-fn spoil(dir: &Path, spoil: Spoil) -> PathBuf {
+fn corrupt(dir: &Path, how: Corruption) -> PathBuf {
     let records = dump::records(dir).unwrap();
     let entries: Vec<_> = records
         .iter()
@@ -426,9 +426,9 @@ fn spoil(dir: &Path, spoil: Spoil) -> PathBuf {
         Target::LastEntry => entries[entries.len() - 1],
         Target::LastRecord => records.last().unwrap(),
     };
-    let (Spoil::CutSevenBytesOutOf(target)
-    | Spoil::ZeroFromTheMiddleOf(target)
-    | Spoil::FlipAByteOf(target)) = spoil
+    let (Corruption::CutSevenBytesOutOf(target)
+    | Corruption::ZeroFromTheMiddleOf(target)
+    | Corruption::FlipAByteOf(target)) = how
     else {
         let path = &records.last().unwrap().path;
         let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
@@ -439,26 +439,26 @@ fn spoil(dir: &Path, spoil: Spoil) -> PathBuf {
     let record = find(target);
     let middle = (record.offset + record.bytes / 2) as usize;
     let mut bytes = std::fs::read(&record.path).unwrap();
-    match spoil {
-        Spoil::CutSevenBytesOutOf(_) => drop(bytes.drain(middle..middle + 7)),
-        Spoil::ZeroFromTheMiddleOf(_) => bytes[middle..].fill(0),
+    match how {
+        Corruption::CutSevenBytesOutOf(_) => drop(bytes.drain(middle..middle + 7)),
+        Corruption::ZeroFromTheMiddleOf(_) => bytes[middle..].fill(0),
         _ => bytes[middle] ^= 0x40,
     }
     std::fs::write(&record.path, bytes).unwrap();
     record.path.clone()
 }
 
-fn all_spoils() -> Vec<Spoil> {
-    let mut all = vec![Spoil::AppendZeros];
+fn all_corruptions() -> Vec<Corruption> {
+    let mut all = vec![Corruption::AppendZeros];
     for target in [Target::EarlierEntry, Target::LastEntry, Target::LastRecord] {
-        all.push(Spoil::CutSevenBytesOutOf(target));
-        all.push(Spoil::ZeroFromTheMiddleOf(target));
-        all.push(Spoil::FlipAByteOf(target));
+        all.push(Corruption::CutSevenBytesOutOf(target));
+        all.push(Corruption::ZeroFromTheMiddleOf(target));
+        all.push(Corruption::FlipAByteOf(target));
     }
     all
 }
 
-fn assert_damaged(dir: &Path, path: &Path, what: Spoil) {
+fn assert_damaged(dir: &Path, path: &Path, what: Corruption) {
     let before = contents(dir);
     match Wal::open(options(dir)) {
         Err(StorageError::Damaged { path: named, .. }) => assert_eq!(named, path, "{what:?}"),
@@ -475,9 +475,9 @@ fn after_a_clean_stop_every_change_is_damage() {
     append(&wal, 1..=20, 100);
     wal.close().unwrap();
     drop(wal);
-    for what in all_spoils() {
+    for what in all_corruptions() {
         let copy = killed_copy(dir.path());
-        let path = spoil(copy.path(), what);
+        let path = corrupt(copy.path(), what);
         assert_damaged(copy.path(), &path, what);
     }
 }
@@ -485,18 +485,18 @@ fn after_a_clean_stop_every_change_is_damage() {
 /// After a kill, an unsynced tail is truncated; acknowledged entries are intact or reported as
 /// damaged.
 #[test]
-fn after_a_kill_only_what_was_never_synced_is_cut() {
+fn after_a_kill_only_unsynced_records_are_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let wal = Wal::open(options(dir.path())).unwrap();
     append(&wal, 1..=20, 100);
-    for what in all_spoils() {
+    for what in all_corruptions() {
         let copy = killed_copy(dir.path());
-        let path = spoil(copy.path(), what);
+        let path = corrupt(copy.path(), what);
         match what {
-            Spoil::CutSevenBytesOutOf(Target::LastRecord)
-            | Spoil::ZeroFromTheMiddleOf(Target::LastRecord)
-            | Spoil::FlipAByteOf(Target::LastRecord)
-            | Spoil::AppendZeros => {
+            Corruption::CutSevenBytesOutOf(Target::LastRecord)
+            | Corruption::ZeroFromTheMiddleOf(Target::LastRecord)
+            | Corruption::FlipAByteOf(Target::LastRecord)
+            | Corruption::AppendZeros => {
                 let wal = Wal::open(options(copy.path())).unwrap();
                 assert_eq!(last_index(&wal), 20, "{what:?}");
                 append(&wal, 21..=21, 100);
@@ -528,21 +528,25 @@ fn after_a_kill_only_what_was_never_synced_is_cut() {
     let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(&encoder.out, end).unwrap();
     drop(file);
-    for what in all_spoils() {
+    for what in all_corruptions() {
         let copy = killed_copy(unsynced.path());
-        if what == Spoil::FlipAByteOf(Target::EarlierEntry) {
+        if what == Corruption::FlipAByteOf(Target::EarlierEntry) {
             continue;
         }
         let target_is_new = !matches!(
             what,
-            Spoil::CutSevenBytesOutOf(Target::EarlierEntry)
-                | Spoil::ZeroFromTheMiddleOf(Target::EarlierEntry)
+            Corruption::CutSevenBytesOutOf(Target::EarlierEntry)
+                | Corruption::ZeroFromTheMiddleOf(Target::EarlierEntry)
         );
-        let path = spoil(copy.path(), what);
+        let path = corrupt(copy.path(), what);
         if target_is_new {
             let wal = Wal::open(options(copy.path())).unwrap();
             let kept = last_index(&wal);
-            let expected = if what == Spoil::AppendZeros { 39 } else { 38 };
+            let expected = if what == Corruption::AppendZeros {
+                39
+            } else {
+                38
+            };
             assert_eq!(kept, expected, "{what:?}");
             append(&wal, kept + 1..=kept + 1, 10);
             drop(wal);
@@ -561,16 +565,16 @@ fn marks_in_the_log_prove_damage_without_the_sidecar() {
     let dir = tempfile::tempdir().unwrap();
     let wal = Wal::open(options(dir.path())).unwrap();
     append(&wal, 1..=20, 100);
-    for what in all_spoils() {
+    for what in all_corruptions() {
         let copy = killed_copy(dir.path());
         std::fs::remove_file(copy.path().join("synced.mark")).unwrap();
-        let path = spoil(copy.path(), what);
-        let reaches_the_end = matches!(what, Spoil::ZeroFromTheMiddleOf(_));
+        let path = corrupt(copy.path(), what);
+        let reaches_the_end = matches!(what, Corruption::ZeroFromTheMiddleOf(_));
         let last = matches!(
             what,
-            Spoil::CutSevenBytesOutOf(Target::LastRecord)
-                | Spoil::FlipAByteOf(Target::LastRecord)
-                | Spoil::AppendZeros
+            Corruption::CutSevenBytesOutOf(Target::LastRecord)
+                | Corruption::FlipAByteOf(Target::LastRecord)
+                | Corruption::AppendZeros
         );
         if reaches_the_end || last {
             // No evidence is left to distinguish this from a torn tail.
@@ -621,7 +625,7 @@ fn damage_in_an_earlier_segment_and_a_missing_one_are_reported() {
 }
 
 #[test]
-fn without_space_for_the_next_segment_the_log_has_no_room_but_lives() {
+fn a_log_that_cannot_preallocate_reports_no_room_and_keeps_writing() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path());
     options.segment_bytes = 8192;
@@ -652,7 +656,7 @@ fn without_space_for_the_next_segment_the_log_has_no_room_but_lives() {
 /// Replay starts at the newest segment before the marker, whose entries may have been truncated and
 /// rewritten.
 #[test]
-fn a_suffix_cut_before_the_segment_read_first_is_read_back() {
+fn replay_handles_a_truncation_that_reaches_before_its_first_segment() {
     let dir = tempfile::tempdir().unwrap();
     let small = WalOptions {
         segment_bytes: 4096,

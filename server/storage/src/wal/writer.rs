@@ -106,7 +106,7 @@ pub(crate) fn start(
         offset,
         ..
     } = &writer.tail;
-    unsynced::write_again(&segment.file, *synced, *offset)
+    unsynced::rewrite(&segment.file, *synced, *offset)
         .map_err(|error| StorageError::io("rewrite", &segment.path, error))?;
     writer.sync_segment()?;
     if writer.tail.sealed {
@@ -137,7 +137,7 @@ impl Worker for Writer {
     }
 
     fn step(&mut self, wait: Wait) -> bool {
-        let (done, goes_on) = match self.next_work(wait) {
+        let (done, keep_running) = match self.next_work(wait) {
             Work::Group(group) => match self.write_group(&group) {
                 Ok(placed) => {
                     self.publish(&placed, group);
@@ -162,7 +162,7 @@ impl Worker for Writer {
             self.shared.fail(error, Vec::new());
             return false;
         }
-        goes_on
+        keep_running
     }
 }
 
@@ -174,9 +174,10 @@ impl Writer {
             if state.stopping {
                 return Work::End;
             }
-            let wanting = self.next.is_none() && self.half_full();
-            let put_off = self.mark_unsynced || state.committed_unwritten || wanting;
-            match (wait, put_off) {
+            let needs_segment = self.next.is_none() && self.half_full();
+            let has_deferred_work =
+                self.mark_unsynced || state.committed_unwritten || needs_segment;
+            match (wait, has_deferred_work) {
                 (Wait::ForWork, true) => {
                     let idle = shared
                         .work
@@ -514,8 +515,8 @@ impl Shared {
         if let Some(call) = call {
             call(Arc::clone(&error));
         }
-        let dones: Vec<Done> = queued.into_iter().filter_map(|q| q.done).collect();
-        for done in dones {
+        let callbacks: Vec<Done> = queued.into_iter().filter_map(|q| q.done).collect();
+        for done in callbacks {
             done(Err(Arc::clone(&error)));
         }
     }

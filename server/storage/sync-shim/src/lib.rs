@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_that_fails_says_so_and_why() {
+    fn a_failed_sync_returns_an_error_and_sets_errno() {
         let before = calls();
         // SAFETY: -1 is not a valid descriptor, so no file is touched.
         let answer = unsafe { sync_file_range(-1, 0, 0, 0) };

@@ -194,7 +194,7 @@ pub(super) fn change<T>(
     while let Some((first, _)) = items.first() {
         let (blocks, covered) = take_neighbours(table, items)?;
         let mut old = joined(&blocks)?.into_iter().peekable();
-        let gap = blocks.first().map_or((*first, 0), Taken::id);
+        let gap = blocks.first().map_or((*first, 0), OwnedBlock::id);
         let mut packer = Packer::new(table.lower_bound_mut(Bound::Included(gap))?);
         for item in &items[..covered] {
             let key = item.0;
@@ -223,13 +223,13 @@ pub(super) fn change<T>(
 
 /// A copy of a block, and its id.
 #[derive(Default)]
-struct Taken {
+struct OwnedBlock {
     key: Vec<u8>,
     offset: u32,
     bytes: Vec<u8>,
 }
 
-impl Taken {
+impl OwnedBlock {
     fn new((key, offset): (&[u8], u32), bytes: &[u8]) -> Self {
         let (key, bytes) = (key.to_vec(), bytes.to_vec());
         Self { key, offset, bytes }
@@ -245,7 +245,7 @@ impl Taken {
 fn take_neighbours<T>(
     table: &mut Table<'_, Id, Block>,
     items: &[(&[u8], T)],
-) -> Result<(Vec<Taken>, usize), Fault> {
+) -> Result<(Vec<OwnedBlock>, usize), Fault> {
     let mut blocks = Vec::new();
     let mut covered = 0;
     let mut following = table.range((items[0].0, 0)..)?;
@@ -261,7 +261,7 @@ fn take_neighbours<T>(
         let continues =
             pieces(block.value(), last).try_fold(false, |_, piece| piece.map(|it| it.continues))?;
         covered = items.partition_point(|(key, _)| *key < last || (*key == last && !continues));
-        blocks.push(Taken::new(id.value(), block.value()));
+        blocks.push(OwnedBlock::new(id.value(), block.value()));
     }
     drop(following);
     if covered == 0 {
@@ -271,7 +271,7 @@ fn take_neighbours<T>(
     if blocks.is_empty()
         && let Some((id, block)) = table.last()?
     {
-        blocks.push(Taken::new(id.value(), block.value()));
+        blocks.push(OwnedBlock::new(id.value(), block.value()));
     }
     for block in &blocks {
         table.remove(block.id())?;
@@ -280,7 +280,7 @@ fn take_neighbours<T>(
 }
 
 /// Parses adjacent blocks and merges the pieces of each value.
-fn joined(blocks: &[Taken]) -> Result<Vec<Piece<'_>>, Fault> {
+fn joined(blocks: &[OwnedBlock]) -> Result<Vec<Piece<'_>>, Fault> {
     let mut all: Vec<Piece<'_>> = Vec::new();
     for piece in blocks.iter().flat_map(|it| pieces(&it.bytes, &it.key)) {
         let piece = piece?;
@@ -301,12 +301,12 @@ fn joined(blocks: &[Taken]) -> Result<Vec<Piece<'_>>, Fault> {
 /// Fills blocks and inserts them into a gap of the table.
 struct Packer<'a> {
     cursor: CursorMut<'a, Id, Block>,
-    block: Taken,
+    block: OwnedBlock,
 }
 
 impl<'a> Packer<'a> {
     fn new(cursor: CursorMut<'a, Id, Block>) -> Self {
-        let block = Taken::default();
+        let block = OwnedBlock::default();
         Self { cursor, block }
     }
 

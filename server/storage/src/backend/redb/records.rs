@@ -18,7 +18,7 @@ use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::blocks::{self, Fault, Reader};
 use super::compress::{Compressor, Dictionaries};
-use super::{SEAL_BYTES, Written};
+use super::{CHECKSUM_BYTES, Totals};
 use crate::backend::tally::Digest;
 use crate::schema::Table;
 
@@ -48,7 +48,7 @@ impl Records {
         let records = Self::default();
         for entry in txn.open_table(DICTIONARIES)?.iter()? {
             let (_, stored) = entry?;
-            let (dictionary, number) = open_seal(DICTIONARY, stored.value())?;
+            let (dictionary, number) = verify_checksum(DICTIONARY, stored.value())?;
             records.adopt(&mut records.compressor.lock(), number, dictionary)?;
         }
         Ok(records)
@@ -66,7 +66,7 @@ impl Records {
         &self,
         txn: &WriteTransaction,
         mut ops: Vec<(&[u8], Option<&Bytes>)>,
-        written: &mut Written,
+        written: &mut Totals,
     ) -> Result<(), Fault> {
         if ops.is_empty() {
             return Ok(());
@@ -88,16 +88,16 @@ impl Records {
             let Some(record) = record else { return Ok(()) };
             if let Some((number, mut dictionary)) = compressor.train() {
                 self.adopt(&mut compressor, number, &dictionary)?;
-                seal(DICTIONARY, number, crc32c(&dictionary), &mut dictionary);
+                add_checksum(DICTIONARY, number, crc32c(&dictionary), &mut dictionary);
                 txn.open_table(DICTIONARIES)?
                     .insert(number, &dictionary[..])?;
             }
             let digest = Digest::of(record);
             if let Some(form) = compressor.compress(record, stored) {
-                seal(key, form, crc32c(stored), stored);
+                add_checksum(key, form, crc32c(stored), stored);
             } else {
                 record[..].clone_into(stored);
-                seal(key, UNCOMPRESSED, digest.crc, stored);
+                add_checksum(key, UNCOMPRESSED, digest.crc, stored);
             }
             written.tally.add(key, digest);
             written.saved += saved(record, stored);
@@ -139,7 +139,7 @@ impl Records {
         Reader::new(txn.open_table(blocks::TABLE)?).visit(start, |key, stored| {
             if key >= end {
                 // Verify the checksum, or a damaged key could end the scan early.
-                return open_seal(key, stored).map(|_| ControlFlow::Break(()));
+                return verify_checksum(key, stored).map(|_| ControlFlow::Break(()));
             }
             flow = each(key, self.unpack(key, stored, &mut buffer)?);
             Ok(flow)
@@ -154,7 +154,7 @@ impl Records {
         stored: &'a [u8],
         buffer: &'a mut Vec<u8>,
     ) -> Result<&'a [u8], Fault> {
-        match open_seal(key, stored)? {
+        match verify_checksum(key, stored)? {
             (record, UNCOMPRESSED) => Ok(record),
             (frame, number) => match self.dictionaries.decompress(number, frame, buffer) {
                 Some(_) => Ok(buffer),
@@ -168,19 +168,19 @@ fn saved(record: &[u8], stored: &[u8]) -> u64 {
     record.len().saturating_sub(stored.len()) as u64
 }
 
-fn seal_of(key: &[u8], form: u8, body_crc: u32) -> [u8; SEAL_BYTES] {
+fn checksum(key: &[u8], form: u8, body_crc: u32) -> [u8; CHECKSUM_BYTES] {
     crc32c_append(crc32c_append(body_crc, &[form]), key).to_le_bytes()
 }
 
-fn seal(key: &[u8], form: u8, body_crc: u32, body: &mut Vec<u8>) {
+fn add_checksum(key: &[u8], form: u8, body_crc: u32, body: &mut Vec<u8>) {
     body.push(form);
-    body.extend(seal_of(key, form, body_crc));
+    body.extend(checksum(key, form, body_crc));
 }
 
 /// Verifies the checksum and returns body and form.
-fn open_seal<'a>(key: &[u8], stored: &'a [u8]) -> Result<(&'a [u8], u8), Fault> {
+fn verify_checksum<'a>(key: &[u8], stored: &'a [u8]) -> Result<(&'a [u8], u8), Fault> {
     match stored.split_last_chunk() {
-        Some(([body @ .., form], seal)) if *seal == seal_of(key, *form, crc32c(body)) => {
+        Some(([body @ .., form], crc)) if *crc == checksum(key, *form, crc32c(body)) => {
             Ok((body, *form))
         }
         _ => Err(Fault::damaged(key, "its checksum does not match")),

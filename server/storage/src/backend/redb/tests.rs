@@ -9,12 +9,12 @@ const CACHE: u64 = 1 << 20;
 
 fn summed(engine: &Redb) -> Tally {
     let mut tally = Tally::default();
-    tally.add_all(&engine.scan(b"", &[OWN_PREFIX], usize::MAX).unwrap());
+    tally.add_all(&engine.scan(b"", &[RESERVED_PREFIX], usize::MAX).unwrap());
     tally
 }
 
 #[test]
-fn the_tally_is_that_of_what_can_be_read_across_overwrites_deletes_and_opens() {
+fn the_tally_matches_the_contents_after_overwrites_deletes_and_reopens() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x.redb");
     let engine = Redb::open(&path, CACHE).unwrap();
@@ -43,7 +43,7 @@ fn the_tally_is_that_of_what_can_be_read_across_overwrites_deletes_and_opens() {
 
 /// Simulates a kill by copying the file of the open database.
 #[test]
-fn what_is_written_lazily_is_read_at_once_and_survives_with_the_next_that_is_not() {
+fn a_lazy_write_is_visible_at_once_and_durable_after_the_next_synced_write() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x.redb");
     let engine = Redb::open(&path, CACHE).unwrap();
@@ -100,7 +100,9 @@ fn a_flipped_bit_in_a_value_or_a_key_is_named_when_it_is_read() {
         drop(engine);
         flip(&path, part);
         let engine = Redb::open(&path, CACHE).unwrap();
-        let error = engine.scan(b"", &[OWN_PREFIX], usize::MAX).unwrap_err();
+        let error = engine
+            .scan(b"", &[RESERVED_PREFIX], usize::MAX)
+            .unwrap_err();
         assert!(
             matches!(error, StorageError::DamagedRecord { .. }),
             "{error}"
@@ -162,14 +164,14 @@ fn pages_change_places(table: char) {
     assert!(error.to_string().contains("x.redb"), "{error}");
 }
 
-/// A backend that panics on write once `closes` is set. redb writes while closing.
+/// A backend that panics on write once `is_closing` is set. redb writes while closing.
 #[derive(Debug)]
-struct Spoilt {
+struct PanickingBackend {
     memory: redb::backends::InMemoryBackend,
-    closes: Arc<AtomicBool>,
+    is_closing: Arc<AtomicBool>,
 }
 
-impl redb::StorageBackend for Spoilt {
+impl redb::StorageBackend for PanickingBackend {
     fn len(&self) -> std::io::Result<u64> {
         self.memory.len()
     }
@@ -183,27 +185,27 @@ impl redb::StorageBackend for Spoilt {
         self.memory.sync_data()
     }
     fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        assert!(!self.closes.load(Ordering::Relaxed), "injected panic");
+        assert!(!self.is_closing.load(Ordering::Relaxed), "injected panic");
         self.memory.write(offset, data)
     }
 }
 
 #[test]
-fn a_panic_at_the_close_ends_nothing_else() {
+fn a_panic_during_close_is_contained() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x.redb");
-    let closes = Arc::new(AtomicBool::new(false));
-    let spoilt = || Spoilt {
+    let is_closing = Arc::new(AtomicBool::new(false));
+    let backend = || PanickingBackend {
         memory: redb::backends::InMemoryBackend::new(),
-        closes: Arc::clone(&closes),
+        is_closing: Arc::clone(&is_closing),
     };
     for unwinding in [false, true] {
-        closes.store(false, Ordering::Relaxed);
+        is_closing.store(false, Ordering::Relaxed);
         let mut engine = Redb::open(&path, CACHE).unwrap();
-        engine.database = Some(Database::builder().create_with_backend(spoilt()).unwrap());
+        engine.database = Some(Database::builder().create_with_backend(backend()).unwrap());
         engine.write(&batch(&[("a", Some(b"1"))])).unwrap();
-        closes.store(true, Ordering::Relaxed);
-        let ended = caught(move || {
+        is_closing.store(true, Ordering::Relaxed);
+        let ended = catch_panic(move || {
             let _engine = engine;
             assert!(!unwinding, "something else panicked");
         });

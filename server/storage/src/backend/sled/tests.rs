@@ -14,7 +14,7 @@ fn chunks_stored(engine: &Sled) -> usize {
 }
 
 #[test]
-fn each_batch_is_synced_by_our_sync() {
+fn each_batch_is_synced_through_the_shim() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     for i in 0..20 {
@@ -40,7 +40,7 @@ fn a_long_value_is_cut_replaced_and_removed_with_its_pieces() {
     assert_eq!(chunks_stored(&engine), 2);
     drop(engine);
     let engine = open(dir.path());
-    let pairs = engine.scan(b"", &[OWN_PREFIX], usize::MAX).unwrap();
+    let pairs = engine.scan(b"", &[RESERVED_PREFIX], usize::MAX).unwrap();
     let expected: Pairs = vec![
         ("long".into(), more.clone().into()),
         ("short".into(), "s".into()),
@@ -70,7 +70,7 @@ fn a_missing_or_changed_piece_is_named() {
     assert!(error.contains("record long is damaged"), "{error}");
     engine.db.remove(&key).unwrap();
     let error = engine
-        .scan(b"", &[OWN_PREFIX], usize::MAX)
+        .scan(b"", &[RESERVED_PREFIX], usize::MAX)
         .unwrap_err()
         .to_string();
     assert!(
@@ -80,7 +80,7 @@ fn a_missing_or_changed_piece_is_named() {
 }
 
 #[test]
-fn the_tally_is_that_of_what_is_there() {
+fn the_tally_matches_the_contents() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     let long = vec![7_u8; CHUNK_BYTES * 2];
@@ -94,7 +94,7 @@ fn the_tally_is_that_of_what_is_there() {
     }
     let check = |engine: &Sled| {
         let mut found = Tally::default();
-        for (key, value) in engine.scan(b"", &[OWN_PREFIX], usize::MAX).unwrap() {
+        for (key, value) in engine.scan(b"", &[RESERVED_PREFIX], usize::MAX).unwrap() {
             found.add(&key, Digest::of(&value));
         }
         assert_eq!(engine.tally().unwrap(), Some(found));
@@ -106,7 +106,7 @@ fn the_tally_is_that_of_what_is_there() {
 }
 
 #[test]
-fn a_database_that_lacks_a_part_is_refused_and_never_made_anew() {
+fn a_database_with_a_missing_file_is_refused_and_not_recreated() {
     for (part, length) in [
         ("conf", None),
         ("conf", Some(5)),
@@ -144,7 +144,7 @@ fn a_flipped_byte_is_found() {
         let value = vec![i; 2_000];
         engine.write(&batch(&[(&key, Some(&value))])).unwrap();
     }
-    let expected = engine.scan(b"", &[OWN_PREFIX], usize::MAX).unwrap();
+    let expected = engine.scan(b"", &[RESERVED_PREFIX], usize::MAX).unwrap();
     drop(engine);
     drop(open(dir.path()));
     let source = dir.path().join("x.sled");
@@ -165,7 +165,7 @@ fn a_flipped_byte_is_found() {
         bytes[length * round / ROUNDS + round] ^= 0x10;
         fs::write(path.join("db"), bytes).unwrap();
         let read = Sled::open(&path, CACHE).and_then(|engine| {
-            let pairs = engine.scan(b"", &[OWN_PREFIX], usize::MAX)?;
+            let pairs = engine.scan(b"", &[RESERVED_PREFIX], usize::MAX)?;
             Ok((pairs, engine.tally()?.unwrap()))
         });
         let Ok((pairs, tally)) = read else {

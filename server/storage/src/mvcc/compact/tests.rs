@@ -40,7 +40,7 @@ fn compact(store: &Store, revision: i64) -> Compaction {
 }
 
 #[test]
-fn one_record_among_many_goes_in_one_step() {
+fn one_record_among_many_is_deleted_in_one_step() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let counted = count(&store);

@@ -159,7 +159,7 @@ fn run(ops: &[Op]) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
     #[test]
-    fn it_is_an_ordered_map_with_snapshots(ops in proptest::collection::vec(op(), 1..300)) {
+    fn the_tree_is_an_ordered_map_with_snapshots(ops in proptest::collection::vec(op(), 1..300)) {
         run(&ops);
     }
 }

@@ -23,34 +23,34 @@ use rustix::fs::{Advice, OFlags};
 use rustix::io::Errno;
 
 /// The size of each buffer; more than one batch needs.
-const GATHERED_MAX: usize = 16 << 20;
+const BUFFER_BYTES: usize = 16 << 20;
 /// The longest write, give or take a page. Syncs of other files on this disk queue behind it, and
 /// client writes wait for those syncs.
-const AT_ONCE_MAX: u64 = 256 << 10;
+const WRITE_BYTES_MAX: u64 = 256 << 10;
 /// The alignment of direct I/O, in the file and in memory. Few disks need more.
 const BLOCK: usize = 4096;
 
 #[derive(Debug)]
-pub(super) struct Filling {
+pub(super) struct BulkFile {
     file: Arc<File>,
     pages: Mutex<Pages>,
-    relies: Arc<AtomicBool>,
+    must_sync: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
 struct Pages {
-    gathered: Gathered,
+    buffer: Buffer,
     /// The second buffer; None while the writer thread has it.
-    other: Option<Gathered>,
-    to_write: SyncSender<Gathered>,
-    written: Receiver<io::Result<Gathered>>,
+    other: Option<Buffer>,
+    to_write: SyncSender<Buffer>,
+    written: Receiver<io::Result<Buffer>>,
     /// The first write error. Once it is set, every sync fails.
-    lost: Option<(io::ErrorKind, String)>,
+    failure: Option<(io::ErrorKind, String)>,
 }
 
 /// Non-overlapping pages, by file offset.
 #[derive(Debug)]
-struct Gathered {
+struct Buffer {
     pages: BTreeMap<u64, Range<usize>>,
     /// The pages' contents in arrival order. The allocation is reused.
     bytes: Vec<u8>,
@@ -58,13 +58,17 @@ struct Gathered {
     free: usize,
 }
 
-impl Filling {
+impl BulkFile {
     /// Creates an empty file. Syncs are skipped while `must_sync` is false.
-    pub(super) fn create(path: &Path, relies: Arc<AtomicBool>) -> io::Result<Self> {
-        Self::gathering(GATHERED_MAX, path, relies)
+    pub(super) fn create(path: &Path, must_sync: Arc<AtomicBool>) -> io::Result<Self> {
+        Self::with_buffer_size(BUFFER_BYTES, path, must_sync)
     }
 
-    fn gathering(bytes_max: usize, path: &Path, relies: Arc<AtomicBool>) -> io::Result<Self> {
+    fn with_buffer_size(
+        bytes_max: usize,
+        path: &Path,
+        must_sync: Arc<AtomicBool>,
+    ) -> io::Result<Self> {
         let mut options = File::options();
         options.read(true).write(true).create_new(true);
         let file = Arc::new(options.open(path)?);
@@ -72,13 +76,13 @@ impl Filling {
         let (done, written) = sync_channel(1);
         let mut writer = Writer {
             file: Arc::clone(&file),
-            past_cache: past_cache(path),
+            direct_io: direct_io(path),
         };
         std::thread::Builder::new()
             .name("fill".to_owned())
             .spawn(move || {
-                for gathered in next {
-                    if done.send(writer.write(gathered)).is_err() {
+                for buffer in next {
+                    if done.send(writer.write(buffer)).is_err() {
                         return;
                     }
                 }
@@ -86,19 +90,19 @@ impl Filling {
         Ok(Self {
             file,
             pages: Mutex::new(Pages {
-                gathered: Gathered::new(bytes_max),
-                other: Some(Gathered::new(bytes_max)),
+                buffer: Buffer::new(bytes_max),
+                other: Some(Buffer::new(bytes_max)),
                 to_write,
                 written,
-                lost: None,
+                failure: None,
             }),
-            relies,
+            must_sync,
         })
     }
 }
 
 /// Opens the file for direct I/O; None if the file system does not support it.
-fn past_cache(path: &Path) -> Option<File> {
+fn direct_io(path: &Path) -> Option<File> {
     let flags = OFlags::DIRECT.bits().cast_signed();
     let mut options = File::options();
     options.write(true).custom_flags(flags).open(path).ok()
@@ -106,8 +110,8 @@ fn past_cache(path: &Path) -> Option<File> {
 
 impl Pages {
     /// Waits until the submitted buffer has been written.
-    fn settle(&mut self) -> io::Result<()> {
-        if let Some((kind, why)) = &self.lost {
+    fn wait_written(&mut self) -> io::Result<()> {
+        if let Some((kind, why)) = &self.failure {
             return Err(io::Error::new(*kind, why.clone()));
         }
         if self.other.is_some() {
@@ -116,32 +120,32 @@ impl Pages {
         let ended = |_| Err(io::Error::other("the bulk writer thread has exited"));
         let written = self.written.recv().unwrap_or_else(ended);
         // redb saw these writes succeed, so the error has to be permanent.
-        let written = written.inspect_err(|e| self.lost = Some((e.kind(), e.to_string())))?;
+        let written = written.inspect_err(|e| self.failure = Some((e.kind(), e.to_string())))?;
         self.other = Some(written);
         Ok(())
     }
 
     /// Waits for the previous buffer, then submits the current one to the writer thread.
-    fn hand_over(&mut self) -> io::Result<()> {
-        self.settle()?;
-        if self.gathered.pages.is_empty() {
+    fn submit(&mut self) -> io::Result<()> {
+        self.wait_written()?;
+        if self.buffer.pages.is_empty() {
             return Ok(());
         }
         if let Some(other) = self.other.take() {
-            let gathered = std::mem::replace(&mut self.gathered, other);
+            let buffer = std::mem::replace(&mut self.buffer, other);
             // If the thread has exited, the next wait reports it.
-            self.to_write.send(gathered).ok();
+            self.to_write.send(buffer).ok();
         }
         Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.hand_over()?;
-        self.settle()
+        self.submit()?;
+        self.wait_written()
     }
 }
 
-impl Gathered {
+impl Buffer {
     fn new(bytes_max: usize) -> Self {
         let mut new = Self {
             pages: BTreeMap::new(),
@@ -158,7 +162,7 @@ impl Gathered {
     }
 
     /// Whether a buffered page overlaps this range without matching it exactly.
-    fn crosses(&self, start: u64, end: u64) -> bool {
+    fn overlaps(&self, start: u64, end: u64) -> bool {
         let mut before = self.pages.range(..end).rev();
         before.next().is_some_and(|(at, page)| {
             let page_end = at + page.len() as u64;
@@ -186,17 +190,17 @@ impl Gathered {
 /// Writes buffers to the file.
 struct Writer {
     file: Arc<File>,
-    past_cache: Option<File>,
+    direct_io: Option<File>,
 }
 
 impl Writer {
     /// Writes the buffer and returns it empty.
-    fn write(&mut self, mut gathered: Gathered) -> io::Result<Gathered> {
+    fn write(&mut self, mut buffer: Buffer) -> io::Result<Buffer> {
         let mut piece: Vec<Range<usize>> = Vec::new();
         let (mut start, mut end) = (0, 0);
-        for (&at, page) in &gathered.pages {
-            if at != end || end - start >= AT_ONCE_MAX {
-                self.write_piece(start, end, &gathered.bytes, &piece)?;
+        for (&at, page) in &buffer.pages {
+            if at != end || end - start >= WRITE_BYTES_MAX {
+                self.write_piece(start, end, &buffer.bytes, &piece)?;
                 piece.clear();
                 start = at;
             }
@@ -206,9 +210,9 @@ impl Writer {
                 _ => piece.push(page.clone()),
             }
         }
-        self.write_piece(start, end, &gathered.bytes, &piece)?;
-        gathered.clear();
-        Ok(gathered)
+        self.write_piece(start, end, &buffer.bytes, &piece)?;
+        buffer.clear();
+        Ok(buffer)
     }
 
     fn write_piece(
@@ -222,12 +226,12 @@ impl Writer {
         let Some(len) = NonZeroU64::new(end - start) else {
             return Ok(());
         };
-        let is_even = start.is_multiple_of(BLOCK as u64)
+        let is_aligned = start.is_multiple_of(BLOCK as u64)
             && piece.iter().all(|part| part.len().is_multiple_of(BLOCK));
-        if let Some(file) = self.past_cache.as_ref().filter(|_| is_even) {
+        if let Some(file) = self.direct_io.as_ref().filter(|_| is_aligned) {
             match write_all(file, start, &mut parts().collect::<Vec<_>>()) {
                 // The disk needs a larger alignment: fall back to buffered I/O.
-                Err(Errno::INVAL) => self.past_cache = None,
+                Err(Errno::INVAL) => self.direct_io = None,
                 written => return written.map_err(Into::into),
             }
         }
@@ -253,7 +257,7 @@ fn write_all(file: &File, mut at: u64, mut parts: &mut [IoSlice<'_>]) -> Result<
     Ok(())
 }
 
-impl redb::StorageBackend for Filling {
+impl redb::StorageBackend for BulkFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
@@ -270,28 +274,28 @@ impl redb::StorageBackend for Filling {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut pages = self.pages.lock();
-        pages.hand_over()?;
-        if !self.relies.load(Ordering::Acquire) {
+        pages.submit()?;
+        if !self.must_sync.load(Ordering::Acquire) {
             return Ok(());
         }
-        pages.settle()?;
+        pages.wait_written()?;
         self.file.sync_data()
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut pages = self.pages.lock();
-        if pages.gathered.crosses(offset, offset + data.len() as u64) {
-            pages.hand_over()?;
+        if pages.buffer.overlaps(offset, offset + data.len() as u64) {
+            pages.submit()?;
         }
-        if pages.gathered.put(offset, data) {
+        if pages.buffer.put(offset, data) {
             return Ok(());
         }
-        pages.hand_over()?;
-        if pages.gathered.put(offset, data) {
+        pages.submit()?;
+        if pages.buffer.put(offset, data) {
             return Ok(());
         }
         // The page is larger than the whole buffer.
-        pages.settle()?;
+        pages.wait_written()?;
         self.file.write_all_at(data, offset)
     }
 }
@@ -303,23 +307,24 @@ mod tests {
     use redb::StorageBackend;
 
     /// A buffer size smaller than the longest runs of pages.
-    const GATHERED: usize = 256 << 10;
+    const SMALL_BUFFER_BYTES: usize = 256 << 10;
 
     /// Mimics redb: long runs of adjacent pages, overwrites, and sometimes a page larger than the
     /// buffer.
     #[test]
-    fn what_was_written_last_is_read_whatever_overlaps() {
+    fn the_last_of_overlapping_writes_wins() {
         let seed = rand::rng().random();
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
-        let relies = Arc::new(AtomicBool::new(false));
-        let filling = Filling::gathering(GATHERED, &path, Arc::clone(&relies)).unwrap();
+        let must_sync = Arc::new(AtomicBool::new(false));
+        let bulk_file =
+            BulkFile::with_buffer_size(SMALL_BUFFER_BYTES, &path, Arc::clone(&must_sync)).unwrap();
         let mut model = vec![0; 4 << 20];
-        filling.set_len(model.len() as u64).unwrap();
+        bulk_file.set_len(model.len() as u64).unwrap();
         for round in 0..3_000_u32 {
             let (pages, page) = match rng.random_range(0..100) {
-                0 => (1, 2 * GATHERED),
+                0 => (1, 2 * SMALL_BUFFER_BYTES),
                 1..20 => (rng.random_range(10..100), 4096),
                 _ => (1, 4096 << rng.random_range(0..4)),
             };
@@ -327,35 +332,35 @@ mod tests {
             let at = rng.random_range(0..=blocks) * 4096;
             for at in (at..).step_by(page).take(pages) {
                 model[at..at + page].fill(round as u8);
-                filling.write(at as u64, &model[at..at + page]).unwrap();
+                bulk_file.write(at as u64, &model[at..at + page]).unwrap();
             }
             if round % 7 == 0 {
-                relies.store(rng.random_bool(0.1), Ordering::Release);
-                filling.sync_data().unwrap();
+                must_sync.store(rng.random_bool(0.1), Ordering::Release);
+                bulk_file.sync_data().unwrap();
             }
             if round % 19 == 0 {
                 let at = rng.random_range(0..=model.len() - page);
                 let mut out = vec![0; page];
-                filling.read(at as u64, &mut out).unwrap();
+                bulk_file.read(at as u64, &mut out).unwrap();
                 assert!(out == model[at..at + page], "seed {seed}, round {round}");
             }
         }
-        relies.store(true, Ordering::Release);
-        filling.sync_data().unwrap();
+        must_sync.store(true, Ordering::Release);
+        bulk_file.sync_data().unwrap();
         assert!(std::fs::read(&path).unwrap() == model, "seed {seed}");
     }
 
     #[test]
-    fn what_cannot_be_written_fails_the_next_syncs() {
+    fn a_failed_write_fails_all_later_syncs() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
-        let filling = Filling::create(&path, Arc::default()).unwrap();
+        let bulk_file = BulkFile::create(&path, Arc::default()).unwrap();
         // No file system accepts this offset.
-        filling.write(u64::MAX >> 1 & !4095, &[1; 4096]).unwrap();
-        filling.sync_data().unwrap();
+        bulk_file.write(u64::MAX >> 1 & !4095, &[1; 4096]).unwrap();
+        bulk_file.sync_data().unwrap();
         for _ in 0..3 {
-            filling.write(0, &[1; 4096]).unwrap();
-            filling.sync_data().unwrap_err();
+            bulk_file.write(0, &[1; 4096]).unwrap();
+            bulk_file.sync_data().unwrap_err();
         }
     }
 }

@@ -13,28 +13,28 @@ use crate::error::StorageError;
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::sorted::{Revisions, Sorter};
-use crate::mvcc::store::Picture;
+use crate::mvcc::store::Keyspace;
 use crate::mvcc::tree::Tree;
 
 /// The count and order-independent checksum of a set of revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Census {
+pub(super) struct RecordSum {
     pub(super) count: u64,
     sum: u64,
 }
 
-impl Census {
+impl RecordSum {
     /// Sums the indexed records whose main revision is greater than `main`.
-    fn behind(tree: &Tree<KeyIndex>, main: i64) -> Self {
-        let mut census = Self::default();
+    fn newer_than(tree: &Tree<KeyIndex>, main: i64) -> Self {
+        let mut sum = Self::default();
         for (_, index) in tree.from(b"") {
             index.for_each_record(|record| {
                 if record.main > main {
-                    census.add(record.revision());
+                    sum.add(record.revision());
                 }
             });
         }
-        census
+        sum
     }
 
     pub(super) fn add(&mut self, revision: Revision) {
@@ -49,21 +49,21 @@ impl Census {
 
 /// Compares an ascending scan of all records with the index.
 #[derive(Debug)]
-pub(super) struct Attendance {
+pub(super) struct CompletenessCheck {
     /// The revision of the compaction in progress, or `i64::MIN`.
     compacting: i64,
     /// Indexed revisions up to `compacting` that the scan has not returned yet, ascending.
     older: Peekable<Revisions>,
-    newer: Census,
+    newer: RecordSum,
 }
 
-impl Attendance {
+impl CompletenessCheck {
     /// `settled` means that no compaction is in progress.
-    pub(super) fn new(picture: &Picture, settled: bool, sorter: &Sorter) -> Self {
+    pub(super) fn new(keyspace: &Keyspace, settled: bool, sorter: &Sorter) -> Self {
         let gather = |older: &mut Vec<Revision>| {
-            for (_, index) in picture.tree.from(b"") {
+            for (_, index) in keyspace.tree.from(b"") {
                 index.for_each_record(|record| {
-                    if record.main <= picture.compact_revision {
+                    if record.main <= keyspace.compact_revision {
                         older.push(record.revision());
                     }
                 });
@@ -72,16 +72,16 @@ impl Attendance {
         let (compacting, older) = if settled {
             (i64::MIN, Revisions::default())
         } else {
-            (picture.compact_revision, sorter.revisions(gather))
+            (keyspace.compact_revision, sorter.revisions(gather))
         };
         Self {
             compacting,
             older: older.peekable(),
-            newer: Census::default(),
+            newer: RecordSum::default(),
         }
     }
 
-    pub(super) fn saw(&mut self, revision: Revision) {
+    pub(super) fn observe(&mut self, revision: Revision) {
         if revision.main > self.compacting {
             self.newer.add(revision);
         } else {
@@ -90,7 +90,7 @@ impl Attendance {
     }
 
     /// Call at the end of the scan. The error describes the missing records.
-    pub(super) fn check(&mut self, picture: &Picture, dir: &Path) -> Result<(), StorageError> {
+    pub(super) fn check(&mut self, keyspace: &Keyspace, dir: &Path) -> Result<(), StorageError> {
         let damaged = |record, what| StorageError::DamagedRecord {
             path: dir.to_owned(),
             record,
@@ -101,7 +101,7 @@ impl Attendance {
             let what = "it is in the index but cannot be read";
             return Err(damaged(record, what.to_owned()));
         }
-        let known = Census::behind(&picture.tree, self.compacting);
+        let known = RecordSum::newer_than(&keyspace.tree, self.compacting);
         if self.newer == known {
             return Ok(());
         }
@@ -122,7 +122,7 @@ mod tests {
 
     /// The engine loses a record while a compaction is blocked.
     #[test]
-    fn a_record_that_is_lost_during_a_compaction_is_missed() {
+    fn a_record_lost_during_a_compaction_is_detected() {
         for lost in [None, Some(3), Some(5)] {
             let dir = tempfile::tempdir().unwrap();
             let store = open(dir.path());

@@ -28,30 +28,30 @@ const OVERFLOW_MAX: usize = (KEY_LEN_MAX + VALUE_LEN_MAX) / PAGE_SIZE + 1;
 
 /// The receiving side of a snapshot file.
 #[derive(Debug)]
-pub struct Arriving {
+pub struct PageReceiver {
     file: File,
     path: PathBuf,
     /// The file offset of the next bytes.
     at: u64,
     /// A partly received page of records.
-    begun: BytesMut,
-    handed_on: Handed,
+    partial: BytesMut,
+    streamed: StreamedLeaves,
 }
 
 /// The leaves that went to the callback instead of the file.
 #[derive(Debug, Default)]
-pub struct Handed {
+pub struct StreamedLeaves {
     seen: PageSet,
     pub(crate) count: u64,
 }
 
-impl Handed {
+impl StreamedLeaves {
     pub(super) fn contains(&self, page: u64) -> bool {
         self.seen.contains(page)
     }
 }
 
-impl Arriving {
+impl PageReceiver {
     pub fn new(path: &Path) -> Result<Self, StorageError> {
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(true);
@@ -62,8 +62,8 @@ impl Arriving {
             file,
             path: path.to_owned(),
             at: 0,
-            begun: BytesMut::new(),
-            handed_on: Handed::default(),
+            partial: BytesMut::new(),
+            streamed: StreamedLeaves::default(),
         })
     }
 
@@ -73,7 +73,7 @@ impl Arriving {
     }
 
     /// Writes the meta pages into their gap.
-    pub fn take_metas(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+    pub fn write_metas(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if bytes.len() as u64 != META_PAGES * PAGE_SIZE as u64 {
             return Err(self.damaged("meta pages have the wrong length".to_owned()));
         }
@@ -82,7 +82,7 @@ impl Arriving {
 
     /// Appends bytes that contain no record leaves.
     pub fn take(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        if !self.begun.is_empty() {
+        if !self.partial.is_empty() {
             return Err(self.damaged("incomplete page of records".to_owned()));
         }
         self.write(bytes, self.at)?;
@@ -91,33 +91,33 @@ impl Arriving {
     }
 
     /// Consumes pages of the `key` bucket, possibly mixed with a few of the root bucket.
-    pub fn take_records(&mut self, bytes: &Bytes, each: Each<'_>) -> Result<(), StorageError> {
+    pub fn write_records(&mut self, bytes: &Bytes, each: Each<'_>) -> Result<(), StorageError> {
         let mut bytes = bytes.clone();
         while !bytes.is_empty() {
             // Copy a page only in the rare case that it is split across chunks.
-            let page = if self.begun.is_empty() {
+            let page = if self.partial.is_empty() {
                 match self.whole_page(&bytes)? {
                     Some(len) => bytes.split_to(len),
                     None => break,
                 }
             } else {
-                let missing = PAGE_SIZE - self.begun.len() % PAGE_SIZE;
+                let missing = PAGE_SIZE - self.partial.len() % PAGE_SIZE;
                 let part = bytes.split_to(missing.min(bytes.len()));
-                self.begun.extend_from_slice(&part);
-                match self.whole_page(&self.begun)? {
-                    Some(len) => self.begun.split_to(len).freeze(),
+                self.partial.extend_from_slice(&part);
+                match self.whole_page(&self.partial)? {
+                    Some(len) => self.partial.split_to(len).freeze(),
                     None => continue,
                 }
             };
             let id = self.at / PAGE_SIZE as u64;
             let len = page.len() as u64;
             let is_leaf = u64_at(&page, 0) == id && u16_at(&page, 8) == FLAG_LEAF;
-            if !(is_leaf && self.hand_on(id, page.clone(), each)?) {
+            if !(is_leaf && self.stream_leaf(id, page.clone(), each)?) {
                 self.write(&page, self.at)?;
             }
             self.at += len;
         }
-        self.begun.extend_from_slice(&bytes);
+        self.partial.extend_from_slice(&bytes);
         Ok(())
     }
 
@@ -126,16 +126,16 @@ impl Arriving {
         if bytes.len() < PAGE_SIZE {
             return Ok(None);
         }
-        let further = u32_at(bytes, 12) as usize;
-        if further > OVERFLOW_MAX || !self.at.is_multiple_of(PAGE_SIZE as u64) {
-            return Err(self.damaged(format!("a page of records with {further} overflow pages")));
+        let overflow = u32_at(bytes, 12) as usize;
+        if overflow > OVERFLOW_MAX || !self.at.is_multiple_of(PAGE_SIZE as u64) {
+            return Err(self.damaged(format!("a page of records with {overflow} overflow pages")));
         }
-        let len = (further + 1) * PAGE_SIZE;
+        let len = (overflow + 1) * PAGE_SIZE;
         Ok((bytes.len() >= len).then_some(len))
     }
 
     /// Passes a leaf's records to `each`. Returns false for a leaf of the root bucket.
-    fn hand_on(&mut self, id: u64, bytes: Bytes, each: Each<'_>) -> Result<bool, StorageError> {
+    fn stream_leaf(&mut self, id: u64, bytes: Bytes, each: Each<'_>) -> Result<bool, StorageError> {
         let page = Page::parse(bytes, self.at).map_err(|what| self.damaged(what))?;
         for index in 0..page.count() {
             let element = page.leaf(index).map_err(|what| self.damaged(what))?;
@@ -144,8 +144,8 @@ impl Arriving {
             }
             each(&element.key, element.value)?;
         }
-        self.handed_on.seen.insert(id);
-        self.handed_on.count += 1;
+        self.streamed.seen.insert(id);
+        self.streamed.count += 1;
         Ok(true)
     }
 
@@ -164,8 +164,8 @@ impl Arriving {
     }
 
     /// Opens the received file, and returns it with the set of streamed leaves.
-    pub fn finish(self) -> Result<(BoltFile, Handed), StorageError> {
-        if !self.begun.is_empty() {
+    pub fn finish(self) -> Result<(BoltFile, StreamedLeaves), StorageError> {
+        if !self.partial.is_empty() {
             return Err(self.damaged("it ends within a page".to_owned()));
         }
         // Extend the file in case it ends in a hole.
@@ -179,6 +179,6 @@ impl Arriving {
         if file.size() != self.at {
             return Err(file.damaged(self.at, "meta pages do not match the file length"));
         }
-        Ok((file, self.handed_on))
+        Ok((file, self.streamed))
     }
 }
