@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use ballast_storage::backend::Kind;
 use ballast_storage::mvcc::tree::{Live, Tree};
-use ballast_storage::mvcc::{InstallOptions, Pace, RangeOptions, Store, StoreOptions};
+use ballast_storage::mvcc::{InstallOptions, Pace, RangeOptions, Store, StoreOptions, View};
 use ballast_storage::{LogPosition, clock};
 
 /// The allocator that the server uses.
@@ -142,6 +142,28 @@ fn store(keys: usize, engine: Kind) {
             assert_eq!(got.count, 1);
         }
     });
+    ranges(&view);
+    timed("store: hash", 2 * keys, || {
+        store.hash_kv(0).unwrap();
+    });
+    timed("store: compact", 2 * keys, || {
+        let mut txn = store.begin(LogPosition {
+            term: 1,
+            index: 1 << 40,
+        });
+        let compaction = txn.compact(view.revision()).unwrap();
+        txn.commit();
+        compaction.wait().unwrap();
+    });
+    timed("store: defragment", keys, || {
+        println!("{:?}", store.defragment(Pace::Background).unwrap());
+    });
+    store.close().unwrap();
+    timed("store: open", keys, || drop(Store::open(options).unwrap()));
+}
+
+/// Times the range requests of a paginated list.
+fn ranges(view: &View) {
     for (what, options) in [
         (
             "page of 500",
@@ -181,23 +203,6 @@ fn store(keys: usize, engine: Kind) {
             }
         });
     }
-    timed("store: hash", 2 * keys, || {
-        store.hash_kv(0).unwrap();
-    });
-    timed("store: compact", 2 * keys, || {
-        let mut txn = store.begin(LogPosition {
-            term: 1,
-            index: 1 << 40,
-        });
-        let compaction = txn.compact(view.revision()).unwrap();
-        txn.commit();
-        compaction.wait().unwrap();
-    });
-    timed("store: defragment", keys, || {
-        println!("{:?}", store.defragment(Pace::Background).unwrap());
-    });
-    store.close().unwrap();
-    timed("store: open", keys, || drop(Store::open(options).unwrap()));
 }
 
 /// Times the transfer of a snapshot with 1 KiB values from one store to another.

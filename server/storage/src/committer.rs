@@ -25,9 +25,8 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use ballast_api::mvccpb::KeyValue;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
-use prost::Message;
 
 use crate::LogPosition;
 use crate::backend::{Batch, Engine, EngineSize};
@@ -36,9 +35,15 @@ use crate::error::StorageError;
 use crate::mvcc::revision::Revision;
 use crate::observer::{StoreObserver, Unobserved};
 use crate::runner::Wait;
-use crate::schema::{Table, meta};
+use crate::schema::Table;
 use crate::sums::Sums;
 use crate::unsynced;
+
+mod encode;
+mod tracker;
+
+pub use encode::{decode_position, encode_position, put_record_key};
+pub use tracker::{ChangeTracker, ChangedKey};
 
 /// Apply blocks when more bytes are pending. This is several batches, so only a slow disk causes
 /// it.
@@ -125,50 +130,6 @@ pub struct Committer {
     observer: OnceLock<Arc<dyn StoreObserver>>,
     /// The directory in which to mark a failed write for the next open.
     dir: Option<PathBuf>,
-}
-
-/// The limit on tracked keys, which take about 100 bytes each.
-const TRACKED_KEYS_MAX: usize = 1 << 20;
-
-/// Tracks the keys written while the database is being copied (mvcc/defrag.rs).
-#[derive(Debug, Default)]
-pub struct ChangeTracker {
-    keys: Vec<ChangedKey>,
-    /// The limit was exceeded, so the copy cannot be completed.
-    overflowed: bool,
-}
-
-#[derive(Debug)]
-pub struct ChangedKey {
-    pub key: Bytes,
-    /// The length of the value written; 0 for a delete.
-    pub value_bytes: usize,
-}
-
-impl ChangeTracker {
-    fn track(&mut self, batch: &Batch) {
-        if self.overflowed || self.keys.len() + batch.ops.len() > TRACKED_KEYS_MAX {
-            self.overflowed = true;
-            self.keys = Vec::new();
-            return;
-        }
-        self.keys
-            .extend(batch.ops.iter().map(|(key, value)| ChangedKey {
-                // Copy the key: it is a slice of the batch's buffer and would keep all values alive.
-                key: Bytes::copy_from_slice(key),
-                value_bytes: value.as_ref().map_or(0, Bytes::len),
-            }));
-    }
-
-    /// The number of tracked keys; None after an overflow.
-    pub fn changed(&self) -> Option<usize> {
-        (!self.overflowed).then_some(self.keys.len())
-    }
-
-    /// Returns the keys written since the last call; None after an overflow.
-    pub fn take(&mut self) -> Option<Vec<ChangedKey>> {
-        (!self.overflowed).then(|| std::mem::take(&mut self.keys))
-    }
 }
 
 #[derive(Default)]
@@ -540,7 +501,7 @@ impl Committer {
         if entries.is_empty() {
             return true;
         }
-        let batch = batch_of(&entries);
+        let batch = encode::batch_of(&entries);
         let written = self.write(&mut self.writing.lock(), &batch, false);
         match written {
             Ok(()) => {
@@ -673,70 +634,6 @@ impl State {
         let record = pending.records.get(usize::try_from(revision.sub).ok()?)?;
         (record.revision == revision).then(|| record.clone())
     }
-}
-
-/// Appends a record's engine key to `out`.
-pub fn put_record_key(out: &mut BytesMut, revision: Revision, tombstone: bool) {
-    out.put_u8(Table::Key.prefix());
-    out.put_slice(&revision.to_bytes());
-    if tombstone {
-        out.put_u8(b't');
-    }
-}
-
-fn batch_of(entries: &[Arc<Pending>]) -> Batch {
-    // One buffer for all encoded records: slices of it are cheaper than an allocation each.
-    let records = entries.iter().flat_map(|entry| &entry.records);
-    let capacity = records
-        .clone()
-        .map(|r| r.kv.key.len() + r.kv.value.len() + 64)
-        .sum();
-    let mut buffer = BytesMut::with_capacity(capacity);
-    let mut batch = Batch::default();
-    for entry in entries {
-        for record in &entry.records {
-            put_record_key(&mut buffer, record.revision, record.tombstone);
-            let key = buffer.split().freeze();
-            record
-                .kv
-                .encode(&mut buffer)
-                .expect("a BytesMut grows as needed");
-            batch.ops.push((key, Some(buffer.split().freeze())));
-        }
-        batch.ops.extend(entry.ops.iter().cloned());
-    }
-    let last = entries.last().expect("a batch has an entry");
-    batch.put(
-        Table::Meta.key(meta::APPLIED),
-        encode_position(last.position),
-    );
-    batch.put(
-        Table::Meta.key(meta::CURRENT_REVISION),
-        last.revision.to_be_bytes().to_vec(),
-    );
-    batch.put(
-        Table::Meta.key(meta::LIVE_BYTES),
-        last.live_bytes.to_be_bytes().to_vec(),
-    );
-    batch
-}
-
-/// Encodes the value of [`meta::APPLIED`]: index, then term.
-pub fn encode_position(position: LogPosition) -> Vec<u8> {
-    let mut out = Vec::with_capacity(16);
-    out.extend_from_slice(&position.index.to_be_bytes());
-    out.extend_from_slice(&position.term.to_be_bytes());
-    out
-}
-
-/// The inverse of [`encode_position`]; None if the length is wrong.
-pub fn decode_position(bytes: &[u8]) -> Option<LogPosition> {
-    let bytes: &[u8; 16] = bytes.try_into().ok()?;
-    let (index, term) = bytes.split_at(8);
-    Some(LogPosition {
-        index: u64::from_be_bytes(index.try_into().ok()?),
-        term: u64::from_be_bytes(term.try_into().ok()?),
-    })
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::backend::{EngineSize, Pairs, Tally};
+use crate::schema::meta;
 
 /// An engine that records its batches, and fails while `broken` is set.
 #[derive(Debug, Default)]
@@ -259,21 +260,6 @@ fn the_change_tracker_sees_every_key_written() {
         assert!(changed.iter().any(|one| one.key == b"gone"[..]));
         assert_eq!(changed.iter().filter(|one| one.key[0] == b'k').count(), 2);
     });
-}
-
-#[test]
-fn the_change_tracker_reports_an_overflow() {
-    let batch = |count: usize| Batch {
-        ops: vec![(Bytes::from_static(b"key"), None); count],
-    };
-    let mut tracker = ChangeTracker::default();
-    tracker.track(&batch(TRACKED_KEYS_MAX));
-    assert_eq!(tracker.take().unwrap().len(), TRACKED_KEYS_MAX);
-    tracker.track(&batch(TRACKED_KEYS_MAX));
-    tracker.track(&batch(1));
-    assert!(tracker.take().is_none());
-    tracker.track(&batch(1));
-    assert!(tracker.take().is_none());
 }
 
 #[test]

@@ -117,7 +117,7 @@ impl CompletenessCheck {
 mod tests {
     use super::*;
     use crate::backend::Batch;
-    use crate::mvcc::read::record_key;
+    use crate::mvcc::fetch::record_key;
     use crate::mvcc::testing::{next, open, put};
 
     /// The engine loses a record while a compaction is blocked.

@@ -34,7 +34,7 @@ use crate::backend::{Batch, Engine, Kind, RESERVED_PREFIX};
 use crate::background::{self, Priority};
 use crate::committer::{BATCH_BYTES_MAX, ChangeTracker, ChangedKey};
 use crate::error::StorageError;
-use crate::mvcc::read::record_key;
+use crate::mvcc::fetch::record_key;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Shared, Sizes, Store};
 use crate::schema::{Table, meta};

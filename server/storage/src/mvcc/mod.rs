@@ -8,6 +8,7 @@
 mod compact;
 mod completeness;
 mod defrag;
+mod fetch;
 mod hash;
 pub mod history;
 mod hold;

@@ -122,27 +122,29 @@ impl Store {
             options,
         });
         if found.scheduled > found.finished {
-            tracing::info!(
-                revision = found.scheduled,
-                "resuming a scheduled compaction"
-            );
-            // Passing `scheduled` as the previous revision discards the hash: over partly compacted
-            // data it would differ from the other members'.
-            let (job, _) = CompactJob::new(found.scheduled, found.scheduled);
-            shared.compact_queue.push(job);
+            shared.resume_compaction(found.scheduled);
         }
+        Self::start_threads(shared, runner, index.sums, is_bulk_loaded)
+    }
+
+    fn start_threads(
+        shared: Arc<Shared>,
+        runner: &dyn Runner,
+        sums: Sums,
+        is_bulk_loaded: bool,
+    ) -> Result<Arc<Self>, StorageError> {
         let committer = runner
             .start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))
             .map_err(|e| StorageError::io("start a thread for", &shared.options.dir, e))?;
         let mut threads = vec![spawn("compaction", &shared, |shared| {
-            shared.run_compactions(index.sums);
+            shared.run_compactions(sums);
         })?];
         threads.extend(committer);
         if is_bulk_loaded {
             match spawn("read-ahead", &shared, Shared::read_ahead) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to start read-ahead; the first reads may be slow")
+                    tracing::warn!(%error, "failed to start read-ahead; the first reads may be slow");
                 }
             }
         }
@@ -154,13 +156,21 @@ impl Store {
 }
 
 impl Shared {
+    fn resume_compaction(&self, revision: i64) {
+        tracing::info!(revision, "resuming a scheduled compaction");
+        // Passing `revision` as the previous revision discards the hash: over partly compacted
+        // data it would differ from the other members'.
+        let (job, _) = CompactJob::new(revision, revision);
+        self.compact_queue.push(job);
+    }
+
     /// Warms the page cache, which a bulk load bypasses. Otherwise the first list would wait for
     /// the disk on every key.
     fn read_ahead(&self) {
         background::become_nicer(Priority::Lowest);
         let path = self.database.lock().path(&self.options.dir);
         let read = File::open(&path)
-            .and_then(|file| files::read_ahead(&file, |rest| self.compact_queue.pause(rest)));
+            .and_then(|file| files::read_ahead(&file, |time| self.compact_queue.pause(time)));
         if let Err(error) = read {
             tracing::debug!(path = %path.display(), %error, "failed to read the database ahead");
         }

@@ -14,8 +14,8 @@ use std::iter::Peekable;
 use bytes::Bytes;
 
 use crate::error::StorageError;
+use crate::mvcc::fetch::record_key;
 use crate::mvcc::hash::{Hasher, StoredHash};
-use crate::mvcc::read::record_key;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Shared;
 use crate::sums::{Extent, Sum, Sums};

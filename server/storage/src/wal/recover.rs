@@ -417,37 +417,20 @@ fn read_segment(
         let what = format!("{what}, and a later segment exists");
         return Err(damaged(path, offset, what));
     }
+    let fully_synced = End {
+        offset,
+        synced: offset,
+        cut: false,
+        sealed,
+    };
     if !last {
-        return Ok(End {
-            offset,
-            synced: offset,
-            cut: false,
-            sealed,
-        });
+        return Ok(fully_synced);
     }
 
     let synced = synced.filter(|synced| synced.nonce == segment.metadata.nonce);
     if let Some(clean) = synced.filter(|synced| synced.clean) {
-        if clean.offset != offset || clean.crc != replay.crc {
-            let what = format!(
-                "{what}; the log was closed cleanly at byte {}",
-                clean.offset
-            );
-            return Err(damaged(path, offset, what));
-        }
-        if clean.file_bytes != file_bytes {
-            let what = format!(
-                "the file has {file_bytes} bytes, and had {} when the log was closed",
-                clean.file_bytes
-            );
-            return Err(damaged(path, clean.file_bytes.min(file_bytes), what));
-        }
-        return Ok(End {
-            offset,
-            synced: offset,
-            cut: false,
-            sealed,
-        });
+        check_clean_end(path, &reader, clean, what)?;
+        return Ok(fully_synced);
     }
 
     let rest = search_rest(segment, offset, file_bytes)?;
@@ -473,6 +456,31 @@ fn read_segment(
         cut: rest.written,
         sealed,
     })
+}
+
+/// Checks that `reader` stopped exactly where the log was closed. `what` is why it stopped.
+fn check_clean_end(
+    path: &Path,
+    reader: &Reader<'_>,
+    clean: &Synced,
+    what: &str,
+) -> Result<(), StorageError> {
+    let (offset, file_bytes) = (reader.offset, reader.file_bytes);
+    if clean.offset != offset || clean.crc != reader.crc {
+        let what = format!(
+            "{what}; the log was closed cleanly at byte {}",
+            clean.offset
+        );
+        return Err(damaged(path, offset, what));
+    }
+    if clean.file_bytes != file_bytes {
+        let what = format!(
+            "the file has {file_bytes} bytes, and had {} when the log was closed",
+            clean.file_bytes
+        );
+        return Err(damaged(path, clean.file_bytes.min(file_bytes), what));
+    }
+    Ok(())
 }
 
 #[derive(Default)]

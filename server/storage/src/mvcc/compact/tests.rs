@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicUsize;
 use rand::prelude::*;
 
 use super::*;
-use crate::mvcc::read::record_key;
+use crate::mvcc::fetch::record_key;
 use crate::mvcc::store::Store;
 use crate::mvcc::testing::{next, open, put};
 use crate::observer::StoreObserver;
