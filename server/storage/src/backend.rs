@@ -9,6 +9,7 @@
 //! reader needs none.
 
 use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ mod sled;
 mod tally;
 
 pub use tally::Tally;
+pub(crate) use tally::mix64;
 
 /// Keys that start with this byte are reserved for the engine's own bookkeeping.
 pub const RESERVED_PREFIX: u8 = u8::MAX;
@@ -58,6 +60,11 @@ fn batch(ops: &[(&str, Option<&[u8]>)]) -> Batch {
             .collect(),
     }
 }
+
+/// The unit of `st_blocks`, regardless of the file system's block size.
+const STAT_BLOCK_BYTES: u64 = 512;
+/// The smallest size reported: etcdctl divides by the database size.
+const SIZE_MIN: u64 = 4096;
 
 /// Bytes on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -237,6 +244,18 @@ impl std::fmt::Display for Kind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.extension())
     }
+}
+
+/// Turns an engine's panic into an error message. The caller must not use that engine again.
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied())
+            .unwrap_or("no reason given");
+        format!("the engine panicked, probably on damaged data: {text}")
+    })
 }
 
 /// Replaces the engine of a closed store, so that the file is released and late readers get an

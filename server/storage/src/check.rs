@@ -265,13 +265,13 @@ impl Check<'_> {
                 ));
             }
         }
-        if let Some(told) = self
+        if let Some(stored) = self
             .current_revision
-            .filter(|told| *told != self.facts.revision)
+            .filter(|stored| *stored != self.facts.revision)
         {
             let revision = self.facts.revision;
             self.problem(&format!(
-                "meta currentRevision: it is {told}, but the records end at {revision}"
+                "meta currentRevision: it is {stored}, but the records end at {revision}"
             ));
         }
         Ok(())
@@ -281,10 +281,7 @@ impl Check<'_> {
     fn tally(&mut self) -> Result<(), StorageError> {
         let read = self.tally;
         if let Some(written) = self.engine.tally()?.filter(|written| *written != read) {
-            self.problem(&format!(
-                "{} pairs of {} bytes were written and {} of {} bytes can be read, or their contents differ",
-                written.pairs, written.bytes, read.pairs, read.bytes
-            ));
+            self.problem(&written.describe_mismatch(read));
         }
         Ok(())
     }

@@ -5,6 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "a test's helpers may panic")]
 #![expect(clippy::print_stderr, reason = "a run is replayed by its seed")]
 
+mod entries;
+
 use std::env;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -15,10 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::backend::Kind;
-use ballast_storage::mvcc::{HashKv, Pace, RangeOptions, Store, StoreOptions, WriteTxn};
+use ballast_storage::mvcc::{HashKv, Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::schema::Table;
-use ballast_storage::{LogPosition, ReadError, StorageError};
+use ballast_storage::{ReadError, StorageError};
 use bytes::Bytes;
+use entries::apply;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -41,17 +44,6 @@ fn open(kind: Kind, dir: &Path) -> Result<Arc<Store>, StorageError> {
     })?;
     store.set_log_synced(u64::MAX);
     Ok(store)
-}
-
-fn apply<T>(store: &Store, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
-    let at = LogPosition {
-        term: 1,
-        index: store.applied().index + 1,
-    };
-    let mut txn = store.begin(at);
-    let out = work(&mut txn);
-    txn.commit();
-    out
 }
 
 fn fill(store: &Store) {

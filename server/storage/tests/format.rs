@@ -7,6 +7,7 @@
 )]
 
 mod engines;
+mod entries;
 mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 mod engines;
+mod entries;
 
 use ballast_storage::backend::{Batch, Kind};
-use ballast_storage::mvcc::{EventKind, Pace, RangeOptions, Store, StoreOptions, View, WriteTxn};
+use ballast_storage::mvcc::{EventKind, Pace, RangeOptions, Store, StoreOptions, View};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, MvccError, ReadError, Revision, StorageError};
 use bytes::Bytes;
+use entries::apply;
 
 fn options(kind: Kind, dir: &Path) -> StoreOptions {
     StoreOptions {
@@ -31,18 +33,6 @@ fn open(kind: Kind, dir: &Path) -> Arc<Store> {
     let store = Store::open(options(kind, dir)).unwrap();
     store.set_log_synced(u64::MAX);
     store
-}
-
-/// Applies one log entry.
-fn apply<T>(store: &Store, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
-    let at = LogPosition {
-        term: 1,
-        index: store.applied().index + 1,
-    };
-    let mut txn = store.begin(at);
-    let out = work(&mut txn);
-    txn.commit();
-    out
 }
 
 fn put(store: &Store, key: &str, value: &str) -> i64 {

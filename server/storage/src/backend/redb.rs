@@ -35,7 +35,6 @@ use std::fmt::Display;
 use std::fs::File;
 use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::MetadataExt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -53,7 +52,10 @@ use self::bulk_file::BulkFile;
 use self::records::Records;
 use super::overlay::Overlay;
 use super::tally::Digest;
-use super::{Batch, Engine, EngineSize, LongRead, Pairs, RESERVED_PREFIX, Tally};
+use super::{
+    Batch, Engine, EngineSize, LongRead, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
+    catch_panic,
+};
 use crate::error::StorageError;
 use crate::schema::{self, Table};
 
@@ -80,14 +82,10 @@ enum Commit {
     Unpublished,
 }
 
-/// The unit of `st_blocks`, regardless of the file system's block size.
-const STAT_BLOCK_BYTES: u64 = 512;
 /// The size that a nearly empty file reaches within a few commits (header, two roots, allocator
 /// state). It does not count towards the quota: otherwise an empty database would exceed the quota
 /// of a few pages that etcd's tests set.
 const EMPTY_DATABASE_BYTES: u64 = 96 * 1024;
-/// The smallest size reported: etcdctl divides by the database size.
-const PAGE_BYTES: u64 = 4096;
 
 /// A synced commit saves the allocator state, about one byte per this many bytes of file.
 const FILE_BYTES_PER_STATE_BYTE: u64 = 8 << 10;
@@ -511,7 +509,7 @@ impl Engine for Redb {
             .map_err(|e| StorageError::io("stat", &self.path, e))?;
         let bytes = meta.blocks() * STAT_BLOCK_BYTES;
         Ok(EngineSize {
-            allocated: bytes.saturating_sub(EMPTY_DATABASE_BYTES).max(PAGE_BYTES),
+            allocated: bytes.saturating_sub(EMPTY_DATABASE_BYTES).max(SIZE_MIN),
             saved: self.saved.load(Ordering::Relaxed),
             write_overhead: bytes / FILE_BYTES_PER_STATE_BYTE,
         })
@@ -621,18 +619,6 @@ fn add_checksum(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.clear();
     out.extend_from_slice(value);
     out.extend_from_slice(&checksum(key, value));
-}
-
-/// What `work` answers, or why it panicked. Whatever state the panic left is not looked at again.
-fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let text = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or_else(|| panic.downcast_ref::<&str>().copied())
-            .unwrap_or("no reason given");
-        format!("the engine cannot make sense of the file: {text}")
-    })
 }
 
 mod blocks;

@@ -29,7 +29,6 @@
     reason = "this file is the one place where the engine is named"
 )]
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -46,7 +45,10 @@ use sled::Db;
 
 use super::contents::ContentsFile;
 use super::tally::Digest;
-use super::{Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, Tally};
+use super::{
+    Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
+    catch_panic,
+};
 use crate::error::StorageError;
 
 /// The segment size of sled's log: the largest it allows. Fixed when the database is created.
@@ -64,12 +66,8 @@ const CHUNK_PREFIX: [u8; 2] = [RESERVED_PREFIX, b'c'];
 const WHOLE: u8 = 0;
 const HEAD: u8 = 1;
 
-/// The unit of `st_blocks`, regardless of the file system's block size.
-const STAT_BLOCK_BYTES: u64 = 512;
 /// The size of an empty database: each open fills the last log segment with zeros.
 const EMPTY_DATABASE_BYTES: u64 = SEGMENT_BYTES as u64;
-/// The smallest size reported: etcdctl divides by the database size.
-const SIZE_MIN: u64 = 4096;
 
 /// How often a waiting flush checks for a failed background write.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -132,7 +130,7 @@ impl Sled {
             check_files(path)?;
             wait_for_lock(path)?;
         }
-        let opened = catch_unwind(|| {
+        let opened = catch_panic(|| {
             sled::Config::new()
                 .path(path)
                 .segment_size(SEGMENT_BYTES)
@@ -141,7 +139,7 @@ impl Sled {
                 .open()
         });
         let db = opened
-            .map_err(|panic| fail(reason_of(&*panic)))?
+            .map_err(fail)?
             .map_err(|error| fail(error.to_string()))?;
         if !is_new && !db.was_recovered() {
             return Err(fail("none of its data can be read".to_owned()));
@@ -192,9 +190,7 @@ impl Sled {
             &self.path,
             parent,
         ] {
-            File::open(path)
-                .and_then(|file| file.sync_all())
-                .map_err(|e| StorageError::io("sync", path, e))?;
+            crate::dirs::sync(path)?;
         }
         Ok(())
     }
@@ -216,11 +212,9 @@ impl Sled {
         if let Some(first) = self.broken.get() {
             return Err(self.error(op, format!("stopped after: {first}")));
         }
-        // Whatever state the panic left is not looked at again.
-        match catch_unwind(AssertUnwindSafe(work)) {
+        match catch_panic(work) {
             Ok(result) => result.map_err(|error| self.error(op, error.to_string())),
-            Err(panic) => {
-                let reason = reason_of(&*panic);
+            Err(reason) => {
                 let reason = self.broken.get_or_init(|| reason).clone();
                 Err(self.error(op, reason))
             }
@@ -556,16 +550,6 @@ fn small_files(path: &Path) -> Result<u64, StorageError> {
         }
     }
     Ok(bytes)
-}
-
-/// What a panic said.
-fn reason_of(panic: &(dyn Any + Send)) -> String {
-    let text = panic
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("no reason given");
-    format!("the engine cannot make sense of its files: {text}")
 }
 
 #[cfg(test)]

@@ -104,7 +104,11 @@ fn pair_hash(key: &[u8], value: Digest) -> u64 {
     let both = crc32c_append(key_crc, &value.crc.to_be_bytes());
     let mut x = u64::from(both) << 32 | u64::from(value.crc);
     x ^= u64::from(key_crc).rotate_left(17) ^ value.len.rotate_left(47);
-    // The finalizer of splitmix64.
+    mix64(x)
+}
+
+/// The splitmix64 finalizer. Stored tallies depend on it, so it must never change.
+pub(crate) fn mix64(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)

@@ -39,7 +39,6 @@ pub struct BoltFile {
 #[derive(Clone, Debug)]
 pub struct Bucket {
     place: Place,
-    sequence: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -60,11 +59,6 @@ pub enum Value {
 }
 
 impl Bucket {
-    /// The counter that bbolt keeps for users of a bucket.
-    pub fn sequence(&self) -> u64 {
-        self.sequence
-    }
-
     /// The bucket's root page; None for an inline bucket.
     pub(super) fn root_page(&self) -> Option<u64> {
         match self.place {
@@ -130,11 +124,6 @@ impl BoltFile {
         self.meta.page_size
     }
 
-    /// The id of the newest transaction in the file.
-    pub fn txid(&self) -> u64 {
-        self.meta.txid
-    }
-
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -143,7 +132,6 @@ impl BoltFile {
     pub fn root(&self) -> Bucket {
         Bucket {
             place: Place::Page(self.meta.root),
-            sequence: self.meta.sequence,
         }
     }
 
@@ -627,10 +615,7 @@ impl Cursor<'_> {
             },
             page => Place::Page(page),
         };
-        Ok(Bucket {
-            place,
-            sequence: u64_at(&leaf.value, 8),
-        })
+        Ok(Bucket { place })
     }
 
     fn top(&self) -> &Frame {

@@ -9,6 +9,7 @@
 use std::iter::Peekable;
 use std::path::Path;
 
+use crate::backend::mix64;
 use crate::error::StorageError;
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::revision::Revision;
@@ -39,11 +40,9 @@ impl RecordSum {
 
     pub(super) fn add(&mut self, revision: Revision) {
         // Mix the bits, so that a missing record and a duplicate do not cancel out.
-        let mut x = revision.main.cast_unsigned() ^ revision.sub.cast_unsigned().rotate_left(40);
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        let bits = revision.main.cast_unsigned() ^ revision.sub.cast_unsigned().rotate_left(40);
         self.count += 1;
-        self.sum = self.sum.wrapping_add(x ^ (x >> 31));
+        self.sum = self.sum.wrapping_add(mix64(bits));
     }
 }
 

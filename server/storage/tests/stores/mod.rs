@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_storage::StorageError;
 use ballast_storage::backend::Kind;
-use ballast_storage::mvcc::{Store, StoreOptions, WriteTxn};
-use ballast_storage::{LogPosition, StorageError};
+use ballast_storage::mvcc::{Store, StoreOptions};
 use rand::prelude::*;
+
+use crate::entries::apply;
 
 pub(crate) fn open(engine: Kind, dir: &Path) -> Result<Arc<Store>, StorageError> {
     let store = Store::open(StoreOptions {
@@ -22,15 +24,6 @@ pub(crate) fn open(engine: Kind, dir: &Path) -> Result<Arc<Store>, StorageError>
     })?;
     store.set_log_synced(u64::MAX);
     Ok(store)
-}
-
-/// Applies one log entry.
-pub(crate) fn apply<T>(store: &Store, work: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
-    let index = store.applied().index + 1;
-    let mut txn = store.begin(LogPosition { term: 1, index });
-    let out = work(&mut txn);
-    txn.commit();
-    out
 }
 
 /// Puts `value` under a 40-byte key.
