@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use crate::clock;
@@ -16,7 +17,12 @@ const FREE_PAUSE: Duration = Duration::from_millis(10);
 /// Gradually frees an unlinked file that has no other users. Stops on an error or when `pause`
 /// returns false; closing the file frees the remainder.
 pub(crate) fn free(file: &File, mut pause: impl FnMut(Duration) -> bool) {
-    let mut bytes = file.metadata().map_or(0, |metadata| metadata.len());
+    // A file that still has a name, such as a hard link in a backup, must keep its contents.
+    let unlinked = file
+        .metadata()
+        .ok()
+        .filter(|metadata| metadata.nlink() == 0);
+    let mut bytes = unlinked.map_or(0, |metadata| metadata.len());
     while bytes > STEP_BYTES {
         bytes -= STEP_BYTES;
         if file.set_len(bytes).is_err() || !pause(FREE_PAUSE) {
@@ -62,6 +68,18 @@ mod tests {
         assert_eq!(left, [9, 8, 7]);
         free(&file, |_| true);
         assert_eq!(blocks(), 1);
+    }
+
+    #[test]
+    fn a_file_with_another_hard_link_is_not_truncated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, link) = (dir.path().join("file"), dir.path().join("link"));
+        let file = File::create(&path).unwrap();
+        file.set_len(3 * STEP_BYTES).unwrap();
+        std::fs::hard_link(&path, &link).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        free(&file, |_| true);
+        assert_eq!(link.metadata().unwrap().len(), 3 * STEP_BYTES);
     }
 
     #[test]
