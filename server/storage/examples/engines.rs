@@ -1,4 +1,4 @@
-//! Benchmarks the store on one engine, for docs/bench.md.
+//! Benchmarks the store on one engine, for docs/bench-engines.md.
 //!
 //!     cargo run --release -p ballast-storage --example engines -- redb|sled [keys]
 //!

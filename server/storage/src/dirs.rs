@@ -47,7 +47,7 @@ fn sync_parent(dir: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Makes renames, removals and new names in a directory survive a power cut. Also syncs a plain file.
+/// Syncs a directory (or file), so that its new, renamed and removed names survive a power cut.
 pub fn sync(dir: &Path) -> Result<(), StorageError> {
     File::open(dir)
         .and_then(|file| file.sync_all())

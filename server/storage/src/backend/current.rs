@@ -92,7 +92,7 @@ impl std::fmt::Display for Name {
     }
 }
 
-/// What a directory holds.
+/// The result of [`recover`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
     /// The live database.

@@ -21,7 +21,8 @@
 //! - redb trusts its page pointers. A scan that yields keys out of order or out of range is
 //!   reported as damage.
 //! - redb may panic on a damaged file, even while closing. The panic becomes an error, and all
-//!   later operations fail.
+//!   later operations fail. A second panic during unwinding cannot be caught and aborts the
+//!   process.
 //!
 //! After an I/O error redb refuses further use of the handle. That is fine: a failed write stops
 //! the node.

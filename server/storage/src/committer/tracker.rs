@@ -31,7 +31,8 @@ impl ChangeTracker {
         }
         self.keys
             .extend(batch.ops.iter().map(|(key, value)| ChangedKey {
-                // Copy the key: it is a slice of the batch's buffer and would keep all values alive.
+                // Copy the key: it is a slice of the batch's buffer and would keep all values
+                // alive.
                 key: Bytes::copy_from_slice(key),
                 value_bytes: value.as_ref().map_or(0, Bytes::len),
             }));

@@ -363,7 +363,7 @@ impl Shared {
             }
         }
         self.newest.store(Arc::new(keyspace));
-        // Let a waiting transaction go before the next step.
+        // A plain unlock would let the next step retake the lock first and starve writes.
         MutexGuard::unlock_fair(writer);
     }
 
