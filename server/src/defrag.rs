@@ -102,7 +102,7 @@ struct LastRun {
 impl LastRun {
     fn measure_overhead(&mut self, report: &DefragReport) {
         // Space that a concurrent compaction freed in the copy is reclaimable, not overhead.
-        if !report.met_compaction {
+        if !report.overlapped_compaction {
             let after = report.after;
             self.permille = (after.in_use >= OVERHEAD_SAMPLE_BYTES_MIN)
                 .then(|| after.allocated.saturating_mul(1000) / after.in_use);
@@ -221,7 +221,7 @@ impl Defragmenter {
                 // If the disk is too full for the copy, the failure is logged and the caller raises
                 // the alarm.
                 let outcome = self.run(Cause::Quota).await;
-                let may_return_more = outcome.is_ok_and(|report| report.met_compaction);
+                let may_return_more = outcome.is_ok_and(|report| report.overlapped_compaction);
                 if !may_return_more || self.store.is_held() {
                     return;
                 }
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn space_freed_by_a_concurrent_compaction_is_not_overhead() {
         let mut last = LastRun::default();
-        for (in_use, met_compaction) in [(10 << 20, false), (1 << 20, true)] {
+        for (in_use, overlapped_compaction) in [(10 << 20, false), (1 << 20, true)] {
             last.measure_overhead(&DefragReport {
                 before: Sizes::default(),
                 after: Sizes {
@@ -310,7 +310,7 @@ mod tests {
                 from: Kind::Redb,
                 to: Kind::Redb,
                 took: Duration::ZERO,
-                met_compaction,
+                overlapped_compaction,
             });
             assert_eq!(last.permille, Some(1_100));
         }

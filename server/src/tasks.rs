@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use ballast_storage::background::{self, Priority, Rests};
+use ballast_storage::background::{self, Priority, Throttle};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -79,7 +79,7 @@ impl All {
 #[derive(Debug)]
 pub struct Aside(Option<std::sync::mpsc::Sender<Piece>>);
 
-type Piece = Box<dyn FnOnce(&mut Rests) + Send>;
+type Piece = Box<dyn FnOnce(&mut Throttle) + Send>;
 
 impl Aside {
     pub fn new(name: &str) -> io::Result<Self> {
@@ -90,10 +90,10 @@ impl Aside {
         std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
-                background::become_nicer(Priority::Low);
-                let mut rests = Rests::of_this_thread();
+                background::lower_priority(Priority::Low);
+                let mut throttle = Throttle::for_current_thread();
                 for piece in all {
-                    piece(&mut rests);
+                    piece(&mut throttle);
                 }
             })?;
         Ok(Self(Some(pieces)))
@@ -102,15 +102,15 @@ impl Aside {
     /// Runs one job and returns its result. A long job should pause through its argument.
     pub async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Rests) -> T + Send + 'static,
+        work: impl FnOnce(&mut Throttle) -> T + Send + 'static,
     ) -> io::Result<T> {
         let Some(pieces) = &self.0 else {
-            return Ok(work(&mut Rests::default()));
+            return Ok(work(&mut Throttle::default()));
         };
         let (answer, answered) = tokio::sync::oneshot::channel();
-        let piece = move |rests: &mut Rests| {
+        let piece = move |throttle: &mut Throttle| {
             // The caller may have been cancelled.
-            let _ = answer.send(work(rests));
+            let _ = answer.send(work(throttle));
         };
         let ended = || io::Error::other("the background thread has stopped");
         pieces.send(Box::new(piece)).map_err(|_| ended())?;

@@ -50,7 +50,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
         }
     };
     super::print(&told(&facts));
-    for problem in &problems.told {
+    for problem in &problems.messages {
         super::print(&format!("problem: {problem}\n"));
     }
     if problems.is_empty() {
@@ -99,7 +99,7 @@ fn look(
         Err(error) => problems.add(error.to_string()),
     }
     if let (Some(database), Some(log)) = (&facts.database, &facts.log) {
-        check::together(database, log, problems);
+        check::log_matches_database(database, log, problems);
     }
     Ok(facts)
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::etcdserverpb::Member;
-use ballast_storage::mvcc::{InstallOptions, Receiving, Store};
+use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
 use prost::Message as _;
@@ -268,7 +268,7 @@ async fn first_part(
 
 async fn install(
     store: &Arc<Store>,
-    received: Receiving,
+    received: IncomingSnapshot,
     options: InstallOptions,
 ) -> Result<(), Failure> {
     let store = Arc::clone(store);

@@ -6,7 +6,7 @@
 //!
 //! etcd: client/v3/snapshot, etcdutl/etcdutl/snapshot_command.go, etcdutl/snapshot/v3_snapshot.go.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb::SnapshotRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_storage::StorageError;
 use ballast_storage::backend::Kind;
 use ballast_storage::bolt::{self, BoltFile, SnapshotStatus, Trailer};
 use ballast_storage::check::Problems;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
+use ballast_storage::{StorageError, dirs};
 use clap::{Parser, Subcommand, ValueEnum};
 use hyper_util::rt::TokioIo;
 use tonic::transport::Endpoint;
@@ -175,7 +175,7 @@ enum Failure {
     Damaged(StorageError),
     #[error("data-dir {0:?} not empty or could not be read")]
     DataDirNotEmpty(PathBuf),
-    #[error("{} problems found:\n{}", .0.len(), .0.told.join("\n"))]
+    #[error("{} problems found:\n{}", .0.len(), .0.messages.join("\n"))]
     Unsound(Problems),
     #[error("wal-dir {0:?} exists")]
     WalDirExists(PathBuf),
@@ -247,7 +247,7 @@ fn run_save(args: &Save) -> Result<String, Failure> {
                 other => other,
             })?;
             fs::rename(&part, &args.file).map_err(io("rename to", &args.file))?;
-            sync_dir(parent(&args.file))?;
+            dirs::sync(parent(&args.file))?;
             Ok(version)
         });
     if saved.is_err() {
@@ -580,11 +580,11 @@ fn restore_into(
     let built = restore(file, &aside.join("db"), options)
         .map_err(Failure::from)
         .and_then(|report| {
-            sync_dir(&aside)?;
+            dirs::sync(&aside)?;
             let member = data_dir.join("member");
             fs::rename(&aside, &member).map_err(io("rename to", &member))?;
-            sync_dir(data_dir)?;
-            sync_dir(parent(data_dir))?;
+            dirs::sync(data_dir)?;
+            dirs::sync(parent(data_dir))?;
             Ok(report)
         });
     if built.is_err() {
@@ -624,12 +624,6 @@ fn parent(path: &Path) -> &Path {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     }
-}
-
-fn sync_dir(dir: &Path) -> Result<(), Failure> {
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(io("sync", dir))
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::ballastpeerpb::snapshot_part::Holds;
-use ballast_storage::background::Rests;
-use ballast_storage::mvcc::{PageStream, Pages, Receiving, Store};
+use ballast_storage::background::Throttle;
+use ballast_storage::mvcc::{IncomingSnapshot, PageStream, Pages, Store};
 use ballast_storage::{LogPosition, StorageError};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -228,8 +228,8 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
             room.await
         };
         let Ok(room) = room else { break };
-        let read = aside.run(move |rests| {
-            let read = fill(room, &mut pages, rests);
+        let read = aside.run(move |throttle| {
+            let read = fill(room, &mut pages, throttle);
             (pages, read)
         });
         let Ok((back, read)) = read.await else { break };
@@ -245,10 +245,10 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
 fn fill(
     mut room: mpsc::OwnedPermit<pb::SnapshotPart>,
     pages: &mut PageStream,
-    rests: &mut Rests,
+    throttle: &mut Throttle,
 ) -> Result<bool, StorageError> {
     loop {
-        rests.take();
+        throttle.pause();
         let (chunk, holds) = match pages.next_pages(PIECE_BYTES)? {
             Some(Pages::Other(chunk)) => (chunk, Holds::Other),
             Some(Pages::Records(chunk)) => (chunk, Holds::Records),
@@ -395,7 +395,7 @@ type Arrived = Result<pb::SnapshotPart, Status>;
 
 /// A snapshot as it arrives.
 struct Incoming {
-    receiving: Receiving,
+    receiving: IncomingSnapshot,
     whole: Whole,
 }
 
@@ -434,11 +434,11 @@ impl Incoming {
         &mut self,
         first: Arrived,
         ahead: &mut mpsc::Receiver<Arrived>,
-        rests: &mut Rests,
+        throttle: &mut Throttle,
     ) -> Result<(), Status> {
         let mut next = Some(first);
         while let Some(part) = next {
-            rests.take();
+            throttle.pause();
             self.take(&part?)?;
             next = ahead.try_recv().ok();
         }
@@ -480,7 +480,7 @@ impl Incoming {
         }
     }
 
-    fn finish(self) -> Result<Receiving, Status> {
+    fn finish(self) -> Result<IncomingSnapshot, Status> {
         match self.whole {
             Whole::File { sha, left, trailer } => {
                 if left > 0 || trailer.len() as u64 != SHA_BYTES {
@@ -503,7 +503,7 @@ pub(crate) async fn receive<S>(
     file: &Path,
     head: pb::SnapshotHead,
     parts: S,
-) -> Result<Receiving, Status>
+) -> Result<IncomingSnapshot, Status>
 where
     S: Stream<Item = Result<pb::SnapshotPart, Status>> + Send,
 {
@@ -534,8 +534,8 @@ where
     let write = async {
         let mut ahead = ahead;
         while let Some(part) = ahead.recv().await {
-            let taken = aside.run(move |rests| {
-                let taken = incoming.take_all(part, &mut ahead, rests);
+            let taken = aside.run(move |throttle| {
+                let taken = incoming.take_all(part, &mut ahead, throttle);
                 (incoming, ahead, taken)
             });
             let taken = taken.await.map_err(broken)?;
@@ -584,7 +584,7 @@ mod tests {
         to: &Arc<Store>,
         dir: &Path,
         (head, parts): (pb::SnapshotHead, Vec<pb::SnapshotPart>),
-    ) -> Result<Receiving, Status> {
+    ) -> Result<IncomingSnapshot, Status> {
         let parts = futures::stream::iter(parts.into_iter().map(Ok));
         receive(to, &dir.join("snapshot.received"), head, parts).await
     }
@@ -667,7 +667,8 @@ mod tests {
             membership: Bytes::new(),
         };
         let first = take(&to, &behind, whole.clone()).await.unwrap();
-        let says = |again: Result<Receiving, Status>| again.unwrap_err().message().to_owned();
+        let says =
+            |again: Result<IncomingSnapshot, Status>| again.unwrap_err().message().to_owned();
         let again = take(&to, &behind, whole.clone()).await;
         assert!(says(again).contains("another snapshot is being received"));
         to.install(first, &options).unwrap();

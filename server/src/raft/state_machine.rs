@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::LogPosition;
-use ballast_storage::mvcc::{InstallOptions, Receiving, Store};
+use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use futures::{Stream, StreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -41,11 +41,11 @@ pub enum Content {
     /// The engine is it: the bytes are made when they are sent.
     Engine,
     /// What another member sent, until it is installed.
-    Received(Arc<Mutex<Option<Receiving>>>),
+    Received(Arc<Mutex<Option<IncomingSnapshot>>>),
 }
 
 impl Content {
-    pub fn received(receiving: Receiving) -> Self {
+    pub fn received(receiving: IncomingSnapshot) -> Self {
         Self::Received(Arc::new(Mutex::new(Some(receiving))))
     }
 }

@@ -31,7 +31,7 @@ impl Priority {
 }
 
 /// Lowers the calling thread's priority permanently.
-pub fn become_nicer(priority: Priority) {
+pub fn lower_priority(priority: Priority) {
     // On Linux, nice affects only the calling thread. A failure only costs request latency.
     rustix::process::nice(priority.nice_increment()).ok();
 }
@@ -42,7 +42,7 @@ pub fn become_nicer(priority: Priority) {
 /// low-priority thread. A thread that runs only half of the time barely affects them, and finishes
 /// hardly later, because it spends less time in the run queue.
 #[derive(Debug, Default)]
-pub struct Rests(Option<ThreadStats>);
+pub struct Throttle(Option<ThreadStats>);
 
 /// A thread's scheduler statistics, and their values at the end of its last pause.
 #[derive(Debug)]
@@ -62,9 +62,9 @@ struct Times {
 /// A thread that waited less than 1/8 of its running time is not competing for a core.
 const CONTENTION_DIVISOR: u32 = 8;
 
-impl Rests {
+impl Throttle {
     /// A throttle for the calling thread. The default throttle never pauses.
-    pub fn of_this_thread() -> Self {
+    pub fn for_current_thread() -> Self {
         // Not every kernel provides this file.
         let schedstat = File::open("/proc/thread-self/schedstat").ok();
         Self(schedstat.and_then(|schedstat| {
@@ -74,7 +74,7 @@ impl Rests {
     }
 
     /// If the thread had to wait for a core since the last call, sleeps for as long as it ran.
-    pub fn take(&mut self) {
+    pub fn pause(&mut self) {
         let Some(ThreadStats { schedstat, since }) = &mut self.0 else {
             return;
         };
@@ -120,7 +120,7 @@ pub(crate) fn run<T: Send>(name: &str, priority: Priority, work: impl FnOnce() -
     thread::scope(|scope| {
         let named = thread::Builder::new().name(name.to_owned());
         let spawned = named.spawn_scoped(scope, || {
-            become_nicer(priority);
+            lower_priority(priority);
             take()()
         });
         match spawned {
@@ -157,12 +157,12 @@ mod tests {
         assert_eq!(times(7_000, 900).pause_since(before), None);
         let ran = Some(Duration::from_millis(2));
         assert_eq!(times(7_000, 1_000).pause_since(before), ran);
-        let mut rests = Rests::of_this_thread();
-        let stats = rests.0.as_ref().unwrap();
+        let mut throttle = Throttle::for_current_thread();
+        let stats = throttle.0.as_ref().unwrap();
         let until = stats.since.ran + Duration::from_millis(3);
         while Times::read(&stats.schedstat).unwrap().ran < until {}
-        rests.take();
-        assert!(rests.0.unwrap().since.ran >= until);
+        throttle.pause();
+        assert!(throttle.0.unwrap().since.ran >= until);
     }
 
     #[test]

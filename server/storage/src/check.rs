@@ -33,26 +33,26 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// The problems found, each with its location.
 #[derive(Clone, Debug, Default)]
 pub struct Problems {
-    pub told: Vec<String>,
+    pub messages: Vec<String>,
     /// The number of further problems that are not listed.
     pub more: usize,
 }
 
 impl Problems {
     pub fn add(&mut self, what: impl Into<String>) {
-        if self.told.len() < PROBLEMS_MAX {
-            self.told.push(what.into());
+        if self.messages.len() < PROBLEMS_MAX {
+            self.messages.push(what.into());
         } else {
             self.more += 1;
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.told.is_empty()
+        self.messages.is_empty()
     }
 
     pub fn len(&self) -> usize {
-        self.told.len() + self.more
+        self.messages.len() + self.more
     }
 }
 
@@ -189,7 +189,7 @@ impl Check<'_> {
                 self.facts.identity.cluster_id = u64::from_be_bytes(eight_bytes(value)?);
             }
             meta::MEMBER_ID => {
-                self.facts.identity.member_id = u64::from_be_bytes(eight_bytes(value)?)
+                self.facts.identity.member_id = u64::from_be_bytes(eight_bytes(value)?);
             }
             meta::LIVE_BYTES => drop(eight_bytes(value)?),
             meta::CLUSTER_VERSION | meta::DOWNGRADE => {
@@ -326,7 +326,11 @@ fn name_of(table: Table, key: &[u8]) -> String {
 }
 
 /// Checks that the database and the log belong to the same member and that their positions agree.
-pub fn together(database: &DatabaseFacts, log: &crate::wal::LogFacts, problems: &mut Problems) {
+pub fn log_matches_database(
+    database: &DatabaseFacts,
+    log: &crate::wal::LogFacts,
+    problems: &mut Problems,
+) {
     let (ours, theirs) = (database.identity, log.identity);
     if ours != Identity::default() && ours != theirs {
         problems.add(format!(

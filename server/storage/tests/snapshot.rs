@@ -13,7 +13,7 @@ use ballast_api::etcdserverpb::Member;
 use ballast_storage::backend::Kind;
 use ballast_storage::bolt::{BoltFile, Planner, Trailer, Writer, check, status, verify_trailer};
 use ballast_storage::mvcc::{
-    HashKv, InstallOptions, Pace, Pages, RangeOptions, Receiving, RestoreOptions, Store,
+    HashKv, IncomingSnapshot, InstallOptions, Pace, Pages, RangeOptions, RestoreOptions, Store,
     StoreOptions, WriteTxn, restore,
 };
 use ballast_storage::schema::{Table, meta};
@@ -474,7 +474,7 @@ fn receive_snapshot(
     dir: &Path,
     chunk_bytes: usize,
     transfer: Transfer,
-) -> (Receiving, InstallOptions) {
+) -> (IncomingSnapshot, InstallOptions) {
     let path = dir.join("snapshot.received");
     let receiving = match transfer {
         Transfer::InPages => {

@@ -533,12 +533,12 @@ impl World {
             let log = wal::inspect(&machine.dir.join("wal"));
             match (database, log) {
                 (Ok(database), Ok(Some(log))) => {
-                    check::together(&database, &log, &mut problems);
+                    check::log_matches_database(&database, &log, &mut problems);
                     logs.push(log);
                 }
                 (database, log) => problems.add(format!("{:?} {:?}", database.err(), log.err())),
             }
-            for problem in problems.told {
+            for problem in problems.messages {
                 self.findings.violated(problem);
             }
         }

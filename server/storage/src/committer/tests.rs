@@ -202,7 +202,7 @@ fn a_failed_write_is_final_and_fails_all_callers() {
     with_committer(LAZY, |committer, engine| {
         let (sender, receiver) = std::sync::mpsc::channel();
         committer.on_failure(Box::new(move |error| {
-            sender.send(error.to_string()).unwrap()
+            sender.send(error.to_string()).unwrap();
         }));
         engine.broken.store(true, Ordering::Relaxed);
         committer.set_log_synced(u64::MAX);

@@ -108,7 +108,7 @@ pub struct DefragReport {
     pub to: Kind,
     pub took: Duration,
     /// A compaction ran concurrently, so the new database may already have unused space.
-    pub met_compaction: bool,
+    pub overlapped_compaction: bool,
 }
 
 impl Store {
@@ -154,7 +154,7 @@ impl Store {
             from: old.kind,
             to: next.kind,
             took: started.elapsed(),
-            met_compaction: was_compacting || self.view().compact_revision() != compacted,
+            overlapped_compaction: was_compacting || self.view().compact_revision() != compacted,
         })
     }
 }
@@ -517,10 +517,20 @@ mod tests {
         let mut txn = store.begin(next(&store));
         let compaction = txn.compact(2).unwrap();
         txn.commit();
-        assert!(store.defragment(Pace::Urgent).unwrap().met_compaction);
+        assert!(
+            store
+                .defragment(Pace::Urgent)
+                .unwrap()
+                .overlapped_compaction
+        );
         drop(hold);
         compaction.wait().unwrap();
-        assert!(!store.defragment(Pace::Urgent).unwrap().met_compaction);
+        assert!(
+            !store
+                .defragment(Pace::Urgent)
+                .unwrap()
+                .overlapped_compaction
+        );
     }
 
     #[test]

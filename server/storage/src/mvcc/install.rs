@@ -48,7 +48,7 @@ pub struct InstallOptions {
 /// A snapshot being received. Dropping it removes its files, except a database that
 /// [`Store::install`] has published.
 #[derive(Debug)]
-pub struct Receiving {
+pub struct IncomingSnapshot {
     /// None once installation has started.
     parts: Option<(PageReceiver, BulkLoader)>,
     kind: Kind,
@@ -81,7 +81,7 @@ const RECEIVED: &str = "received";
 impl Store {
     /// Starts to receive a snapshot page by page; pages without records go into `file`. Fails while
     /// another snapshot is in progress. Blocking.
-    pub fn receive_pages(&self, file: &Path) -> Result<Receiving, StorageError> {
+    pub fn receive_pages(&self, file: &Path) -> Result<IncomingSnapshot, StorageError> {
         let mut receiving = self.receive(file)?;
         if let Some((receiver, _)) = &mut receiving.parts {
             receiver.skip_metas();
@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// Like [`Self::receive_pages`], for a snapshot sent as a plain file.
-    pub fn receive(&self, file: &Path) -> Result<Receiving, StorageError> {
+    pub fn receive(&self, file: &Path) -> Result<IncomingSnapshot, StorageError> {
         let options = &self.shared.options;
         let permit = ReceivePermit::take(&self.shared.is_receiving).ok_or_else(|| {
             StorageError::Refused {
@@ -106,7 +106,7 @@ impl Store {
             current::UNPUBLISHED
         ));
         current::remove(&database)?; // left over from an earlier attempt
-        Ok(Receiving {
+        Ok(IncomingSnapshot {
             parts: Some((
                 PageReceiver::new(file)?,
                 BulkLoader::open(kind, &database, SMALL_BATCH_BYTES)?,
@@ -121,7 +121,7 @@ impl Store {
     /// Makes the snapshot the live database. Blocking.
     pub fn install(
         &self,
-        mut received: Receiving,
+        mut received: IncomingSnapshot,
         options: &InstallOptions,
     ) -> Result<(), StorageError> {
         let shared = &self.shared;
@@ -201,7 +201,7 @@ impl Shared {
     }
 }
 
-impl Receiving {
+impl IncomingSnapshot {
     /// Adds the next pages, after [`Store::receive_pages`]. Blocking.
     pub fn take_pages(&mut self, pages: &Pages) -> Result<(), StorageError> {
         self.check_space()?;
@@ -234,7 +234,7 @@ impl Receiving {
     }
 }
 
-impl Drop for Receiving {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         // Close the files before removing them.
         self.parts = None;

@@ -36,7 +36,7 @@ pub use pages::{PageStream, Pages};
 pub use restore::{RestoreOptions, RestoreReport, restore};
 pub use snapshot::SnapshotStream;
 pub use store::{
-    Committed, Compaction, DefragReport, Event, EventKind, HashKv, InstallOptions, Pace,
-    RangeOptions, RangeResult, Receiving, Sizes, Span, Store, StoreOptions, Touched, View,
-    WriteTxn,
+    Committed, Compaction, DefragReport, Event, EventKind, HashKv, IncomingSnapshot,
+    InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store, StoreOptions, Touched,
+    View, WriteTxn,
 };

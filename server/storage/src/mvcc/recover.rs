@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::LogPosition;
 use crate::backend::current::{self, Name};
 use crate::backend::{Batch, Engine, Pairs, Tally, contents};
-use crate::background::{self, Priority, Rests};
+use crate::background::{self, Priority, Throttle};
 use crate::committer::{Committer, Limits, decode_position};
 use crate::error::StorageError;
 use crate::files;
@@ -58,7 +58,7 @@ impl Store {
         let Loaded {
             found,
             mut index,
-            is_bulk_loaded,
+            used_index_file,
             ..
         } = match peeked {
             Some(loaded) if loaded.written == engine.tally()? => loaded,
@@ -124,14 +124,14 @@ impl Store {
         if found.scheduled > found.finished {
             shared.resume_compaction(found.scheduled);
         }
-        Self::start_threads(shared, runner, index.sums, is_bulk_loaded)
+        Self::start_threads(shared, runner, index.sums, used_index_file)
     }
 
     fn start_threads(
         shared: Arc<Shared>,
         runner: &dyn Runner,
         sums: Sums,
-        is_bulk_loaded: bool,
+        used_index_file: bool,
     ) -> Result<Arc<Self>, StorageError> {
         let committer = runner
             .start("committer", Box::new(CommitterWorker(Arc::clone(&shared))))
@@ -140,7 +140,7 @@ impl Store {
             shared.run_compactions(sums);
         })?];
         threads.extend(committer);
-        if is_bulk_loaded {
+        if used_index_file {
             match spawn("read-ahead", &shared, Shared::read_ahead) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
@@ -167,7 +167,7 @@ impl Shared {
     /// Warms the page cache, which a bulk load bypasses. Otherwise the first list would wait for
     /// the disk on every key.
     fn read_ahead(&self) {
-        background::become_nicer(Priority::Lowest);
+        background::lower_priority(Priority::Lowest);
         let path = self.database.lock().path(&self.options.dir);
         let read = File::open(&path)
             .and_then(|file| files::read_ahead(&file, |time| self.compact_queue.pause(time)));
@@ -232,7 +232,7 @@ struct Loaded {
     found: Recovered,
     index: Rebuilt,
     /// The database was loaded from a snapshot and has not been opened since.
-    is_bulk_loaded: bool,
+    used_index_file: bool,
     written: Option<Tally>,
 }
 
@@ -252,7 +252,7 @@ impl Loaded {
         contents::refuse_unknown(&**engine, path)?;
         let found = Recovered::read(&**engine, path)?;
         let by_file = load_index_file(&**engine, &current::index_path(path), found.tally)?;
-        let is_bulk_loaded = by_file.is_some();
+        let used_index_file = by_file.is_some();
         let index = if let Some(index) = by_file {
             index
         } else {
@@ -263,7 +263,7 @@ impl Loaded {
         Ok(Self {
             found,
             index,
-            is_bulk_loaded,
+            used_index_file,
             written: engine.tally()?,
         })
     }
@@ -366,7 +366,7 @@ struct Rebuilt {
     sums: Sums,
     /// Entries not yet inserted into the tree.
     waiting: Vec<Entry>,
-    rests: Rests,
+    throttle: Throttle,
 }
 
 /// Entries are inserted in sorted batches of this size, for CPU cache locality.
@@ -386,7 +386,7 @@ fn load_index_file(
     let mut read = small;
     // Run at low priority: other members on this machine may be serving requests.
     let is_whole = background::run("index", Priority::Low, || {
-        out.rests = Rests::of_this_thread();
+        out.throttle = Throttle::for_current_thread();
         index_file::read(path, written, &mut |entry, sum| {
             out.sums.extend_to(entry.head.revision()).append(sum);
             read.pairs += 1;
@@ -467,7 +467,7 @@ impl Rebuilt {
         self.waiting.push(entry);
         if self.waiting.len() == INSERT_BATCH_ENTRIES {
             self.insert_waiting();
-            self.rests.take();
+            self.throttle.pause();
         }
     }
 
