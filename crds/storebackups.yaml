@@ -50,10 +50,10 @@ spec:
         description: One backup of a StoreCluster. Deleting the object deletes the backup's file.
         properties:
           spec:
-            description: What to back up. Immutable.
+            description: The store to back up. Immutable.
             properties:
               clusterRef:
-                description: The StoreCluster to back up, in the same namespace. It says where backups are kept.
+                description: The StoreCluster to back up, in the same namespace. Its `spec.backup` sets the destination.
                 properties:
                   name:
                     description: Name of the StoreCluster.
@@ -67,18 +67,18 @@ spec:
             - clusterRef
             type: object
           status:
-            description: How the backup went.
+            description: Progress and result of the backup.
             properties:
               clusterUID:
                 description: UID of the StoreCluster that was backed up.
                 type: string
               completionTime:
-                description: When it ended, either way.
+                description: Time at which the backup succeeded or failed.
                 format: date-time
                 type: string
               conditions:
                 default: []
-                description: 'Succeeded: Unknown while pending or running, then True or False for good.'
+                description: 'The Succeeded condition: Unknown while pending or running, then permanently True or False.'
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -114,51 +114,51 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               failedAttempts:
-                description: Pods that were started for it and failed.
+                description: Number of backup pods that failed and were retried.
                 format: int32
                 type: integer
               location:
-                description: Where the file is.
+                description: Location of the file.
                 properties:
                   claimName:
                     description: Name of the PersistentVolumeClaim.
                     type: string
                   path:
-                    description: Path below the claim's root.
+                    description: Path relative to the root of the volume.
                     type: string
                 required:
                 - claimName
                 - path
                 type: object
               message:
-                description: 'One sentence for people: what it waits for, or why it failed.'
+                description: Human-readable summary of the backup's progress or failure.
                 type: string
               observedGeneration:
-                description: Generation of the spec this status speaks of.
+                description: Generation of the spec that this status describes.
                 format: int64
                 type: integer
               podSettings:
                 description: |-
-                  User, placement and resources of the pod that wrote the file, kept for the pod that removes
-                  it when the StoreCluster is gone.
+                  User, placement and resources of the pod that wrote the file. Used to remove the file after
+                  the StoreCluster is deleted.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               revision:
-                description: Revision the backup holds, read from the file itself.
+                description: Revision of the backup, read from the file.
                 format: int64
                 type: integer
               sha256:
                 description: SHA-256 of the whole file, hexadecimal.
                 type: string
               size:
-                description: Size of the file as people read it.
+                description: Size of the file in human-readable form.
                 type: string
               sizeBytes:
-                description: Size of the file.
+                description: Size of the file in bytes.
                 format: int64
                 type: integer
               startTime:
-                description: When the work began.
+                description: Time at which the backup started.
                 format: date-time
                 type: string
               totalKeys:

@@ -1,4 +1,4 @@
-# Image of the operator. Pods of backups and restores take their agent from it too.
+# Image of the operator. Backup and restore pods also copy their agent from it.
 image:
   repository: ballast-operator
   # The chart's appVersion when empty.
@@ -10,28 +10,28 @@ imagePullSecrets: []
 # Image of the store; a StoreCluster's spec.version is the tag.
 store:
   repository: ballast
-  # For the pods of stores that set no spec.imagePullSecrets, as in a pod: [{name: registry}].
+  # Default for stores without spec.imagePullSecrets, for example [{name: registry}].
   # The Secrets must be in each store's namespace.
   imagePullSecrets: []
 
-# Instances of the operator. One acts, the others wait for its Lease.
+# Replicas of the operator. The leader reconciles; the others stand by.
 replicas: 1
 leaderElection: true
 
-# Namespaces the operator looks after. Empty: all, by a ClusterRole.
+# Namespaces to watch. If empty, all namespaces are watched, through a ClusterRole.
 watchNamespaces: []
 
-# Add StoreClusters and StoreBackups to the roles view, edit and admin. That takes ClusterRoles, so
-# if left unset it is done only when watchNamespaces is empty.
+# Add StoreClusters and StoreBackups to the roles view, edit and admin. This needs ClusterRoles, so
+# by default it is done only when watchNamespaces is empty.
 aggregateRoles: null
 
-# After `helm uninstall`, run a Job that takes the operator's finalizers off all objects.
+# After `helm uninstall`, run a Job that removes the operator's finalizers from all objects.
 releaseOnUninstall: true
 
-# Longest time between two looks at a store, in seconds.
+# Longest interval between two reconciliations of a store, in seconds.
 resyncSeconds: 30
 
-# Filter of the log, as in RUST_LOG.
+# Log filter, in the syntax of RUST_LOG.
 logLevel: info
 
 resources:

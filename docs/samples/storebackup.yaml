@@ -1,4 +1,4 @@
-# A backup on demand. Deleting the object deletes the file.
+# An on-demand backup. Deleting the object deletes the file.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreBackup
 metadata:

@@ -1,4 +1,5 @@
-# A new store with the contents of a backup, at a revision no client of the old one has seen.
+# A new store restored from a backup. Its revision is raised by bumpRevision, so that clients of the
+# old store list again.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:

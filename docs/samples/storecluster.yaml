@@ -1,5 +1,5 @@
-# A store for a control plane: backed up every minute, the last five backups kept, defragmented when
-# it is at least 16 MiB and two fifths of it are free.
+# A store that is backed up every minute and keeps five backups. It is defragmented when its
+# database is at least 16 MiB and 40% free.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:

@@ -1,9 +1,8 @@
-//! The operator on a real Kubernetes whose control plane lies in the store under test: one
-//! StoreCluster through its life. Budget: fifteen minutes, of which it needs five on
-//! idle cores.
+//! Tests the life cycle of a StoreCluster on a real Kubernetes whose control plane runs on Ballast.
 //!
-//! Everything is asked for as a user would, by objects alone; the store's own API is used only to
-//! fill it and to look at what came of it.
+//! The test drives the operator only through Kubernetes objects, as a user would. It uses the
+//! store's API only to write and verify data. It takes five minutes on idle cores and times out
+//! after fifteen.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -33,7 +32,7 @@ use tonic::transport::Channel;
 const BUDGET: Duration = Duration::from_secs(900);
 const MINUTE: Duration = Duration::from_secs(60);
 const BUMP: i64 = 1_000_000_000;
-/// Values of 100 KiB that are written and deleted: enough for the rule's 16 MiB.
+/// Number of 100 KiB values to write and delete: enough to exceed `minSize`, 16 MiB.
 const FILLED: i32 = 240;
 
 const STORE: &str = r#"
@@ -74,7 +73,7 @@ async fn a_store_is_backed_up_defragmented_kept_within_quota_and_restored() -> R
     let _guard = Guard("operator".to_owned());
     tokio::time::timeout(BUDGET, run())
         .await
-        .context("over the budget")?
+        .context("the test timed out")?
 }
 
 async fn run() -> Result<()> {
@@ -121,18 +120,18 @@ async fn run() -> Result<()> {
 struct World {
     client: Client,
     cluster: Cluster,
-    /// How many were opened.
+    /// Number of port forwarders started so far.
     doors: AtomicU32,
 }
 
 impl World {
-    /// Runs kubectl with arguments that hold no spaces.
+    /// Runs kubectl with the space-separated arguments in `line`.
     fn kubectl(&self, line: &str) -> Result<String> {
         let arguments: Vec<&str> = line.split(' ').collect();
         addons::kubectl(&self.cluster.kubeconfig(0), &arguments, "")
     }
 
-    /// Waits until a StoreCluster is Degraded with these words.
+    /// Waits until a StoreCluster is Degraded and its message contains `words`.
     async fn wait_degraded(&self, name: &str, words: &str) -> Result<Value> {
         self.wait_status(name, words, 2 * MINUTE, |object| {
             let status = &object.data["status"];
@@ -163,7 +162,7 @@ impl World {
     async fn connect(&self, name: &str) -> Result<Channel> {
         let url = operator::service_url(&self.client, name).await?;
         let inside: SocketAddr = url.trim_start_matches("http://").parse()?;
-        // Earlier channels are used still.
+        // Each channel gets its own forwarder, because earlier channels are still in use.
         let doors = self.doors.fetch_add(1, Ordering::Relaxed);
         let forwarder = format!("forward-{name}-{doors}");
         let state = self.cluster.state();
@@ -171,7 +170,7 @@ impl World {
         Ok(Channel::from_shared(format!("http://{outside}"))?.connect_lazy())
     }
 
-    /// Waits until a StoreCluster's status holds what `wanted` looks for.
+    /// Waits until `wanted` accepts the StoreCluster, and returns its status.
     async fn wait_status(
         &self,
         name: &str,
@@ -210,11 +209,11 @@ async fn a_third_backup_prunes_the_first(world: &World) -> Result<()> {
     let first = &first_two[0];
     ensure!(
         first.starts_with("life-20"),
-        "{first} is not named after its moment"
+        "{first} is not named after its scheduled time"
     );
     let status = world.status("StoreBackup", first).await?;
     let path = status["location"]["path"].as_str();
-    let path = path.context("the backup says where its file is")?;
+    let path = path.context("the backup has no location")?;
     wait_for("a third backup, and the first gone", 2 * MINUTE, || async {
         let names = succeeded().await?;
         let newer = names.iter().any(|name| !first_two.contains(name));
@@ -238,21 +237,21 @@ async fn a_third_backup_prunes_the_first(world: &World) -> Result<()> {
     );
     ensure!(
         files.contains(".db"),
-        "the files of the others are not there: {files}"
+        "the files of the newer backups are missing: {files}"
     );
     Ok(())
 }
 
-/// Where the node keeps the backup volume.
+/// The directory of the backup volume on the node.
 async fn backup_folder(world: &World) -> Result<String> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(world.client.clone(), "default");
     let claim = claims.get("life-backup").await?;
     let volume = claim.spec.and_then(|s| s.volume_name);
-    let volume = volume.context("the claim is bound")?;
+    let volume = volume.context("the claim is not bound")?;
     let volumes: Api<PersistentVolume> = Api::all(world.client.clone());
     let spec = volumes.get(&volume).await?.spec;
     let local = spec.and_then(|s| s.local);
-    Ok(local.context("the volume is a folder of the node")?.path)
+    Ok(local.context("the volume is not a local volume")?.path)
 }
 
 async fn the_rule_shrinks_an_emptied_store(world: &World) -> Result<()> {
@@ -273,35 +272,38 @@ async fn the_rule_shrinks_an_emptied_store(world: &World) -> Result<()> {
         "{} keys were deleted",
         deleted.deleted
     );
-    let revision = deleted.header.context("an answer has a header")?.revision;
+    let revision = deleted
+        .header
+        .context("the response has no header")?
+        .revision;
     let compaction = CompactionRequest {
         revision,
         physical: true,
     };
     kv.compact(compaction).await?;
     let status = world
-        .wait_status("life", "the rule defragments", 3 * MINUTE, |object| {
+        .wait_status("life", "a defragmentation", 3 * MINUTE, |object| {
             object.data["status"]["lastDefragmentation"].is_object()
         })
         .await?;
     let last = &status["lastDefragmentation"];
     let before = last["beforeBytes"].as_i64();
     let after = last["afterBytes"].as_i64();
-    let (before, after) = before.zip(after).context("both sizes are kept")?;
+    let (before, after) = before.zip(after).context("the status lacks a size")?;
     ensure!(
         before >= 16 << 20 && after < before / 2,
-        "it went from {before} to {after}"
+        "the database went from {before} to {after} bytes"
     );
     let events: Api<Event> = Api::namespaced(world.client.clone(), "default");
     let told = events.list(&ListParams::default()).await?;
     ensure!(
         told.iter()
             .any(|e| e.reason.as_deref() == Some("Defragmented")),
-        "no event tells of it"
+        "no Defragmented event was published"
     );
     ensure!(
         count(&mut kv, "keep/", "keep0").await? == 100,
-        "what was to stay is gone"
+        "the defragmentation lost keys"
     );
     Ok(())
 }
@@ -316,9 +318,9 @@ async fn a_lowered_quota_shows_as_no_space(world: &World) -> Result<()> {
             condition(object, "Ready", "True") && object.data["status"]["sizes"]["quota"] == 4 << 20
         })
         .await?;
-    let refused = wait_for("a write is refused for want of space", MINUTE, || async {
+    let refused = wait_for("a write is refused with NOSPACE", MINUTE, || async {
         match put(&mut kv.clone(), "one/more", noise()).await {
-            Ok(()) => bail!("the write was taken"),
+            Ok(()) => bail!("the write was accepted"),
             Err(status) if status.code() == tonic::Code::ResourceExhausted => Ok(Some(status)),
             Err(status) => Err(status.into()),
         }
@@ -339,11 +341,11 @@ async fn a_lowered_quota_shows_as_no_space(world: &World) -> Result<()> {
 
     world.patch(json!({ "quota": "128Mi" })).await?;
     world
-        .wait_status("life", "room again lifts it", 2 * MINUTE, |object| {
+        .wait_status("life", "NOSPACE is disarmed", 2 * MINUTE, |object| {
             condition(object, "NoSpace", "False") && condition(object, "Ready", "True")
         })
         .await?;
-    wait_for("writes are taken again", MINUTE, || async {
+    wait_for("writes are accepted again", MINUTE, || async {
         put(&mut kv.clone(), "one/more", b"z".to_vec()).await?;
         Ok(Some(()))
     })
@@ -354,10 +356,10 @@ async fn a_restored_store_holds_the_same_at_a_later_revision(world: &World) -> R
     let mut old = KvClient::new(world.connect("life").await?);
     let before = everything(&mut old).await?;
     addons::apply(&world.cluster.kubeconfig(0), BY_HAND)?;
-    let taken = wait_for("the backup by hand succeeds", 2 * MINUTE, || async {
+    let taken = wait_for("the on-demand backup succeeds", 2 * MINUTE, || async {
         let backups = world.backups().await?;
         let ours = backups.into_iter().find(|b| b.name_any() == "by-hand");
-        let ours = ours.context("the backup is there")?;
+        let ours = ours.context("the backup does not exist")?;
         ensure!(
             condition(&ours, "Succeeded", "True"),
             "{}",
@@ -367,12 +369,12 @@ async fn a_restored_store_holds_the_same_at_a_later_revision(world: &World) -> R
     })
     .await?;
     let revision = taken["revision"].as_i64();
-    let revision = revision.context("a backup has a revision")?;
+    let revision = revision.context("the backup has no revision")?;
     ensure!(
         revision >= before.revision,
         "{revision} is older than the store"
     );
-    // What is written afterwards must not be in the restored store.
+    // A write after the backup must not appear in the restored store.
     put(&mut old, "after/backup", b"x".to_vec()).await?;
 
     addons::apply(&world.cluster.kubeconfig(0), RESTORED)?;
@@ -395,12 +397,12 @@ async fn a_restored_store_holds_the_same_at_a_later_revision(world: &World) -> R
     let old_id = world.status("StoreCluster", "life").await?["clusterID"].clone();
     ensure!(
         status["clusterID"] != old_id,
-        "a restored store is another cluster"
+        "the restored store has the old cluster ID"
     );
     Ok(())
 }
 
-/// A watcher of the old store's time must learn that it has missed something.
+/// A watch from a revision of the old store must be canceled as compacted.
 async fn watch_is_compacted(channel: Channel, revision: i64) -> Result<()> {
     let create = WatchCreateRequest {
         key: "keep/".into(),
@@ -425,8 +427,8 @@ async fn watch_is_compacted(channel: Channel, revision: i64) -> Result<()> {
         bail!("the stream ended")
     };
     let told = tokio::time::timeout(MINUTE, compacted).await;
-    let at = told.context("the watcher is never told")??;
-    ensure!(at >= revision, "it is told of compaction at {at}");
+    let at = told.context("the watch was not canceled")??;
+    ensure!(at >= revision, "the compact revision is only {at}");
     Ok(())
 }
 
@@ -455,12 +457,12 @@ async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
     }
     world.patch(cpu("50m", "2")).await?;
     world.kubectl("wait storecluster/life --for=condition=Ready --timeout=120s")?;
-    ensure!(pod()? != before, "Ready was said of the old pod");
+    ensure!(pod()? != before, "Ready was reported for the old pod");
     Ok(())
 }
 
 async fn a_restore_refuses_a_retained_volume(world: &World) -> Result<()> {
-    // The quota is a mistake, which must not cost the data.
+    // The quota is invalid, which must not prevent `Retain` from taking effect.
     let retain = r#"{"spec":{"quota":"9Gi","storage":{"whenDeleted":"Retain"}}}"#;
     world.kubectl(&format!(
         "patch storecluster again --type=merge -p {retain}"
@@ -494,7 +496,7 @@ fn nothing_waits_for_an_uninstalled_operator(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// The API server itself refuses what the CRD's rules forbid.
+/// The API server enforces the CRD's CEL rules.
 fn a_refused_spec_says_why(world: &World) -> Result<()> {
     for (spec, words) in [
         ("replicas: 2", "must be odd"),
@@ -518,7 +520,7 @@ fn a_refused_spec_says_why(world: &World) -> Result<()> {
         let json = serde_yaml_ng::from_str::<Value>(&format!("spec: {{{spec}}}"))?.to_string();
         let arguments: Vec<&str> = patch.into_iter().chain([json.as_str()]).collect();
         let Err(refusal) = addons::kubectl(&world.cluster.kubeconfig(0), &arguments, "") else {
-            bail!("{spec} was taken");
+            bail!("{spec} was accepted");
         };
         let said = format!("{refusal:#}");
         ensure!(said.contains(words), "{spec}: {said}");
@@ -538,7 +540,7 @@ async fn fill(kv: &KvClient<Channel>, prefix: &str, count: i32) -> Result<()> {
     Ok(())
 }
 
-/// 100 KiB that no compression makes smaller.
+/// 100 KiB of incompressible data.
 fn noise() -> Vec<u8> {
     let mut value = vec![0; 100 << 10];
     rand::fill(value.as_mut_slice());
@@ -570,7 +572,7 @@ struct Contents {
     revision: i64,
 }
 
-/// All small keys, and some of the large ones: an answer must stay below the limit of a message.
+/// Reads all small values and a sample of the large ones, to stay below the message size limit.
 async fn everything(kv: &mut KvClient<Channel>) -> Result<Contents> {
     let mut pairs = Vec::new();
     let mut revision = 0;
@@ -588,7 +590,10 @@ async fn everything(kv: &mut KvClient<Channel>) -> Result<Contents> {
             ..RangeRequest::default()
         };
         let answer = kv.range(request).await?.into_inner();
-        revision = answer.header.context("an answer has a header")?.revision;
+        revision = answer
+            .header
+            .context("the response has no header")?
+            .revision;
         let found = answer.kvs.into_iter();
         pairs.extend(found.map(|kv| (kv.key.to_vec(), kv.value.to_vec())));
     }

@@ -1,4 +1,4 @@
-//! What every pass is given: clients, settings, memory.
+//! The clients, settings and in-memory state that all reconcile passes share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,25 +12,25 @@ use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::store_client::StoreClient;
 
-/// Shared by all passes.
+/// The context of both controllers.
 pub struct Context {
     pub client: Client,
     pub store: Arc<dyn StoreClient>,
     pub settings: Settings,
     pub events: Events,
     pub metrics: Arc<Metrics>,
-    /// Longest time between two looks at a store.
+    /// Longest interval between two passes over a store.
     pub resync: Duration,
     pub memory: Memory,
 }
 
 impl Context {
-    /// Asks for the next pass in so many seconds, or at the next resync if that is sooner.
+    /// Schedules the next pass after `seconds`, or after the resync interval if that is shorter.
     pub fn again(&self, seconds: i64) -> Action {
         Action::requeue(Duration::from_secs(seconds.unsigned_abs()).min(self.resync))
     }
 
-    /// Drops the metrics and the memory of a StoreCluster that is gone.
+    /// Drops the metrics and in-memory state of a deleted StoreCluster.
     pub fn forget_store(&self, namespace: &str, name: &str) {
         self.metrics.forget(namespace, name);
         self.memory.forget_store(namespace, name);

@@ -1,6 +1,6 @@
-//! Prints the CRDs from the types in `crd/`, one file per kind.
+//! Generates the CRD files from the types in `crd/`, one per kind.
 //!
-//! `crds/` and the chart's `crds/` folder hold what this prints; `tests/generated.rs` compares.
+//! `tests/operator/generated.rs` fails if the files in `crds/` or in the chart are stale.
 
 use std::path::Path;
 use std::{fs, io};
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::crd::{StoreBackup, StoreCluster};
 
-/// Where the CRDs lie on paper, below the root of the repository.
+/// The directories with the generated files, relative to the repository root.
 pub const FOLDERS: [&str; 2] = ["crds", "charts/ballast-operator/crds"];
 
 /// Fields of a StoreCluster whose types are those of a pod. `kubectl explain pod.spec` describes
@@ -23,7 +23,7 @@ pub const POD_FIELDS: [&str; 4] = [
     "topologySpreadConstraints",
 ];
 
-/// Writes every CRD to its places.
+/// Writes every CRD to each of `FOLDERS`.
 pub fn write(root: &Path) -> io::Result<()> {
     for folder in FOLDERS {
         fs::create_dir_all(root.join(folder))?;
@@ -48,7 +48,7 @@ fn print(crd: &CustomResourceDefinition) -> String {
     serde_yaml_ng::to_string(&value).expect("a CRD is plain data")
 }
 
-/// An absent field is absent, not null; bounds of integers are integers.
+/// Drops `nullable` and the descriptions inside `POD_FIELDS`, and prints bounds as integers.
 fn tidy(value: &mut Value, in_pod_field: bool) {
     match value {
         Value::Object(map) => {

@@ -1,8 +1,7 @@
-//! Events: one per thing done or changed, never one per pass.
+//! Publishes Kubernetes events: one per action or change, never one per pass.
 //!
-//! kube's recorder folds events of the same reason and keeps the first note, which is right for
-//! what repeats and wrong for figures. So what repeats goes through the shared recorder, and results
-//! through one of their own.
+//! kube's recorder merges events of the same reason and keeps the first note. That suits repeated
+//! warnings, which share a recorder. Notes of normal events differ, so each gets a new recorder.
 
 use std::time::Duration;
 
@@ -10,12 +9,12 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 
-/// Longest note Kubernetes takes.
+/// Kubernetes limits an event's note to 1 kB.
 const NOTE_BYTES_MAX: usize = 1000;
 /// How long a pass waits for an event to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Publishes events in the operator's name.
+/// The operator's event publisher.
 #[derive(Clone)]
 pub struct Events {
     client: Client,
@@ -38,13 +37,13 @@ impl Events {
         }
     }
 
-    /// Something went as it should; the note may hold figures.
+    /// Publishes a Normal event, which is never merged with an earlier one.
     pub async fn result(&self, about: &ObjectReference, action: &str, reason: &str, note: &str) {
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         publish(&recorder, about, EventType::Normal, action, reason, note).await;
     }
 
-    /// Something may repeat and is worth a look.
+    /// Publishes a Warning event. Repeats are merged into a series.
     pub async fn warning(&self, about: &ObjectReference, action: &str, reason: &str, note: &str) {
         publish(
             &self.shared,
@@ -58,7 +57,7 @@ impl Events {
     }
 }
 
-/// An event that cannot be written is logged and forgotten: it must not fail the pass it reports.
+/// Only logs a failure: a lost event must not fail the pass.
 async fn publish(
     recorder: &Recorder,
     about: &ObjectReference,
@@ -76,8 +75,8 @@ async fn publish(
     };
     match tokio::time::timeout(WRITE_TIMEOUT, recorder.publish(&event, about)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(reason, %error, "event was not written"),
-        Err(_) => tracing::warn!(reason, "event was not written in time"),
+        Ok(Err(error)) => tracing::warn!(reason, %error, "failed to publish event"),
+        Err(_) => tracing::warn!(reason, "timed out publishing event"),
     }
 }
 

@@ -1,7 +1,8 @@
-//! /metrics, /healthz and /readyz.
+//! Serves the operator's /metrics, /healthz and /readyz.
 //!
-//! Ready: the API server answers, for a leader and for a candidate alike. Healthy: passes over
-//! stores still begin. A watch that hangs is renewed by kube, and a lost Lease ends the process.
+//! The operator is ready while the API server answers, whether or not it is the leader. It is
+//! healthy while reconcile passes keep starting. Nothing else needs a probe: kube restarts a hung
+//! watch, and losing the Lease ends the process.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(4);
 
 type Answer = Result<&'static str, (StatusCode, String)>;
 
-/// Serves until the process ends. `0.0.0.0` means IPv6 too, where the machine has it.
+/// Serves until the process exits. `0.0.0.0` includes IPv6 where it is available.
 pub async fn serve(address: SocketAddr, ctx: Arc<Context>) -> std::io::Result<()> {
     let listener = if address.ip().is_unspecified() {
         let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
@@ -32,7 +33,6 @@ pub async fn serve(address: SocketAddr, ctx: Arc<Context>) -> std::io::Result<()
     axum::serve(listener, routes(ctx)).await
 }
 
-/// The three paths.
 pub fn routes(ctx: Arc<Context>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
@@ -47,7 +47,9 @@ async fn metrics(State(ctx): State<Arc<Context>>) -> String {
 
 async fn healthy(State(ctx): State<Arc<Context>>) -> Answer {
     if ctx.memory.is_stalled(clock::now().0.as_second()) {
-        return unavailable("the controller has stopped looking at its stores".to_owned());
+        return unavailable(
+            "the controller is stalled: no store was reconciled recently".to_owned(),
+        );
     }
     Ok("ok")
 }
@@ -56,7 +58,7 @@ async fn ready(State(ctx): State<Arc<Context>>) -> Answer {
     match tokio::time::timeout(API_TIMEOUT, ctx.client.apiserver_version()).await {
         Ok(Ok(_)) => Ok("ok"),
         Ok(Err(error)) => unavailable(format!("cannot reach the API server: {error}")),
-        Err(_) => unavailable("the API server does not answer".to_owned()),
+        Err(_) => unavailable("request to the API server timed out".to_owned()),
     }
 }
 

@@ -1,12 +1,16 @@
-//! Leader election by a coordination Lease: of several operators, one acts.
+//! Elects one leader among the operator's replicas, through a Kubernetes Lease.
 //!
 //! ```text
-//! follow --(free, or its holder silent for a lease)--> lead --(renewal overdue)--> stop
+//! candidate --(Lease free or expired)--> leader --(renewal overdue)--> exit
 //! ```
 //!
-//! As in client-go, the age of another holder's lease is measured by the own clock from the moment
-//! its record was last seen to change, so that clocks need not agree. A leader that could not renew
-//! within the deadline stops the process: what it was doing may be done by another now.
+//! As in client-go, a candidate times another holder's Lease on its own clock, from when it last
+//! saw the Lease change, so clocks need not agree. A leader that misses the renew deadline exits,
+//! because another replica may be about to take over.
+//!
+//! The `kube-lease-manager` crate (0.13) is not used because it compares `renewTime` with the local
+//! wall clock, evicts a holder without a `resourceVersion` check, and has no renew deadline, each
+//! of which allows two leaders.
 
 use std::time::{Duration, Instant};
 
@@ -17,14 +21,14 @@ use kube::{Api, Client};
 
 use crate::clock;
 
-/// How long a silent holder keeps the lease.
+/// How long the Lease is valid without a renewal.
 const LEASE_SECS: i32 = 15;
 /// How long a leader may fail to renew before it stops.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
-/// Time between two tries.
+/// Interval between attempts to acquire or renew the Lease.
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
 
-/// A request for the lease that failed.
+/// A failed request for the Lease.
 #[derive(Debug, thiserror::Error)]
 #[error("lease {name}: {source}")]
 pub struct LeaseError {
@@ -32,7 +36,7 @@ pub struct LeaseError {
     source: Box<kube::Error>,
 }
 
-/// One candidate.
+/// One participant in the election.
 pub struct Candidate {
     api: Api<Lease>,
     name: String,
@@ -51,40 +55,42 @@ impl Candidate {
         }
     }
 
-    /// Returns when this candidate leads.
+    /// Waits until this candidate is the leader.
     pub async fn acquire(&mut self) {
         loop {
             match tokio::time::timeout(RENEW_DEADLINE, self.try_once()).await {
                 Ok(Ok(true)) => return,
-                Ok(Ok(false)) => tracing::debug!(lease = %self.name, "another operator leads"),
-                Ok(Err(error)) => tracing::warn!(%error, "cannot take the lease"),
-                Err(_) => tracing::warn!(lease = %self.name, "request for the lease timed out"),
+                Ok(Ok(false)) => {
+                    tracing::debug!(lease = %self.name, "lease is held by another operator")
+                }
+                Ok(Err(error)) => tracing::warn!(%error, "failed to acquire lease; retrying"),
+                Err(_) => tracing::warn!(lease = %self.name, "lease request timed out; retrying"),
             }
             tokio::time::sleep(RETRY_PERIOD).await;
         }
     }
 
-    /// Renews for as long as that works; returns when leading is over.
+    /// Keeps renewing the Lease. Returns when leadership is lost.
     pub async fn keep(&mut self) {
         // One deadline for all tries: a request that hangs must not outlast the lease.
         while tokio::time::timeout(RENEW_DEADLINE, self.renew()).await == Ok(true) {}
     }
 
-    /// Tries until the lease is renewed, or another holds it.
+    /// Retries until the Lease is renewed (true) or has another holder (false).
     async fn renew(&mut self) -> bool {
         loop {
             tokio::time::sleep(RETRY_PERIOD).await;
             match self.try_once().await {
                 Ok(true) => return true,
-                // A renewal whose answer was lost may have arrived: then the record moved, by us.
+                // The conflict may come from our own earlier renewal, whose response was lost.
                 Ok(false) if self.holds().await => {}
                 Ok(false) => return false,
-                Err(error) => tracing::warn!(%error, "cannot renew the lease"),
+                Err(error) => tracing::warn!(%error, "failed to renew lease; retrying"),
             }
         }
     }
 
-    /// Gives the lease up, so that the next operator need not wait it out.
+    /// Releases the Lease, so that the next leader need not wait for it to expire.
     pub async fn release(&mut self) -> Result<(), LeaseError> {
         let Some(mut lease) = self.get().await? else {
             return Ok(());
@@ -118,7 +124,7 @@ impl Candidate {
         self.replace(&lease).await
     }
 
-    /// Free when nobody holds it, or its record has not moved for a whole lease.
+    /// Whether the Lease has no holder, or has not changed for its whole duration.
     fn is_free(&mut self, spec: &LeaseSpec) -> bool {
         if spec.holder_identity.as_deref().is_none_or(str::is_empty) {
             return true;
@@ -175,7 +181,7 @@ impl Candidate {
         )
     }
 
-    /// A conflict means that another candidate was quicker.
+    /// Maps a conflict to false: another write came first.
     fn won(&self, result: kube::Result<Lease>) -> Result<bool, LeaseError> {
         match result {
             Ok(_) => Ok(true),

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! crd/      the API                      cluster/  pipeline of a StoreCluster
-//! agent/    what runs beside a store     backup/   pipeline of a StoreBackup
+//! agent/    runs inside helper pods      backup/   pipeline of a StoreBackup
 //! ```
 //!
-//! The operator decides from what it observes, never from what it remembers: every pass reads, plans
-//! one step, takes it and writes down what it saw.
+//! The operator decides from what it observes, never from what it remembers. A "pass" is one
+//! reconciliation of one object: it reads the state, plans one step, applies it and writes the
+//! status.
 
 pub mod agent;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! ballast-operator: the operator, its CRDs on paper, and the agent beside a store.
+//! The `ballast-operator` command: runs the operator or its agent, or prints the CRDs.
 
 use std::io::Write;
 use std::path::Path;
@@ -22,15 +22,15 @@ struct Cli {
 enum Command {
     /// Run the operator.
     Run(RunArgs),
-    /// Take the operator's finalizers off all objects, once it is uninstalled.
+    /// Remove the operator's finalizers from all objects, after an uninstall.
     Release(Namespaces),
     /// Print the CRDs, or write one file per kind.
     Crds {
-        /// Write to `crds/` and the chart's copy below the current folder.
+        /// Write to `crds/` and to the chart, relative to the current directory.
         #[arg(long)]
         write: bool,
     },
-    /// Work beside a store; the operator's pods call this.
+    /// Take, restore or remove a backup; used by the operator's helper pods.
     #[command(subcommand)]
     Agent(AgentCommand),
 }
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt()
         .json()
-        // kube's spans repeat at length what each line here says in a word.
+        // kube's spans would repeat the object's name, which each line already has.
         .with_current_span(false)
         .with_span_list(false)
         .with_env_filter(filter)
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     match dispatch(Cli::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(error = format!("{error:#}"), "failed");
+            tracing::error!(error = format!("{error:#}"), "exiting with an error");
             match error.downcast_ref() {
                 Some(AgentError::NotEmpty(_)) => agent::EXIT_NOT_EMPTY.into(),
                 _ => ExitCode::FAILURE,

@@ -1,7 +1,7 @@
-//! What the process keeps between passes: pauses after failures, and defragmentations under way.
+//! Keeps in-memory state between passes: backoffs and running defragmentations.
 //!
-//! Memory may delay a step, never choose one: if all of it is lost, only time is lost. It holds one
-//! entry per object at most, dropped when the object is gone.
+//! This state may delay a step but never chooses one, so losing it in a restart is harmless. There
+//! is at most one entry per object, dropped when the object is deleted.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -14,28 +14,28 @@ use kube::runtime::reflector::ObjectRef;
 use crate::cluster::plan::{Attempt, Step};
 use crate::crd::LastDefragmentation;
 
-/// The first pause; it doubles from there.
+/// The first backoff; it doubles with each failure.
 const PAUSE_SECS: u64 = 5;
-/// Longest pause before a step is tried again.
+/// Longest backoff before a step is retried.
 const STEP_PAUSE_SECS_MAX: u64 = 300;
-/// Longest pause after a failed pass, and for a step without which the store is down.
+/// Longest backoff after a failed pass, and for a step without which the store is down.
 const URGENT_PAUSE_SECS_MAX: u64 = 30;
-/// How often a step may succeed without effect before it is slowed down as well.
+/// How often a step may succeed without effect before it also backs off.
 const REPEATS_WITHOUT_PAUSE: u32 = 2;
-/// Every store has a pass twice a minute; with none for this long the controller hangs.
+/// Each store has a pass every 30 seconds. After this long without any, the controller is stalled.
 const STALLED_SECS: i64 = 600;
 
 /// Empty while a defragmentation runs, then its result.
 pub type DefragmentationResult = Arc<OnceLock<Result<LastDefragmentation, String>>>;
 
-/// Shared by all passes.
+/// The in-memory state of all objects.
 #[derive(Default)]
 pub struct Memory {
     stores: Mutex<HashMap<(String, String), StoreMemory>>,
     failed_passes: Mutex<HashMap<ObjectRef<DynamicObject>, u32>>,
 }
 
-/// What is kept of one StoreCluster.
+/// The in-memory state of one StoreCluster.
 #[derive(Clone, Default)]
 pub struct StoreMemory {
     uid: String,
@@ -47,7 +47,7 @@ pub struct StoreMemory {
 }
 
 impl Memory {
-    /// What earlier passes left for the one that begins now. A changed spec ends all pauses.
+    /// Records the start of a pass and returns the store's state. A spec change resets backoffs.
     pub fn recall(&self, cluster: &impl kube::ResourceExt, now: i64) -> StoreMemory {
         let mut stores = lock(&self.stores);
         let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
@@ -69,7 +69,7 @@ impl Memory {
         store.clone()
     }
 
-    /// Keeps `store` for the next pass. Passes over one object never overlap.
+    /// Saves the state for the next pass. Passes over one object never overlap.
     pub fn keep(&self, namespace: &str, name: &str, store: StoreMemory) {
         lock(&self.stores).insert((namespace.to_owned(), name.to_owned()), store);
     }
@@ -78,14 +78,14 @@ impl Memory {
         lock(&self.stores).remove(&(namespace.to_owned(), name.to_owned()));
     }
 
-    /// Whether there are stores and none of them had a pass for a long time. Passes that fail, as
-    /// they do while the API server is away, are no stall.
+    /// Whether stores exist but none had a pass for `STALLED_SECS`. Failing passes, as during an
+    /// API server outage, do not count as a stall.
     pub fn is_stalled(&self, now: i64) -> bool {
         let last = lock(&self.stores).values().map(|s| s.last_pass).max();
         last.is_some_and(|last| now - last > STALLED_SECS) && lock(&self.failed_passes).is_empty()
     }
 
-    /// Counts a failed pass, and returns the pause before the next.
+    /// Counts a failed pass and returns the backoff before the next.
     pub fn pass_failed(&self, object: ObjectRef<DynamicObject>) -> Duration {
         let mut failed = lock(&self.failed_passes);
         let count = failed.entry(object).or_default();
@@ -93,14 +93,14 @@ impl Memory {
         Duration::from_secs(pause_secs(*count, URGENT_PAUSE_SECS_MAX))
     }
 
-    /// A pass succeeded, or the object is gone.
+    /// Resets the backoff after a successful pass or the object's deletion.
     pub fn forget_failures(&self, object: &ObjectRef<DynamicObject>) {
         lock(&self.failed_passes).remove(object);
     }
 }
 
 impl StoreMemory {
-    /// Notes that `step` was tried. If it is needed again, it waits longer each time.
+    /// Records an attempt at `step`. The backoff grows for as long as the step stays pending.
     pub fn tried(&mut self, step: &Step, failed: bool, refusal: Option<String>, now: i64) {
         let before = self.attempts.iter().position(|a| a.step == *step);
         let before = before.map(|at| self.attempts.swap_remove(at));
@@ -114,13 +114,13 @@ impl StoreMemory {
             step: step.clone(),
             count,
             not_before: now + pause_secs(count.saturating_sub(free), longest) as i64,
-            // A request that timed out does not take an earlier refusal back.
+            // A transient failure, such as a timeout, does not clear an earlier refusal.
             refusal: refusal.or(before.and_then(|a| a.refusal).filter(|_| failed)),
         });
     }
 }
 
-/// Doubles with each failure. Up to a quarter is added, so that stores do not retry in step.
+/// Exponential backoff with up to 25% jitter, so that stores do not retry in lockstep.
 fn pause_secs(failures: u32, longest: u64) -> u64 {
     let Some(doublings) = failures.checked_sub(1) else {
         return 0;

@@ -1,7 +1,7 @@
-//! What the operator measures of itself and of the stores it looks after.
+//! Defines the Prometheus metrics of the operator and of its stores.
 //!
-//! Sizes live here and not in the status, since they move all the time. Series of a StoreCluster
-//! that is gone are removed, or an alert on them would never end.
+//! Exact sizes are here rather than in the status, because they change constantly. The series of a
+//! deleted StoreCluster are removed, or an alert on them would never resolve.
 
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -27,7 +27,7 @@ pub struct Metrics {
 const CLUSTER: [&str; 2] = ["namespace", "name"];
 
 impl Metrics {
-    /// Registers everything in a registry of its own.
+    /// Registers all metrics in a new registry.
     pub fn new() -> Self {
         let registry = Registry::new();
         let counter = |name: &str, help: &str, labels: &[&str]| {
@@ -40,17 +40,17 @@ impl Metrics {
         };
         let seconds = HistogramOpts::new(
             "ballast_operator_reconcile_duration_seconds",
-            "Time one pass over an object took.",
+            "Duration of a reconcile pass.",
         );
         Self {
             reconciles: counter(
                 "ballast_operator_reconciles_total",
-                "Passes over objects, by kind.",
+                "Reconcile passes, by kind.",
                 &["kind"],
             ),
             failures: counter(
                 "ballast_operator_reconcile_failures_total",
-                "Passes that failed, by kind and stage.",
+                "Failed reconcile passes, by kind and stage.",
                 &["kind", "stage"],
             ),
             steps: counter(
@@ -65,7 +65,7 @@ impl Metrics {
             ),
             db_size: gauge(
                 "ballast_operator_cluster_db_size_bytes",
-                "Bytes of the database.",
+                "Size of the database in bytes.",
             ),
             db_in_use: gauge(
                 "ballast_operator_cluster_db_size_in_use_bytes",
@@ -77,11 +77,11 @@ impl Metrics {
             ),
             no_space: gauge(
                 "ballast_operator_cluster_no_space",
-                "1 while the store refuses writes for want of space.",
+                "1 while the store's NOSPACE alarm is raised.",
             ),
             last_backup: gauge(
                 "ballast_operator_cluster_last_backup_timestamp_seconds",
-                "When the newest successful backup ended.",
+                "Completion time of the newest successful backup.",
             ),
             registry,
         }
@@ -100,7 +100,7 @@ impl Metrics {
         self.steps.with_label_values(&[name]).inc();
     }
 
-    /// What a pass saw of a store.
+    /// Updates the gauges of one store.
     pub fn observed(
         &self,
         namespace: &str,
@@ -126,7 +126,7 @@ impl Metrics {
         }
     }
 
-    /// Drops the series of a StoreCluster that is gone.
+    /// Drops the series of a deleted StoreCluster.
     pub fn forget(&self, namespace: &str, name: &str) {
         let gauges = [
             &self.ready,
@@ -137,12 +137,12 @@ impl Metrics {
             &self.last_backup,
         ];
         for gauge in gauges {
-            // Not there is as good as removed.
+            // Fails only if the series does not exist.
             let _ = gauge.remove_label_values(&[namespace, name]);
         }
     }
 
-    /// The text Prometheus scrapes.
+    /// All metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         TextEncoder::new()
             .encode_to_string(&self.registry.gather())
@@ -163,7 +163,7 @@ where
     let metric = metric.expect("names and labels are constants");
     registry
         .register(Box::new(metric.clone()))
-        .expect("names are different");
+        .expect("metric names are unique");
     metric
 }
 

@@ -1,7 +1,7 @@
 //! Reads and writes Kubernetes objects for both pipelines.
 //!
-//! Every request has a deadline. A patch names the `resourceVersion` that was read and a deletion
-//! the UID, so that a pass that was overtaken changes nothing.
+//! Every request has a timeout. Patches are conditional on the `resourceVersion` that was read and
+//! deletions on the UID, so a pass that works from stale data changes nothing.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use serde_json::{Value, json};
 
 /// Field manager of every write, and `managed-by` of every object.
 pub const MANAGER: &str = "ballast-operator";
-/// A little more than the API server gives an admission webhook.
+/// Slightly above the API server's longest timeout for an admission webhook.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// A kind of object that lives in a namespace.
+/// A namespaced Kubernetes resource.
 pub trait Kind:
     Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned
 {
@@ -42,22 +42,22 @@ impl<K> Kind for K where
 pub struct RequestError {
     what: String,
     why: String,
-    /// The API server's answer, if there was one.
+    /// The API server's response, if there was one.
     status: Option<Box<Status>>,
 }
 
 impl RequestError {
-    /// Whether Kubernetes refused the request itself, so that asking again soon will not help.
+    /// Whether the API server rejected the request itself, so that a quick retry will not help.
     pub fn is_refusal(&self) -> bool {
         matches!(self.code(), 400 | 403 | 405 | 422)
     }
 
-    /// Whether the object was made, changed or deleted since it was read.
+    /// Whether the object was created, changed or deleted since it was read.
     pub fn is_overtaken(&self) -> bool {
         matches!(self.code(), 404 | 409)
     }
 
-    /// Whether the namespace is being deleted and takes no new objects.
+    /// Whether the namespace is being deleted and accepts no new objects.
     pub fn is_namespace_terminating(&self) -> bool {
         let details = self.status.as_ref().and_then(|s| s.details.as_ref());
         details.is_some_and(|d| d.causes.iter().any(|c| c.reason == "NamespaceTerminating"))
@@ -73,7 +73,7 @@ pub fn is_going<K: Resource>(object: &K) -> bool {
     object.meta().deletion_timestamp.is_some()
 }
 
-/// Whether the object with that UID is among its owners.
+/// Whether `uid` is among the object's owners.
 pub fn is_owned_by<K: Resource>(object: &K, uid: &str) -> bool {
     object.owner_references().iter().any(|o| o.uid == uid)
 }
@@ -83,7 +83,7 @@ pub fn has_label<K: Resource>(object: &K, key: &str, value: &str) -> bool {
     object.labels().get(key).is_some_and(|found| found == value)
 }
 
-/// The objects of one namespace.
+/// A client for the objects of one namespace.
 pub struct Objects<'a> {
     pub client: &'a Client,
     pub namespace: &'a str,
@@ -111,7 +111,7 @@ impl Objects<'_> {
         request::<K, _>("read", name, self.untyped::<K>().get_opt(name)).await
     }
 
-    /// Lists by label selector. An object that cannot be parsed does not hide the others.
+    /// Lists by label selector, skipping objects that cannot be parsed.
     pub async fn list<K: Kind>(&self, selector: &str) -> Result<Vec<K>, RequestError> {
         let api = self.api::<DeserializeGuard<K>>();
         let params = ListParams::default().labels(selector);
@@ -119,7 +119,7 @@ impl Objects<'_> {
         Ok(list.into_iter().filter_map(|guard| guard.0.ok()).collect())
     }
 
-    /// Writes our fields by server-side apply and leaves the others.
+    /// Writes the operator's fields by server-side apply, and preserves all others.
     pub async fn apply<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
         let (api, name) = (self.untyped::<K>(), object.name_any());
         let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(object));
@@ -127,13 +127,13 @@ impl Objects<'_> {
         Ok(())
     }
 
-    /// Creates. If the name is taken, the next pass sees by what.
+    /// Creates the object. A taken name is not an error: the next pass observes the other object.
     pub async fn create<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
         self.post(object, false).await
     }
 
-    /// Asks whether `object` would be admitted in place of the one that has its name now. That a
-    /// ResourceQuota has no room for both is no refusal.
+    /// Checks by a dry run whether `object` would be admitted in place of the existing object of
+    /// its name. An exceeded ResourceQuota is ignored, because the dry run counts both objects.
     pub async fn admit<K: Kind + Serialize>(&self, object: &K) -> Result<(), RequestError> {
         match self.post(object, true).await {
             Err(error) if error.why.contains("exceeded quota") => Ok(()),
@@ -157,7 +157,7 @@ impl Objects<'_> {
         }
     }
 
-    /// Deletes that very object, unless it is going or gone already.
+    /// Deletes the object with this UID, unless it is already terminating or gone.
     pub async fn delete<K: Kind>(&self, object: &K) -> Result<(), RequestError> {
         if is_going(object) {
             return Ok(());
@@ -173,7 +173,7 @@ impl Objects<'_> {
         }
     }
 
-    /// Merges `change` into the object, if that is still as it was read.
+    /// Merges `change` into the object, provided it has not changed since it was read.
     pub async fn patch<K: Kind>(
         &self,
         read: &ObjectMeta,
@@ -181,11 +181,11 @@ impl Objects<'_> {
     ) -> Result<(), RequestError> {
         let (name, params, patch) = guarded_patch(read, change);
         let api = self.untyped::<K>();
-        request::<K, _>("change", name, api.patch(name, &params, &patch)).await?;
+        request::<K, _>("patch", name, api.patch(name, &params, &patch)).await?;
         Ok(())
     }
 
-    /// Adds the finalizer or takes it off. True if that took a write.
+    /// Adds or removes the finalizer. Returns whether it changed the object.
     pub async fn set_finalizer<K: Kind>(
         &self,
         read: &ObjectMeta,
@@ -208,10 +208,10 @@ impl Objects<'_> {
         Ok(true)
     }
 
-    /// Writes what differs between two statuses, if anything does.
+    /// Writes the difference between two statuses, if there is one.
     ///
-    /// A merge patch, where server-side apply would remove the fields of a newer release, and fail
-    /// as a whole on the CRD of an older one.
+    /// Uses a merge patch: server-side apply would remove the fields of a newer release, and would
+    /// fail entirely on the CRD of an older one.
     pub async fn write_status<K: Kind>(
         &self,
         read: &ObjectMeta,
@@ -264,7 +264,7 @@ fn difference(old: &Value, new: &Value) -> Value {
         .collect()
 }
 
-/// Boxed, since kube's futures are large and a pass holds many.
+/// Adds a timeout and error context. Boxed because kube's futures are large and a pass holds many.
 fn request<K: Kind, T>(
     verb: &str,
     name: &str,
@@ -275,7 +275,7 @@ fn request<K: Kind, T>(
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(kube::Error::Api(status))) => (status.message.clone(), Some(status)),
             Ok(Err(error)) => (error.to_string(), None),
-            Err(_) => ("the API server does not answer".to_owned(), None),
+            Err(_) => ("request to the API server timed out".to_owned(), None),
         };
         let what = format!("{verb} {} {name}", K::kind(&()));
         Err(RequestError { what, why, status })

@@ -1,22 +1,22 @@
-//! Reads from a pod how it fares, in the scheduler's and the kubelet's own words. Pure.
+//! Extracts a pod's state and the scheduler's and kubelet's messages from its status. Pure.
 //!
-//! Containers are found by name: a service mesh adds its own, in front or behind, and those may
-//! never end.
+//! Containers are looked up by name, because a service mesh may inject sidecars at any position,
+//! and those may never exit.
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
-/// The pod's phase.
+/// The pod's phase; Pending if it has no status yet.
 pub fn phase(pod: &Pod) -> &str {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
     phase.unwrap_or("Pending")
 }
 
-/// Whether the kubelet will start none of its containers again.
+/// Whether the pod is in a terminal phase, in which no container is restarted.
 pub fn has_ended(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether the kubelet calls the pod ready.
+/// Whether the pod's Ready condition is True.
 pub fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod
         .status
@@ -40,17 +40,17 @@ pub fn argument<'a>(pod: &'a Pod, name: &str, flag: &str) -> Option<&'a str> {
     args.find_map(|arg| arg.strip_prefix(flag)?.strip_prefix('='))
 }
 
-/// How the container ended last, if it ever did.
+/// The container's most recent termination, if any.
 pub fn exit<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTerminated> {
     statuses(pod).find(|c| c.name == name).and_then(last_exit)
 }
 
-/// Whether the container has done its work.
+/// Whether the container has exited with status 0.
 pub fn has_succeeded(pod: &Pod, name: &str) -> bool {
     exit(pod, name).is_some_and(|exit| exit.exit_code == 0)
 }
 
-/// What a container said when it ended, or else how it ended.
+/// The container's termination message or, without one, its reason and exit status.
 pub fn last_words(exit: &ContainerStateTerminated) -> String {
     match exit.message.as_deref().map(str::trim) {
         Some(said) if !said.is_empty() => said.to_owned(),
@@ -61,7 +61,7 @@ pub fn last_words(exit: &ContainerStateTerminated) -> String {
     }
 }
 
-/// Why no node takes the pod.
+/// Why the pod cannot be scheduled.
 pub fn unschedulable(pod: &Pod) -> Option<String> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     let refused = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
@@ -69,7 +69,7 @@ pub fn unschedulable(pod: &Pod) -> Option<String> {
     Some(format!("the pod cannot be scheduled: {why}"))
 }
 
-/// Why a container fails or cannot start, or why the kubelet gave the pod up.
+/// Why a container fails or cannot start, or why the kubelet terminated the pod.
 pub fn failure(pod: &Pod) -> Option<String> {
     let evicted = pod
         .status
@@ -80,7 +80,7 @@ pub fn failure(pod: &Pod) -> Option<String> {
     evicted.or_else(|| statuses(pod).find_map(container_failure))
 }
 
-/// Whatever keeps the pod from doing its work.
+/// Why the pod cannot be scheduled or is failing.
 pub fn trouble(pod: &Pod) -> Option<String> {
     unschedulable(pod).or_else(|| failure(pod))
 }
@@ -96,7 +96,7 @@ fn container_failure(status: &ContainerStatus) -> Option<String> {
         let said = crash.map(last_words).or_else(|| waiting.message.clone());
         (reason, said.unwrap_or_else(|| "no message".to_owned()))
     } else {
-        // A crash loop goes on while the next try is starting.
+        // A crash loop still counts as a failure while the next attempt is starting.
         let looping = status.restart_count > 1 && status.started != Some(true);
         let crash = crash.filter(|_| state.terminated.is_some() || looping)?;
         ("failed", last_words(crash))

@@ -1,13 +1,13 @@
-//! Kubernetes quantities and Go durations as numbers, and bytes as something people read.
+//! Parses Kubernetes quantities and Go durations, and formats byte sizes.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-/// Text that is not a quantity, or a negative one.
+/// A malformed or negative quantity.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{0:?} is not a size")]
+#[error("{0:?} is not a valid size")]
 pub struct QuantityError(pub String);
 
-/// The bytes a quantity such as `1.5Gi` or `1e9` means, rounded up and capped as Kubernetes does.
+/// A quantity such as `1.5Gi` or `1e9` in bytes, rounded up and capped as in Kubernetes.
 pub fn bytes(quantity: &Quantity) -> Result<i64, QuantityError> {
     scaled(&quantity.0, 0).ok_or_else(|| QuantityError(quantity.0.clone()))
 }
@@ -53,7 +53,7 @@ fn scaled(text: &str, shift: i32) -> Option<i64> {
     Some(i64::try_from(total).unwrap_or(i64::MAX))
 }
 
-/// The whole seconds of a duration as Go writes it: `90s`, `1h30m`, `1.5h`.
+/// Parses a Go duration such as `90s`, `1h30m` or `1.5h` into whole seconds.
 ///
 /// kube's parser of the same format panics on `1h-5m` and on numbers that overflow.
 pub fn seconds(text: &str) -> Option<i64> {

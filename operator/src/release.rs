@@ -1,5 +1,7 @@
-//! Takes the operator's finalizers off all objects, so that no deletion waits for an operator that
-//! was uninstalled. Stores keep running, and an operator that is installed again puts them back.
+//! Removes the operator's finalizers from all objects after an uninstall.
+//!
+//! Deletions would otherwise wait for an operator that is gone. Stores keep running, and a
+//! reinstalled operator adds the finalizers again.
 
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
@@ -8,7 +10,7 @@ use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Kind, Objects};
 use crate::{backup, cluster};
 
-/// Releases everything in these namespaces; None stands for all.
+/// Removes the finalizers in these namespaces; None means all namespaces.
 pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result<()> {
     for scope in scopes {
         for object in list::<StoreCluster>(client, *scope).await? {
@@ -36,7 +38,7 @@ async fn list<K: Kind>(client: &Client, scope: Option<&str>) -> kube::Result<Vec
         None => Api::all_with(client.clone(), &resource),
     };
     match api.list(&ListParams::default()).await {
-        // The CRD was removed first, and its objects with it.
+        // The CRD is already deleted, and its objects with it.
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
         listed => Ok(listed?.items),
     }

@@ -1,4 +1,4 @@
-//! The operator's process: flags, the two controllers, leader election, the end.
+//! Runs the operator: flags, leader election, the two controllers and shutdown.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -30,15 +30,15 @@ use crate::objects::Kind;
 use crate::store_client::GrpcStoreClient;
 use crate::{backup, cluster, http};
 
-/// Objects worked on at the same time.
+/// Number of objects that a controller reconciles concurrently.
 const CONCURRENCY: u16 = 16;
-/// Gathers the bursts of events that one change causes.
+/// Coalesces the burst of watch events that one change causes.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 
-/// Where the operator works.
+/// The namespaces that the operator watches.
 #[derive(Args, Clone, Debug)]
 pub struct Namespaces {
-    /// Namespaces to look after, comma separated; all when empty.
+    /// Namespaces to watch, comma separated; all when empty.
     #[arg(
         long,
         env = "WATCH_NAMESPACES",
@@ -59,7 +59,7 @@ impl Namespaces {
     }
 }
 
-/// The names of a list as people type it: `a, b,a,`.
+/// Trims the names of a list such as `a, b,a,`, and drops empty and duplicate ones.
 fn names(typed: &[String]) -> BTreeSet<&str> {
     typed.iter().flat_map(|n| n.split_whitespace()).collect()
 }
@@ -72,10 +72,10 @@ pub struct RunArgs {
     /// Repository of the store's image; a StoreCluster's version is the tag.
     #[arg(long, env = "STORE_REPOSITORY", default_value = "ballast")]
     pub store_repository: String,
-    /// Pull secrets for the pods of stores that name none, comma separated.
+    /// Default pull secrets for the pods of stores, comma separated.
     #[arg(long, env = "STORE_PULL_SECRETS", value_delimiter = ',')]
     pub store_pull_secrets: Vec<String>,
-    /// The operator's own image, from which pods of backups take the agent.
+    /// The operator's image, from which backup and restore pods copy the agent.
     #[arg(
         long,
         env = "OPERATOR_IMAGE",
@@ -85,7 +85,7 @@ pub struct RunArgs {
     /// Pull policy of the operator's own image in those pods.
     #[arg(long, env = "OPERATOR_PULL_POLICY", default_value = "IfNotPresent")]
     pub operator_pull_policy: String,
-    /// Act only while holding a Lease.
+    /// Reconcile only while holding the leader election Lease.
     #[arg(long, env = "LEADER_ELECTION", default_value_t = false, action = clap::ArgAction::Set)]
     pub leader_election: bool,
     /// Namespace of the Lease.
@@ -94,13 +94,13 @@ pub struct RunArgs {
     /// Name of the Lease.
     #[arg(long, env = "LEASE_NAME", default_value = "ballast-operator")]
     pub lease_name: String,
-    /// Name of this instance in the Lease and in events; a random one if left out.
+    /// Name of this instance in the Lease and in events; random by default.
     #[arg(long, env = "POD_NAME", default_value_t = random_identity(), hide_default_value = true)]
     pub identity: String,
     /// Address of /metrics, /healthz and /readyz.
     #[arg(long, env = "LISTEN_ADDRESS", default_value = "0.0.0.0:8080")]
     pub listen_address: SocketAddr,
-    /// Longest time between two looks at a store.
+    /// Longest interval between two reconciliations of a store.
     #[arg(long, env = "RESYNC_SECONDS", default_value_t = 30)]
     pub resync_seconds: u64,
 }
@@ -115,7 +115,7 @@ fn random_identity() -> String {
 pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let client = Client::try_default().await?;
     let version = client.apiserver_version().await?;
-    tracing::info!(kubernetes = %version.git_version, identity = %args.identity, "operator starts");
+    tracing::info!(kubernetes = %version.git_version, identity = %args.identity, "starting operator");
     let ctx = Arc::new(context(client, &args));
     let server = tokio::spawn(http::serve(args.listen_address, ctx.clone()));
     let stop = CancellationToken::new();
@@ -145,10 +145,10 @@ async fn lead(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) -> a
         () = candidate.acquire() => {}
         () = stop.cancelled() => return Ok(()),
     }
-    tracing::info!(lease = %args.lease_name, "leading");
+    tracing::info!(lease = %args.lease_name, "acquired leadership");
     tokio::select! {
         () = control(ctx, args, stop) => {}
-        () = candidate.keep() => anyhow::bail!("leadership was lost"),
+        () = candidate.keep() => anyhow::bail!("lost leadership: the lease was not renewed"),
     }
     candidate.release().await?;
     Ok(())
@@ -221,7 +221,7 @@ fn clusters(
 ) -> impl Future<Output = ()> + use<> {
     let controller = scope.controller::<StoreCluster>(stop);
     let (known, ctx) = (controller.store(), ctx.clone());
-    // By label, not by owner: retained volumes and those for backups have none.
+    // Match by label, because retained claims and backup claims have no owner.
     let of_volume = |claim: PersistentVolumeClaim| {
         Some(ObjectRef::new(claim.labels().get(CLUSTER_LABEL)?).within(&claim.namespace()?))
     };
@@ -236,7 +236,7 @@ fn clusters(
         .watches(scope.api(), watcher::Config::default(), of_backup)
         .run(cluster::reconcile, cluster::error_policy, ctx.clone())
         .for_each(move |result| {
-            // Every pass asks for another, so a store that vanished is noticed here.
+            // Every pass requeues, so a store deleted without its finalizer is noticed here.
             if let Err(controller::Error::ObjectNotFound(gone)) = &result {
                 ctx.forget_store(gone.namespace.as_deref().unwrap_or_default(), &gone.name);
             }
@@ -245,7 +245,7 @@ fn clusters(
         })
 }
 
-/// A backup concerns the store it is taken of, and stores that wait to be restored from it.
+/// Whether `backup` is a backup of `store`, or the one that `store` waits to restore.
 fn concerns(backup: &StoreBackup, store: &StoreCluster) -> bool {
     backup.metadata.namespace == store.metadata.namespace
         && (backup.spec.cluster_ref.name == store.name_any()
@@ -276,7 +276,7 @@ fn note_result<K: Kind, E: std::error::Error>(
         Err(controller::Error::ObjectNotFound(gone)) => ctx.memory.forget_failures(&gone),
         // The error policy has logged it.
         Err(controller::Error::ReconcilerFailed(..)) => {}
-        Err(error) => tracing::warn!(kind = %K::kind(&()), %error, "cannot watch"),
+        Err(error) => tracing::warn!(kind = %K::kind(&()), %error, "watch failed; retrying"),
     }
 }
 
@@ -288,7 +288,7 @@ fn stop_on_signal(stop: CancellationToken) -> std::io::Result<impl Future<Output
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!("stopping");
+        tracing::info!("received signal; shutting down");
         stop.cancel();
     })
 }

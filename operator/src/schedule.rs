@@ -1,9 +1,11 @@
-//! Backup schedules: five cron fields, the `@` names, `@every`.
+//! Parses backup schedules and computes when they are due.
 //!
-//! Kubernetes' CronJob is what people know, so its rules hold: Sunday is 0 and 7, names are allowed,
-//! and when day of month and day of week are both restricted either may match. A schedule is read in
-//! a time zone: a local time that a change of clocks skips runs at the moment the clocks jump to, and
-//! one that occurs twice runs once, unless the hour field has a `*`: then the repeated hour counts.
+//! A schedule is five cron fields, a macro such as `@daily`, or `@every DURATION`. Fields follow
+//! Kubernetes' CronJob: names are allowed, and if day of month and day of week are both restricted,
+//! either may match. Sunday is 0 or 7.
+//!
+//! A local time that a clock change skips runs later by the length of the gap (02:30 becomes
+//! 03:30). A local time that occurs twice runs once, unless the hour field has a `*`.
 
 use jiff::civil::{Date, DateTime, Time, Weekday};
 use jiff::tz::{Disambiguation, TimeZone};
@@ -14,10 +16,10 @@ use crate::quantity;
 /// Longest look ahead: 29 February of a weekday recurs within it.
 const YEARS_AHEAD_MAX: i16 = 40;
 
-/// A little more than a day: most schedules have a moment within it.
+/// A little more than a day: most schedules are due at least once in that time.
 const RECENT_SECS: i64 = 25 * 3600;
 
-/// A schedule that cannot be followed.
+/// An invalid schedule or time zone.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ScheduleError {
     #[error("schedule {0:?} must have five fields: minute, hour, day of month, month, day of week")]
@@ -30,18 +32,18 @@ pub enum ScheduleError {
     Name(String),
     #[error("interval {0:?} must be a duration of at least 10s, such as 90s, 30m or 6h")]
     Interval(String),
-    #[error("time zone {0:?} is not known: use an IANA name such as {similar}", similar = similar_zones(.0))]
+    #[error("unknown time zone {0:?}: use an IANA name such as {similar}", similar = similar_zones(.0))]
     TimeZone(String),
-    #[error("schedule {0:?} never comes")]
+    #[error("schedule {0:?} matches no date")]
     Never(String),
 }
 
-/// When backups are due.
+/// A backup schedule. All times are seconds since the epoch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Schedule {
-    /// Every so many seconds, counted from an anchor.
+    /// A fixed interval in seconds, counted from an anchor time.
     Every(i64),
-    /// By the calendar.
+    /// A cron expression.
     Cron(Box<Cron>),
 }
 
@@ -55,13 +57,13 @@ pub struct Cron {
     weekdays: u64,
     /// Both day fields are restricted, so that either may match.
     either_day: bool,
-    /// The schedule is a rhythm, not a time of day, so it goes on in an hour that occurs twice.
+    /// Whether the schedule also runs in the second occurrence of a repeated hour.
     in_repeated_hour: bool,
     zone: TimeZone,
 }
 
 impl Schedule {
-    /// Reads a schedule in the named time zone, UTC when there is none.
+    /// Parses a schedule in the named time zone, or in UTC.
     pub fn parse(text: &str, zone: Option<&str>) -> Result<Self, ScheduleError> {
         let zone = match zone {
             None => TimeZone::UTC,
@@ -84,16 +86,14 @@ impl Schedule {
         };
         let cron = Cron::parse(fields, zone)?;
         let schedule = Self::Cron(Box::new(cron));
-        // A 30 February is refused when the spec is read, not discovered by silence.
+        // Reject dates such as 30 February, or the schedule would silently never run.
         match schedule.next_after(0, 0) {
             Some(_) => Ok(schedule),
             None => Err(ScheduleError::Never(text.to_owned())),
         }
     }
 
-    /// The first moment after `after`. `anchor` is where intervals are counted from.
-    ///
-    /// Moments are seconds since the epoch, here and below.
+    /// The first scheduled time after `after`. Intervals are counted from `anchor`.
     pub fn next_after(&self, after: i64, anchor: i64) -> Option<i64> {
         match self {
             Self::Every(step) => {
@@ -112,14 +112,14 @@ impl Schedule {
         }
     }
 
-    /// The last moment in `(after, until]`: what is due when several were missed.
+    /// The last scheduled time in `(after, until]`, which is the one to run if several were missed.
     pub fn last_due(&self, after: i64, until: i64, anchor: i64) -> Option<i64> {
         if let Self::Every(step) = self {
             let steps = (until - anchor).div_euclid(*step);
             let moment = anchor + steps * step;
             return (steps > 0 && moment > after).then_some(moment);
         }
-        // Looking from a little before `until` finds it at once; only rare schedules need the walk.
+        // Search the last day first, so that a frequent schedule is never walked from `after`.
         let recent = (until - RECENT_SECS).max(after);
         let last_from = |from: i64| {
             let later = |at: &i64| self.next_after(*at, anchor).filter(|next| *next <= until);
@@ -225,7 +225,7 @@ fn is_restricted(field: &str) -> bool {
         .any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"))
 }
 
-/// Zones that may be meant by a city (`Berlin`) or an abbreviation (`CEST`).
+/// Suggests time zones for a city (`Berlin`) or an abbreviation (`CEST`).
 fn similar_zones(typed: &str) -> String {
     /// Mid-January and mid-July of 2026.
     const SEASONS: [i64; 2] = [1_768_435_200, 1_784_073_600];
@@ -287,7 +287,7 @@ const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 
-/// One field: a list of `*`, `?`, `a`, `a-b`, each with an optional `/step`.
+/// Expands one field: a list of `*`, `?`, `a` or `a-b`, each with an optional `/step`.
 fn parse_field(
     field: &str,
     min: u8,
@@ -338,7 +338,7 @@ fn parse_field(
 }
 
 fn parse_interval(text: &str) -> Result<i64, ScheduleError> {
-    // Below ten seconds a backup would begin before the one before it could end.
+    // Below ten seconds, a backup would be due before the previous one could finish.
     quantity::seconds(text)
         .filter(|seconds| *seconds >= 10)
         .ok_or_else(|| ScheduleError::Interval(text.to_owned()))
@@ -479,7 +479,7 @@ mod tests {
             ("* * * * 8", "0-7"),
             ("5-1 * * * *", "0-59"),
             ("*/0 * * * *", "0-59"),
-            ("0 0 30 2 *", "never comes"),
+            ("0 0 30 2 *", "matches no date"),
             ("@sometimes", "@hourly"),
             ("@every 5s", "at least 10s"),
             ("@every soon", "at least 10s"),

@@ -1,8 +1,8 @@
-//! What the operator asks of a store: is it healthy, how large is it, make it smaller.
+//! The operator's gRPC client for a store: health, sizes, defragmentation and alarms.
 //!
-//! Every call has a deadline: a store that hangs must not hold up its own repair. The health gate is
-//! a linearizable member list, since a member that lost its quorum still answers Status.
-//! No call here can read or write a key, so the operator never needs to see a Secret.
+//! Every call has a timeout, so a hung store cannot block its own repair. The health check is a
+//! linearizable MemberList, because a member without quorum still answers Status. No call here
+//! reads or writes a key, so the operator never sees the Secrets in a store.
 
 use std::time::Duration;
 
@@ -17,19 +17,19 @@ use tonic::transport::{Channel, Endpoint};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A defragmentation that takes longer is answered as failed, and looked at again by Status.
+/// A longer defragmentation counts as failed; later passes still observe the resulting size.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_hours(1);
-/// Ends a long call whose pod has vanished.
+/// TCP keepalive, which ends a long call to a pod that has disappeared.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// A store that did not do what it was asked.
+/// A failed call to a store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("store address {0:?} is not a URL")]
     Address(String),
     #[error("cannot connect to {endpoint}: {reason}")]
     Connect { endpoint: String, reason: String },
-    #[error("{call} at {endpoint}: {code}: {message}")]
+    #[error("{call} failed at {endpoint}: {code}: {message}")]
     Call {
         call: &'static str,
         endpoint: String,
@@ -38,7 +38,7 @@ pub enum StoreError {
     },
 }
 
-/// What a store says of itself.
+/// The combined responses to Status, MemberList and Alarm.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreReport {
     pub cluster_id: u64,
@@ -51,12 +51,12 @@ pub struct StoreReport {
     pub db_size_in_use: i64,
     pub quota: i64,
     pub members: Vec<MemberReport>,
-    /// The IDs under which NOSPACE is raised. After a restore they may be of former members.
+    /// The member IDs of the NOSPACE alarms. After a restore they may belong to former members.
     pub no_space_members: Vec<u64>,
     pub corrupt: bool,
 }
 
-/// One member of the store's own list.
+/// One entry of the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     pub id: u64,
@@ -65,7 +65,7 @@ pub struct MemberReport {
 }
 
 impl StoreReport {
-    /// Whether the store refuses writes for want of space.
+    /// Whether a NOSPACE alarm is raised.
     pub fn no_space(&self) -> bool {
         !self.no_space_members.is_empty()
     }
@@ -79,18 +79,18 @@ impl StoreReport {
     }
 }
 
-/// The operator's side of a store. A trait, so that scenario tests bring a store of their own.
+/// The calls that the operator makes to a store. A trait, so that tests can use a fake.
 #[async_trait]
 pub trait StoreClient: Send + Sync {
     /// Health and sizes; an error means that the store cannot serve a linearizable read.
     async fn report(&self, endpoint: &str) -> Result<StoreReport, StoreError>;
-    /// Gives free space of the database back to the file system.
+    /// Returns the database's free space to the file system.
     async fn defragment(&self, endpoint: &str) -> Result<(), StoreError>;
-    /// Lifts NOSPACE of that member.
+    /// Disarms the NOSPACE alarm of that member.
     async fn disarm_no_space(&self, endpoint: &str, member_id: u64) -> Result<(), StoreError>;
 }
 
-/// The real thing, over gRPC.
+/// The gRPC implementation of `StoreClient`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GrpcStoreClient;
 
@@ -198,7 +198,7 @@ fn failed(call: &'static str, endpoint: &str, status: &tonic::Status) -> StoreEr
     }
 }
 
-/// tonic says "transport error" and hides why.
+/// The innermost error, because tonic's own message is only "transport error".
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(source) = last.source() {

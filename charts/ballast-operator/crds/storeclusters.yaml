@@ -63,10 +63,10 @@ spec:
         description: A store that speaks etcd's v3 API, kept running, backed up, defragmented and within quota.
         properties:
           spec:
-            description: What a StoreCluster should be.
+            description: Desired state of the store.
             properties:
               affinity:
-                description: Affinity of members, as in a pod's spec. Pods of backups follow its node affinity only.
+                description: Affinity of members, as in a pod's spec. Backup pods use only its node affinity.
                 properties:
                   nodeAffinity:
                     properties:
@@ -453,45 +453,45 @@ spec:
                     type: object
                 type: object
               backup:
-                description: 'Backups: where to, how often, how many are kept.'
+                description: Destination, schedule and retention of backups.
                 properties:
                   deadlineSeconds:
                     default: 3600
-                    description: Seconds after which a backup that has not ended is given up.
+                    description: Seconds that a backup may wait to start, and then to finish, before it fails.
                     format: int32
                     maximum: 86400
                     minimum: 10
                     type: integer
                   resources:
                     description: |-
-                      CPU and memory of the pods that write and remove backups. If left out: the store's limits,
-                      and its requests up to 100m and 128Mi.
+                      CPU and memory of the pods that write and remove backups. Defaults to the store's limits,
+                      and its requests capped at 100m and 128Mi.
                     properties:
                       limits:
                         additionalProperties:
                           pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                           x-kubernetes-int-or-string: true
-                        description: What the container may not exceed.
+                        description: Resources that the container may not exceed.
                         maxProperties: 8
                         type: object
                       requests:
                         additionalProperties:
                           pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                           x-kubernetes-int-or-string: true
-                        description: What the scheduler sets aside.
+                        description: Resources that the scheduler reserves.
                         maxProperties: 8
                         type: object
                     type: object
                   retention:
                     default:
                       count: 7
-                    description: Which scheduled backups are kept.
+                    description: Retention of scheduled backups.
                     properties:
                       count:
                         default: 7
                         description: |-
-                          Number of successful scheduled backups to keep. Failed ones are not counted, and the newest
-                          successful one always stays.
+                          Number of successful scheduled backups to keep. Failed backups are not counted, and the
+                          newest successful one is always kept.
                         format: int32
                         maximum: 1000
                         minimum: 1
@@ -499,8 +499,8 @@ spec:
                     type: object
                   schedule:
                     description: |-
-                      When backups are taken: five cron fields, `@hourly` and its kin, or `@every 30m`.
-                      Without it only StoreBackups made by hand are taken.
+                      Backup schedule: five cron fields, a macro such as `@hourly`, or `@every 30m`. If omitted,
+                      backups are taken only on demand, by creating a StoreBackup.
                     maxLength: 128
                     minLength: 1
                     type: string
@@ -508,31 +508,33 @@ spec:
                     - message: must have five cron fields or begin with @; a time zone belongs in timeZone
                       rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
                   storage:
-                    description: Where backups are kept.
+                    description: Destination of backups.
                     properties:
                       pvc:
                         description: A PersistentVolumeClaim.
                         properties:
                           claimName:
-                            description: Name of a claim in the same namespace.
+                            description: Name of an existing claim in the same namespace.
                             maxLength: 253
                             minLength: 1
                             type: string
                           size:
-                            description: Size of the claim the operator makes. The claim grows with it, never shrinks, and outlives the StoreCluster.
+                            description: |-
+                              Size of the claim that the operator creates. The claim can grow, never shrinks, and outlives
+                              the StoreCluster.
                             maxLength: 32
                             x-kubernetes-int-or-string: true
                             x-kubernetes-validations:
                             - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
                               rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
                           storageClassName:
-                            description: StorageClass of the claim the operator makes.
+                            description: StorageClass of the claim that the operator creates.
                             maxLength: 253
                             minLength: 1
                             type: string
                         type: object
                         x-kubernetes-validations:
-                        - message: must set exactly one of claimName (a claim that exists) and size (the operator makes one)
+                        - message: must set exactly one of claimName (an existing claim) and size (a new claim)
                           rule: has(self.claimName) != has(self.size)
                         - message: storageClassName must come with size
                           rule: '!has(self.storageClassName) || has(self.size)'
@@ -541,10 +543,10 @@ spec:
                     type: object
                   suspend:
                     default: false
-                    description: While true no scheduled backup begins.
+                    description: While true, no scheduled backup starts.
                     type: boolean
                   timeZone:
-                    description: IANA name of the time zone the schedule is read in; UTC when left out.
+                    description: IANA name of the schedule's time zone. Defaults to UTC.
                     maxLength: 64
                     minLength: 1
                     type: string
@@ -552,10 +554,10 @@ spec:
                 - storage
                 type: object
               bootstrap:
-                description: How the first data comes to be. Immutable.
+                description: Initial data of the store. Immutable.
                 properties:
                   restore:
-                    description: Begin with the contents of a backup.
+                    description: Restores the store from a backup.
                     properties:
                       backupRef:
                         description: The backup, in the same namespace.
@@ -571,8 +573,8 @@ spec:
                       bumpRevision:
                         default: 1000000000
                         description: |-
-                          How far the revision is raised above the backup's, so that no client of the old store can
-                          mistake an old revision for a new one. Everything below is marked compacted.
+                          Amount added to the backup's revision, so that clients of the old store cannot mistake an
+                          old revision for a new one. All earlier revisions are marked compacted.
                         format: int64
                         maximum: 1000000000000
                         minimum: 1
@@ -587,18 +589,18 @@ spec:
                 - message: must not change after creation
                   rule: self == oldSelf
               compaction:
-                description: Compaction by the store itself. Leave it out under a kube-apiserver, which compacts.
+                description: Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
                 properties:
                   mode:
-                    description: By age or by number of revisions.
+                    description: Whether history is retained by age (Periodic) or by number of revisions (Revision).
                     enum:
                     - Periodic
                     - Revision
                     type: string
                   retention:
                     description: |-
-                      How much history stays: a number of revisions, or in mode Periodic a duration such as
-                      `1h30m`, where a number below 1000 without a unit means hours.
+                      History to retain. In mode Revision, a number of revisions. In mode Periodic, a duration
+                      such as `1h30m`, or a number of hours below 1000.
                     maxLength: 16
                     minLength: 1
                     type: string
@@ -612,25 +614,25 @@ spec:
                   minIntervalSeconds: 600
                   minSize: 100Mi
                   mode: Automatic
-                description: When the operator defragments without being asked.
+                description: Thresholds for automatic defragmentation.
                 properties:
                   minFreeRatioPercent:
                     default: 45
-                    description: Free share of the database below which it is left alone.
+                    description: Minimum reclaimable share of the database for a defragmentation, in percent.
                     format: int32
                     maximum: 99
                     minimum: 1
                     type: integer
                   minIntervalSeconds:
                     default: 600
-                    description: Seconds between the end of one defragmentation and the start of the next.
+                    description: Minimum seconds between the end of one defragmentation and the start of the next.
                     format: int32
                     maximum: 604800
                     minimum: 10
                     type: integer
                   minSize:
                     default: 100Mi
-                    description: Size of the database below which it is left alone.
+                    description: Minimum database size for a defragmentation.
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -638,27 +640,27 @@ spec:
                       rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) >= 0
                   mode:
                     default: Automatic
-                    description: Automatic follows the rule; Disabled leaves it to a person.
+                    description: Whether the operator defragments the store (Automatic) or not (Disabled).
                     enum:
                     - Automatic
                     - Disabled
                     type: string
                 type: object
               image:
-                description: Image of the store, in place of the operator's default repository and `version`.
+                description: Image of the store. Overrides `version` and the operator's default repository.
                 maxLength: 512
                 minLength: 1
                 type: string
               imagePullPolicy:
                 default: IfNotPresent
-                description: When the kubelet pulls the image.
+                description: Pull policy of the store's image.
                 enum:
                 - Always
                 - IfNotPresent
                 - Never
                 type: string
               imagePullSecrets:
-                description: Secrets for pulling the images of all pods of this store, in place of the operator's default.
+                description: Image pull secrets for all pods of this store. Overrides the operator's default.
                 items:
                   properties:
                     name:
@@ -683,8 +685,8 @@ spec:
               quota:
                 default: 2Gi
                 description: |-
-                  Size of the database from which on the store refuses writes (NOSPACE). It must be smaller
-                  than the volume; on a volume too small for the default, 60% of the volume is in force.
+                  Database size at which the store refuses writes (NOSPACE). Must be smaller than the volume.
+                  If the volume is too small for the default, 60% of the volume is used.
                 maxLength: 32
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:
@@ -693,14 +695,14 @@ spec:
               replicas:
                 default: 1
                 description: |-
-                  Number of voting members. Only 1 is served for now; more is answered with the condition
-                  Degraded, reason ReplicasNotSupported, and a store that runs keeps its one member.
+                  Number of voting members. Only 1 is supported: a higher number sets the Degraded condition
+                  with reason ReplicasNotSupported, and a running store keeps its one member.
                 format: int32
                 maximum: 7
                 minimum: 1
                 type: integer
                 x-kubernetes-validations:
-                - message: must be odd, since an even member adds a way to fail and no tolerance
+                - message: must be odd, since an even number of members adds no fault tolerance
                   rule: self % 2 == 1
               resources:
                 description: CPU and memory of the store's container.
@@ -709,14 +711,14 @@ spec:
                     additionalProperties:
                       pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                       x-kubernetes-int-or-string: true
-                    description: What the container may not exceed.
+                    description: Resources that the container may not exceed.
                     maxProperties: 8
                     type: object
                   requests:
                     additionalProperties:
                       pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
                       x-kubernetes-int-or-string: true
-                    description: What the scheduler sets aside.
+                    description: Resources that the scheduler reserves.
                     maxProperties: 8
                     type: object
                 type: object
@@ -728,7 +730,7 @@ spec:
                 properties:
                   fsGroup:
                     default: 65532
-                    description: Group that owns the volumes, where the volume's kind supports it.
+                    description: Group that owns the volumes, if the volume type supports it.
                     format: int64
                     maximum: 2147483647
                     minimum: 1
@@ -742,18 +744,18 @@ spec:
                     type: integer
                   user:
                     description: |-
-                      Fixed, if left out: `runAsUser` and `fsGroup` hold. Platform: pods name no user or group,
-                      for platforms that assign them, such as OpenShift.
+                      Fixed (the default) applies `runAsUser` and `fsGroup`. Platform sets no user or group, for
+                      platforms that assign them, such as OpenShift.
                     enum:
                     - Fixed
                     - Platform
                     type: string
                 type: object
               storage:
-                description: The volume of each member.
+                description: Data volume of each member.
                 properties:
                   size:
-                    description: Size of the volume. May grow when the StorageClass can expand volumes; may not shrink.
+                    description: Size of the volume. Can be increased if the StorageClass allows expansion, never decreased.
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -762,7 +764,7 @@ spec:
                     - message: must not shrink
                       rule: '!isQuantity(string(self)) || quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0'
                   storageClassName:
-                    description: StorageClass of the volume; the cluster's default when left out. Immutable.
+                    description: StorageClass of the volume. Defaults to the cluster's default class. Immutable.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -771,7 +773,7 @@ spec:
                       rule: self == oldSelf
                   whenDeleted:
                     default: Delete
-                    description: What becomes of the volume when the StoreCluster is deleted.
+                    description: Whether the volume is deleted or retained when the StoreCluster is deleted.
                     enum:
                     - Delete
                     - Retain
@@ -800,7 +802,7 @@ spec:
                   type: object
                 type: array
               topologySpreadConstraints:
-                description: How members are spread, as in a pod's spec.
+                description: Topology spread constraints of members, as in a pod's spec.
                 items:
                   properties:
                     labelSelector:
@@ -851,7 +853,7 @@ spec:
                   type: object
                 type: array
               version:
-                description: Version of the store to run. Without a leading `v` it is the image's tag, unless `image` is set.
+                description: Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
                 maxLength: 64
                 type: string
                 x-kubernetes-validations:
@@ -866,33 +868,31 @@ spec:
             - message: bootstrap must not be added or removed after creation
               rule: has(self.bootstrap) == has(oldSelf.bootstrap)
           status:
-            description: |-
-              What the operator last saw of a StoreCluster. Everything but the history of the last backup and
-              defragmentation can be computed again.
+            description: Observed state of the store, and the history of its backups, defragmentations and restore.
             properties:
               alarms:
-                description: Alarms raised, such as NOSPACE.
+                description: Active alarms, such as NOSPACE.
                 items:
                   type: string
                 type: array
                 x-kubernetes-list-type: set
               clusterID:
-                description: The store's cluster ID, hexadecimal. Once set, the operator never lets a blank volume start.
+                description: The store's cluster ID, hexadecimal. Once it is set, no member starts on an empty volume.
                 type: string
               columns:
-                description: What `kubectl get` prints; programs read the other fields.
+                description: Values for the columns of `kubectl get`. Programs should read the other fields.
                 properties:
                   dbSize:
                     description: Size of the database.
                     type: string
                   members:
-                    description: 'Ready members of wanted ones: `1/1`.'
+                    description: Ready and desired members, such as `1/1`.
                     type: string
                   quota:
-                    description: The quota in force.
+                    description: The effective quota.
                     type: string
                   release:
-                    description: Tag of the image that runs.
+                    description: Tag of the running image.
                     type: string
                 type: object
               conditions:
@@ -933,11 +933,11 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               defragmentationFailures:
-                description: Defragmentations that failed since the last one that succeeded.
+                description: Number of consecutive failed defragmentations.
                 format: int32
                 type: integer
               endpoint:
-                description: URL clients use inside the cluster.
+                description: Client URL inside the Kubernetes cluster.
                 type: string
               image:
                 description: Image the member runs.
@@ -949,11 +949,11 @@ spec:
                     description: Name of the StoreBackup.
                     type: string
                   revision:
-                    description: Revision it holds.
+                    description: Revision of the backup.
                     format: int64
                     type: integer
                   time:
-                    description: When it ended.
+                    description: Completion time.
                     format: date-time
                     type: string
                 required:
@@ -962,22 +962,22 @@ spec:
                 - time
                 type: object
               lastDefragmentation:
-                description: The defragmentation that ended last.
+                description: The last successful defragmentation.
                 properties:
                   afterBytes:
-                    description: Size of the database after.
+                    description: Database size after the defragmentation.
                     format: int64
                     type: integer
                   beforeBytes:
-                    description: Size of the database before.
+                    description: Database size before the defragmentation.
                     format: int64
                     type: integer
                   inUseBytes:
-                    description: Live data at that time. The rest of `afterBytes` is what no defragmentation returns.
+                    description: Bytes of live data at that time. The rest of `afterBytes` cannot be reclaimed.
                     format: int64
                     type: integer
                   time:
-                    description: When it ended.
+                    description: Completion time.
                     format: date-time
                     type: string
                 required:
@@ -986,51 +986,51 @@ spec:
                 - time
                 type: object
               lastDefragmentationAttemptTime:
-                description: When a defragmentation was last begun.
+                description: Time at which a defragmentation last started or failed.
                 format: date-time
                 type: string
               lastScheduleTime:
-                description: The moment of the schedule that was last acted on.
+                description: Scheduled time of the last scheduled backup.
                 format: date-time
                 type: string
               leader:
-                description: Name of the leading member.
+                description: Name of the leader.
                 type: string
               memberID:
                 description: The member's ID, hexadecimal.
                 type: string
               message:
-                description: One sentence for people; programs read the conditions.
+                description: Human-readable summary. Programs should read the conditions.
                 type: string
               nextBackupTime:
-                description: When the next scheduled backup begins.
+                description: Time of the next scheduled backup.
                 format: date-time
                 type: string
               observedGeneration:
-                description: Generation of the spec this status speaks of.
+                description: Generation of the spec that this status describes.
                 format: int64
                 type: integer
               readyReplicas:
                 default: 0
-                description: Voting members that answer.
+                description: Number of voting members that are ready.
                 format: int32
                 type: integer
               replicas:
-                description: Members that have a pod.
+                description: Number of members that have a pod.
                 format: int32
                 type: integer
               restore:
-                description: What the store was restored from.
+                description: The backup from which the store was restored.
                 properties:
                   backupName:
                     description: Name of the StoreBackup.
                     type: string
                   backupRevision:
-                    description: Revision of the backup, before it was raised.
+                    description: Revision of the backup, before `bumpRevision` was added.
                     format: int64
                     type: integer
                   time:
-                    description: When the restored store first answered.
+                    description: Time at which the restored store first answered.
                     format: date-time
                     type: string
                 required:
@@ -1042,14 +1042,14 @@ spec:
                 description: Label selector of the members' pods.
                 type: string
               sizes:
-                description: Sizes of the database, refreshed when they change noticeably; the metrics are exact.
+                description: Database sizes, refreshed after significant changes. The metrics have exact values.
                 properties:
                   dbSize:
                     description: Bytes the database occupies; the quota is measured against it.
                     format: int64
                     type: integer
                   dbSizeInUse:
-                    description: Bytes of it that hold live data.
+                    description: Bytes of the database that hold live data.
                     format: int64
                     type: integer
                   quota:

@@ -52,12 +52,12 @@ affinity:
 {{- end }}
 {{- end }}
 
-{{/* What the operator may do in a namespace it looks after; one rule per thing it does. */}}
+{{/* The operator's permissions in a watched namespace, one rule per purpose. */}}
 {{- define "ballast-operator.rules" -}}
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storebackups"]
   verbs: ["get", "list", "watch"]
-# Finalizers are part of the object.
+# For finalizers and labels.
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storebackups"]
   verbs: ["patch"]
@@ -68,7 +68,7 @@ affinity:
 - apiGroups: ["ballast.dev"]
   resources: ["storebackups"]
   verbs: ["create", "delete"]
-# Pods are replaced; only their labels are changed.
+# Pods are patched only to restore their labels.
 - apiGroups: [""]
   resources: ["pods"]
   verbs: ["get", "list", "watch", "create", "patch", "delete"]

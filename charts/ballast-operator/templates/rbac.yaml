@@ -43,7 +43,7 @@ subjects:
 {{- $own := printf "%s-%s" .Release.Namespace (include "ballast-operator.name" .) }}
 {{- range (lookup "rbac.authorization.k8s.io/v1" "ClusterRoleBinding" "" "").items }}
 {{- if and (eq (dig "labels" "app.kubernetes.io/name" "" .metadata) "ballast-operator") (ne .metadata.name $own) }}
-{{- fail (printf "another release already looks after all namespaces (ClusterRoleBinding %s): two operators would replace each other's pods" .metadata.name) }}
+{{- fail (printf "another release already watches all namespaces (ClusterRoleBinding %s): two operators would replace each other's pods" .metadata.name) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- /*
-Takes the finalizers off after an uninstall. It runs once the operator is gone, which would put them
-back, and so it needs rights of its own.
+Removes the operator's finalizers after an uninstall. A running operator would add them again, so
+the Job runs after the release is deleted and needs its own permissions.
 */ -}}
 {{- define "ballast-operator.releaseHook" -}}
 annotations:
@@ -31,7 +31,7 @@ rules:
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storebackups"]
   verbs: ["list", "patch"]
-# A volume that is to be retained loses its owner first.
+# To remove the owner reference from claims with `whenDeleted: Retain`.
 - apiGroups: [""]
   resources: ["persistentvolumeclaims"]
   verbs: ["get", "patch"]

@@ -1,5 +1,7 @@
-//! Takes a backup. The final name appears only when the file is whole, verified and synced, so that
-//! a second run after a crash can trust what it finds there.
+//! Writes a snapshot of a store to a backup file.
+//!
+//! The file gets its final name only when it is complete, verified and synced, so a run after a
+//! crash can trust a file of that name.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -9,7 +11,7 @@ use serde::Deserialize;
 use super::{AgentError, call, io_error, part_of, sync_dir, verified_hash};
 use crate::backup::plan::BackupReport;
 
-/// What `snapshot status -w json` prints, in etcd's words.
+/// The output of `snapshot status -w json`, with etcd's field names.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SnapshotStatus {
@@ -17,7 +19,7 @@ struct SnapshotStatus {
     total_key: i64,
 }
 
-/// Fetches, verifies, renames; or verifies what an earlier run left.
+/// Fetches, verifies and renames the snapshot, or verifies the file of an earlier run.
 pub(super) fn run(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, AgentError> {
     if file.exists() {
         describe(ballast, file)

@@ -1,9 +1,9 @@
-//! What runs beside the store: takes a backup, restores one, removes one.
+//! The agent: takes, restores and removes backups from inside helper pods.
 //!
-//! A store's image has one static binary and no shell. The agent is the operator's own binary,
-//! copied into the pod (`install`) and run in the store's image, where it calls the store's own
-//! `snapshot` commands, so that the version that wrote the data also reads it. What it adds is
-//! order: look before writing, write beside and rename, verify before calling it done.
+//! A store's image has one static binary and no shell. The agent is the operator's binary, copied
+//! into the pod (`install`) and run in the store's image. There it calls the store's `snapshot`
+//! commands, so the version that wrote the data also reads it. The agent makes those commands safe
+//! to repeat: it looks for an earlier result, writes to a temporary name, verifies and renames.
 
 mod backup;
 mod restore;
@@ -21,16 +21,16 @@ use crate::cluster::build::hex;
 
 /// Exit status of a restore that found other data on the volume.
 pub const EXIT_NOT_EMPTY: u8 = 3;
-/// Where Kubernetes reads what a container has to say when it ends.
+/// The file from which the kubelet reads a container's termination message.
 const TERMINATION_LOG: &str = "/dev/termination-log";
-/// How much of what a program said goes into an error.
+/// Limit on the part of a command's stderr that an error quotes.
 const SAID_BYTES_MAX: usize = 800;
-/// etcd's snapshot ends in the SHA-256 of what comes before it.
+/// An etcd snapshot ends with the SHA-256 of its content.
 const TRAILER_BYTES: u64 = 32;
-/// The bytes before the trailer are whole sectors, which tells a snapshot from a bare database.
+/// The content is a whole number of sectors, so a file's length shows whether it has a trailer.
 const SECTOR_BYTES: u64 = 512;
 
-/// Work beside a store.
+/// The subcommands of `ballast-operator agent`.
 #[derive(Debug, Subcommand)]
 pub enum AgentCommand {
     /// Copy this binary to where a container of another image can run it.
@@ -49,7 +49,7 @@ pub enum AgentCommand {
         #[arg(long, default_value = TERMINATION_LOG)]
         report: PathBuf,
     },
-    /// Fill a data directory from a snapshot, unless it is there.
+    /// Restore a snapshot into a data directory, unless that is already done.
     Restore {
         #[arg(long)]
         ballast: PathBuf,
@@ -59,22 +59,22 @@ pub enum AgentCommand {
         sha256: String,
         #[arg(long)]
         data_dir: PathBuf,
-        /// Names this restore: a directory without this mark is refused. If left out, as by pods
-        /// that run the restore at each of their starts, any directory counts as restored.
+        /// Identifies this restore: an existing directory without this mark is refused. If omitted,
+        /// any existing directory counts as restored, for pods that run the restore at every start.
         #[arg(long)]
         mark: Option<String>,
         /// Flags of `snapshot restore`.
         #[arg(last = true)]
         flags: Vec<String>,
     },
-    /// Remove a snapshot and what an interrupted attempt left of it.
+    /// Remove a snapshot and the temporary files of interrupted attempts.
     Remove {
         #[arg(long)]
         file: PathBuf,
     },
 }
 
-/// Work that was not done.
+/// A failure of an agent command.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     #[error("cannot {what} {path}: {source}")]
@@ -83,21 +83,21 @@ pub enum AgentError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("{command} ended with {status}: {said}")]
+    #[error("{command} failed with {status}: {stderr}")]
     Command {
         command: String,
         status: String,
-        said: String,
+        stderr: String,
     },
     #[error("{path} is not a snapshot: its length {length} leaves no room for a trailing hash")]
     NoTrailer { path: PathBuf, length: u64 },
-    #[error("{path} is damaged: its content hashes to {found}, its trailer says {wanted}")]
+    #[error("{path} is corrupt: its content has hash {found}, its trailer has {wanted}")]
     Trailer {
         path: PathBuf,
         found: String,
         wanted: String,
     },
-    #[error("{path} is not the backup that was recorded: its hash is {found}, not {wanted}")]
+    #[error("{path} is not the recorded backup: its hash is {found}, expected {wanted}")]
     OtherFile {
         path: PathBuf,
         found: String,
@@ -105,24 +105,24 @@ pub enum AgentError {
     },
     #[error("{0} already holds data that this restore did not write")]
     NotEmpty(PathBuf),
-    #[error("the status of {path} cannot be read: {source}")]
+    #[error("cannot parse the snapshot status of {path}: {source}")]
     Status {
         path: PathBuf,
         source: serde_json::Error,
     },
 }
 
-/// Does what the command says. What went wrong is also left where Kubernetes reads a container's last
-/// words, so that a status tells it in one sentence and not as a line of the log.
+/// Runs the command. An error also becomes the container's termination message, so that a status
+/// can quote one sentence instead of a JSON log line.
 pub fn run(command: AgentCommand) -> Result<(), AgentError> {
     let last_words = match &command {
         AgentCommand::Backup { report, .. } => Some(report.clone()),
-        // Outside of a container there is no such file, and none is made.
+        // Outside a container the file does not exist and must not be created.
         _ => Some(PathBuf::from(TERMINATION_LOG)).filter(|path| path.exists()),
     };
     let done = act(command);
     if let (Err(error), Some(path)) = (&done, last_words) {
-        // The error is returned too: a place that cannot be written to loses nothing.
+        // The error is also returned, so a failed write loses nothing.
         let _ = fs::write(path, error.to_string());
     }
     done
@@ -174,7 +174,7 @@ fn remove(file: &Path) -> Result<(), AgentError> {
         }
     }
     if let Some(folder) = file.parent().filter(|p| p.exists()) {
-        // The folder of a cluster goes with its last backup; any other content keeps it.
+        // Removes the store's directory with its last backup; fails harmlessly if it is not empty.
         let _ = fs::remove_dir(folder);
         if folder.exists() {
             sync_dir(folder)?;
@@ -183,20 +183,20 @@ fn remove(file: &Path) -> Result<(), AgentError> {
     Ok(())
 }
 
-/// The name a file has until it is whole.
+/// The temporary name of a file that is still being written.
 fn part_of(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".part");
     PathBuf::from(name)
 }
 
-/// Runs one command to its end and returns what it printed.
+/// Runs a command and returns its stdout.
 fn call(program: &Path, args: &[&str]) -> Result<String, AgentError> {
     let output = Command::new(program)
         .args(args)
         .output()
         .map_err(io_error("run", program))?;
-    let said = last_of(&String::from_utf8_lossy(&output.stderr));
+    let stderr = last_of(&String::from_utf8_lossy(&output.stderr));
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -205,21 +205,21 @@ fn call(program: &Path, args: &[&str]) -> Result<String, AgentError> {
     Err(AgentError::Command {
         command,
         status: output.status.to_string(),
-        said,
+        stderr,
     })
 }
 
-/// The end of what a program said: that is where it says why it ended.
-fn last_of(said: &str) -> String {
-    let said = said.trim();
-    let mut start = said.len().saturating_sub(SAID_BYTES_MAX);
-    while !said.is_char_boundary(start) {
+/// The end of a command's stderr, where it reports why it failed.
+fn last_of(stderr: &str) -> String {
+    let stderr = stderr.trim();
+    let mut start = stderr.len().saturating_sub(SAID_BYTES_MAX);
+    while !stderr.is_char_boundary(start) {
         start += 1;
     }
-    said[start..].trim().to_owned()
+    stderr[start..].trim().to_owned()
 }
 
-/// The whole file's hash, after its trailer was checked against its content, and its length.
+/// Checks the trailer against the content. Returns the hash and the length of the whole file.
 fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
     let mut file = File::open(path).map_err(io_error("open", path))?;
     let length = file.metadata().map_err(io_error("stat", path))?.len();
@@ -260,7 +260,7 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
     Ok((hex(&whole.finalize()), length))
 }
 
-/// Makes a rename or a removal in the folder last.
+/// Makes a rename or a removal in the directory durable.
 fn sync_dir(folder: &Path) -> Result<(), AgentError> {
     File::open(folder)
         .and_then(|f| f.sync_all())

@@ -1,8 +1,8 @@
-//! Fills the data directory of a new store from a snapshot, once.
+//! Restores a snapshot into the data directory of a new store, at most once.
 //!
-//! The directory's own name appears only when it is whole: a run that was interrupted leaves
-//! `<dir>.part`, which the next one throws away. A mark in the directory tells the result of this
-//! restore from data that was on the volume before.
+//! The directory gets its final name only when it is complete. An interrupted run leaves
+//! `<dir>.part`, which the next run removes. A mark in the directory distinguishes the result of
+//! this restore from data that was on the volume before.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(super) fn run(
         if mark.is_some() && mark != found.as_deref() {
             return Err(AgentError::NotEmpty(data_dir.to_owned()));
         }
-        tracing::info!(dir = %data_dir.display(), "already restored");
+        tracing::info!(dir = %data_dir.display(), "data directory is already restored");
         return Ok(());
     }
     let (found, _) = verified_hash(snapshot)?;

@@ -1,4 +1,4 @@
-//! The pods of a StoreBackup: one that writes the file, one that removes it. Pure.
+//! Builds the pods that write and remove the file of a StoreBackup. Pure.
 
 use std::collections::BTreeMap;
 
@@ -22,27 +22,27 @@ use crate::pod_state;
 
 /// The container that writes the file.
 pub const BACKUP_CONTAINER: &str = "backup";
-/// The container that removes it, and the agent's command.
+/// The container that removes the file; also the agent's subcommand.
 pub const REMOVE_CONTAINER: &str = "remove";
 
-/// The pod that writes the file.
+/// Name of the pod that writes the file.
 pub fn run_pod_name(backup: &str) -> String {
     format!("{backup}-run")
 }
 
-/// The pod that removes it; the second name is used if another pod has the first.
+/// Names for the pod that removes the file. The second is used if another pod has the first.
 pub fn remove_pod_names(backup: &StoreBackup) -> [String; 2] {
     [backup.name_any(), backup.uid().unwrap_or_default()].map(|stem| format!("{stem}-remove"))
 }
 
-/// Whether a pod is the one that removes this file. It has no owner, but the path holds the UID.
+/// Whether `pod` removes this file. That pod has no owner, but the path contains the backup's UID.
 pub fn removes(pod: &Pod, location: &BackupLocation) -> bool {
     let file = format!("{BACKUP_MOUNT}/{}", location.path);
     has_label(pod, MANAGED_BY_LABEL, MANAGER)
         && pod_state::argument(pod, REMOVE_CONTAINER, "--file") == Some(&file)
 }
 
-/// Writes one backup: the agent runs the store's own `snapshot save` and checks what came.
+/// The pod in which the agent runs the store's `snapshot save` and verifies the result.
 pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired: &Desired) -> Pod {
     let pod = desired.backup_pod();
     let name = run_pod_name(&backup.name_any());
@@ -81,10 +81,10 @@ pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired
     }
 }
 
-/// Removes one file.
+/// The pod that removes a backup file.
 ///
-/// The pod has no owner: its StoreBackup is being deleted, and a foreground deletion would take the
-/// pod away before it did its work.
+/// It has no owner: its StoreBackup is being deleted, and a foreground deletion would delete the
+/// pod before it has run.
 pub fn build_remove_pod(
     backup: &StoreBackup,
     name: String,
@@ -98,7 +98,7 @@ pub fn build_remove_pod(
         ..in_operator_image(REMOVE_CONTAINER, file, settings, pod)
     };
     Pod {
-        // Not the cluster's UID: removal goes on when the StoreCluster is deleted.
+        // No cluster UID label: deleting the StoreCluster deletes all pods that have it.
         metadata: metadata(backup, name, None),
         spec: Some(PodSpec {
             containers: vec![container],

@@ -1,5 +1,7 @@
-//! Removes the file of a StoreBackup that is being deleted, within reason: a lost volume or node
-//! must not hold the object for ever. A file that stays is named in the event `FileRemains`.
+//! Removes the file of a StoreBackup that is being deleted.
+//!
+//! The removal has a timeout, so a lost volume or node cannot block the deletion. A file that is
+//! left behind is named in the event `FileRemains`.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -12,24 +14,24 @@ use crate::crd::{BackupLocation, StoreBackup};
 use crate::objects::{Objects, RequestError, is_going, is_owned_by};
 use crate::{clock, pod_state};
 
-/// Time after which the removal of a file is given up.
+/// Time from the deletion of the object until the removal of its file is abandoned.
 const REMOVAL_SECS_MAX: i64 = 300;
 
-/// How far the removal is.
+/// The progress of a removal.
 pub(super) enum Removal {
     UnderWay,
     Done,
-    /// The sentence says which file stays, and why.
+    /// The message names the file that remains, and the cause.
     GivenUp(String),
 }
 
-/// One pass towards the file's end.
+/// Takes the next step of the removal.
 pub(super) async fn cleanup(
     objects: &Objects<'_>,
     backup: &StoreBackup,
     ctx: &Context,
 ) -> Result<Removal, RequestError> {
-    // The location is recorded before any pod is made.
+    // The location is recorded before any pod is created, so without one there is no file.
     let Some(location) = backup.status.as_ref().and_then(|s| s.location.as_ref()) else {
         return Ok(Removal::Done);
     };
@@ -44,14 +46,14 @@ pub(super) async fn cleanup(
         .map_or(0, |t| t.0.as_second());
     let overdue = clock::now().0.as_second() > since + REMOVAL_SECS_MAX;
 
-    // The writer first: it would put the file back.
+    // Stop the backup pod first, or it could write the file again.
     let writer = objects
         .get::<Pod>(&run_pod_name(&backup.name_any()))
         .await?;
     if let Some(pod) = writer.filter(|pod| is_owned_by(pod, &backup.uid().unwrap_or_default())) {
         objects.delete(&pod).await?;
         return Ok(if overdue {
-            give_up("the pod that writes it does not end")
+            give_up("timed out waiting for the backup pod to terminate")
         } else {
             Removal::UnderWay
         });
@@ -65,16 +67,16 @@ pub(super) async fn cleanup(
         Some(pod) if pod_state::has_succeeded(pod, REMOVE_CONTAINER) => Removal::Done,
         _ if claim_gone => give_up("the claim was deleted"),
         Some(pod) if overdue => {
-            give_up(&pod_state::trouble(pod).unwrap_or("the pod did not end in time".to_owned()))
+            give_up(&pod_state::trouble(pod).unwrap_or("the removal pod timed out".to_owned()))
         }
         Some(pod) if pod_state::has_ended(pod) => Removal::UnderWay,
         Some(_) => return Ok(Removal::UnderWay),
-        None if overdue => give_up("no pod could be started in time"),
+        None if overdue => give_up("timed out before a removal pod was created"),
         None => {
             let settings = pod_settings(objects, backup, ctx).await?;
             let pod = build_remove_pod(backup, name, location, &settings, &ctx.settings);
             match objects.create(&pod).await {
-                // The namespace takes the claim along.
+                // The claim is deleted with the namespace.
                 Err(error) if error.is_namespace_terminating() => Removal::Done,
                 created => created.map(|()| Removal::UnderWay)?,
             }
@@ -86,7 +88,7 @@ pub(super) async fn cleanup(
     Ok(removal)
 }
 
-/// The name for the pod that removes the file, and that pod if it is there.
+/// A name for a new removal pod, and the existing removal pod, if any.
 async fn find_remover(
     objects: &Objects<'_>,
     backup: &StoreBackup,
@@ -107,7 +109,8 @@ async fn find_remover(
     ))
 }
 
-/// As the store's backups run today, or else as this one ran: only that user may remove the file.
+/// The store's current backup settings or, if the store is gone, those recorded in the backup. Only
+/// the user that wrote the file may remove it.
 async fn pod_settings(
     objects: &Objects<'_>,
     backup: &StoreBackup,

@@ -1,12 +1,11 @@
-//! The pipeline of a StoreBackup: one file, written once, verified, recorded, removed with its
-//! object.
+//! Reconciles a StoreBackup: writes its file once, and removes it when the object is deleted.
 //!
 //! ```text
 //! read -> plan -> apply -> status
 //! ```
 //!
-//! The bytes never pass through the operator: a pod beside the store fetches them (`agent/`), and
-//! says in its termination message what it wrote.
+//! The data never passes through the operator. A pod fetches it from the store (`agent/`) and
+//! reports the result in its termination message.
 
 pub mod build;
 mod cleanup;
@@ -33,7 +32,7 @@ use crate::crd::conditions::{self, READY};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Objects, RequestError, has_label, is_going};
 
-/// Keeps a StoreBackup until its file is gone.
+/// Blocks the deletion of a StoreBackup until its file is removed.
 pub const FINALIZER: &str = "ballast.dev/backup";
 const KIND: &str = "StoreBackup";
 
@@ -94,8 +93,8 @@ async fn dispatch(
     }
 }
 
-/// Sets the finalizer, and the label by which the backups of a store are listed. True if that took
-/// a write.
+/// Adds the label by which a store's backups are listed, then the finalizer. Returns whether it
+/// changed the object.
 async fn adopt(objects: &Objects<'_>, backup: &StoreBackup) -> Result<bool, RequestError> {
     let cluster = &backup.spec.cluster_ref.name;
     if is_store_name(cluster) && !has_label(backup, CLUSTER_LABEL, cluster) {
@@ -135,7 +134,7 @@ async fn remove(
         Ok(Removal::UnderWay) => return Ok(ctx.again(2)),
         Ok(Removal::Done) => {}
         Ok(Removal::GivenUp(note)) => {
-            tracing::warn!(backup = %live.name_any(), note, "file remains");
+            tracing::warn!(backup = %live.name_any(), note, "backup file was not removed; delete it manually");
             ctx.events
                 .warning(&about, "Remove", "FileRemains", &note)
                 .await;
@@ -212,7 +211,7 @@ async fn read(
     })
 }
 
-/// The backup's StoreCluster and whether it is ready, or the sentence that says why there is none.
+/// The backup's StoreCluster and whether it is ready, or a message on why it cannot be used.
 async fn read_cluster(
     objects: &Objects<'_>,
     backup: &StoreBackup,
@@ -220,13 +219,13 @@ async fn read_cluster(
 ) -> Result<Result<(Desired, bool), String>, RequestError> {
     let name = &backup.spec.cluster_ref.name;
     if !is_store_name(name) {
-        return Ok(Err(format!("{name:?} is not the name of a StoreCluster")));
+        return Ok(Err(format!("{name:?} is not a valid StoreCluster name")));
     }
     let live = objects.get::<DeserializeGuard<StoreCluster>>(name).await?;
     Ok(match live.filter(|live| !is_going(live)) {
         None => Err(format!("StoreCluster {name} does not exist")),
         Some(DeserializeGuard(Err(error))) => {
-            Err(format!("StoreCluster {name} cannot be read: {error}"))
+            Err(format!("cannot parse StoreCluster {name}: {error}"))
         }
         Some(DeserializeGuard(Ok(cluster))) => {
             let ready = cluster
@@ -235,7 +234,7 @@ async fn read_cluster(
                 .is_some_and(|s| conditions::is_true(&s.conditions, READY));
             validate(&cluster, &ctx.settings)
                 .map(|mut desired| {
-                    // The spec may name an image that has not been tried out, or does not exist.
+                    // Use the running image: the one in the spec may be unchecked, or missing.
                     if let Some(running) = cluster.status.and_then(|s| s.image) {
                         desired.image = running;
                     }
@@ -251,7 +250,7 @@ async fn tell(backup: &StoreBackup, step: &BackupStep, ctx: &Context) {
     let name = backup.name_any();
     match step {
         BackupStep::Complete(report) => {
-            let note = format!("{name} holds revision {}", report.revision);
+            let note = format!("backup {name} completed at revision {}", report.revision);
             tracing::info!(backup = %name, revision = report.revision, "backup succeeded");
             ctx.events
                 .result(&about, "Backup", "BackupSucceeded", &note)

@@ -1,8 +1,7 @@
-//! What a StoreBackup needs next. Pure.
+//! Chooses the next step for a StoreBackup. Pure.
 //!
-//! One backup of a store runs at a time, in the order of their creation. What it waits for is
-//! bounded: a StoreCluster that does not come, a store that is not ready and a pod that does not end
-//! all lead to a verdict.
+//! The backups of a store run one at a time, in order of creation. Every wait has a timeout: a
+//! missing StoreCluster, an unready store and a stuck pod all end in a failed backup.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -18,12 +17,12 @@ use crate::pod_state;
 
 /// How long a StoreBackup waits for a StoreCluster that does not exist.
 const CLUSTER_WAIT_SECS: i64 = 600;
-/// How long a backup may run whose StoreCluster no longer says.
+/// Deadline of a running backup after `spec.backup` was removed from its StoreCluster.
 const ORPHAN_SECS_MAX: i64 = 3600;
-/// Pods that are tried.
+/// Number of failed pods after which the backup fails.
 const ATTEMPTS_MAX: i32 = 3;
 
-/// What the pod wrote, in its own words: the termination message.
+/// The termination message of a backup pod that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupReport {
@@ -33,13 +32,13 @@ pub struct BackupReport {
     pub sha256: String,
 }
 
-/// Everything the planner may look at.
+/// The planner's input.
 #[derive(Clone, Debug)]
 pub struct View {
     /// Seconds since the epoch.
     pub now: i64,
     pub backup: StoreBackup,
-    /// The StoreCluster, or the sentence that says why there is none to back up.
+    /// The StoreCluster, or a message on why it cannot be backed up.
     pub cluster: Result<Desired, String>,
     pub cluster_ready: bool,
     /// The pod with the name of this backup's pod. It may belong to another owner.
@@ -48,10 +47,10 @@ pub struct View {
     pub others: Vec<StoreBackup>,
 }
 
-/// The next thing to do.
+/// The next step for a StoreBackup.
 #[derive(Clone, Debug, PartialEq)]
 pub enum BackupStep {
-    /// It ended, and nothing is left to tidy.
+    /// The backup has finished and its pod is deleted.
     Done,
     Wait {
         message: String,
@@ -73,7 +72,7 @@ pub enum BackupStep {
     },
 }
 
-/// The one next step.
+/// Chooses the next step.
 pub fn plan(view: &View) -> BackupStep {
     let uid = view.backup.uid().unwrap_or_default();
     let pod = view.pod.as_ref().filter(|pod| !is_going(*pod));
@@ -128,7 +127,7 @@ fn begin(view: &View) -> BackupStep {
         }
     };
     let Some(spec) = &cluster.backup else {
-        let message = format!("StoreCluster {name} has no spec.backup to say where backups go");
+        let message = format!("StoreCluster {name} has no backup storage: set spec.backup");
         return fail(backup_reason::REJECTED, message);
     };
     let ahead = view
@@ -136,17 +135,17 @@ fn begin(view: &View) -> BackupStep {
         .iter()
         .find(|other| goes_before(other, &view.backup));
     let obstacle = ahead
-        .map(|other| format!("waiting for backup {} to end", other.name_any()))
+        .map(|other| format!("waiting for backup {} to finish", other.name_any()))
         .or_else(|| (!view.cluster_ready).then(|| format!("StoreCluster {name} is not ready")));
     if waited > spec.deadline_secs {
         let why = obstacle.map(|why| format!(": {why}")).unwrap_or_default();
-        let message = format!("did not begin within {}s{why}", spec.deadline_secs);
+        let message = format!("did not start within {}s{why}", spec.deadline_secs);
         return fail(backup_reason::DEADLINE_EXCEEDED, message);
     }
     if let Some(message) = obstacle {
         return BackupStep::Wait { message };
     }
-    // The object's own UID in the name: an older file of the same name is never taken for this one.
+    // With the backup's UID in the path, the file of an older backup of this name cannot match.
     let own = view.backup.uid().unwrap_or_default();
     let path = format!("{}/{}-{own:.8}.db", cluster.uid, view.backup.name_any());
     BackupStep::Begin {
@@ -158,7 +157,7 @@ fn begin(view: &View) -> BackupStep {
     }
 }
 
-/// Whether another backup has begun, or was created earlier and may begin first.
+/// Whether `other` is ahead in the queue: it has started, or was created earlier.
 fn goes_before(other: &StoreBackup, this: &StoreBackup) -> bool {
     if is_over(other) || is_going(other) {
         return false;
@@ -177,7 +176,7 @@ fn run(
     started: i64,
     location: &BackupLocation,
 ) -> BackupStep {
-    // A file that was written counts, however late the operator looks.
+    // Check the result before the deadline: a written file counts even if the operator is late.
     let problem = match view
         .pod
         .as_ref()
@@ -204,7 +203,7 @@ fn run(
         let last = status.message.as_deref().unwrap_or_default();
         return fail(
             backup_reason::DEADLINE_EXCEEDED,
-            format!("did not end within {deadline}s: {last}"),
+            format!("did not finish within {deadline}s: {last}"),
         );
     }
     let built = build_backup_pod(&view.backup, location, cluster);
@@ -217,9 +216,9 @@ fn run(
         Some(message) if status.failed_attempts + 1 < ATTEMPTS_MAX => BackupStep::Retry { message },
         Some(message) => fail(backup_reason::FAILED, message),
         None if is_going(pod) => BackupStep::Wait {
-            message: "waiting for the last attempt's pod to go".to_owned(),
+            message: "waiting for the pod of the previous attempt to terminate".to_owned(),
         },
-        // A spec that was corrected need not wait for the deadline.
+        // Replace a stuck pod as soon as the spec is corrected, without waiting for the deadline.
         None if outdated && pod_state::trouble(pod).is_some() => BackupStep::DeletePod,
         None => BackupStep::Wait {
             message: pod_state::trouble(pod)
@@ -228,16 +227,16 @@ fn run(
     }
 }
 
-/// What came of a pod, once its own container has ended or can no longer start.
+/// The pod's result, once its backup container has exited or can never start.
 fn result(pod: &Pod) -> Option<Result<BackupReport, String>> {
     let Some(exit) = pod_state::exit(pod, BACKUP_CONTAINER) else {
-        let why = pod_state::failure(pod).unwrap_or("the pod failed and said nothing".to_owned());
+        let why = pod_state::failure(pod).unwrap_or("the pod failed without a message".to_owned());
         return pod_state::has_ended(pod).then_some(Err(why));
     };
     let said = pod_state::last_words(exit);
     Some(if exit.exit_code == 0 {
         serde_json::from_str(&said)
-            .map_err(|error| format!("the pod's report cannot be read: {error}"))
+            .map_err(|error| format!("cannot parse the backup pod's report: {error}"))
     } else {
         Err(said)
     })

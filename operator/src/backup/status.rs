@@ -1,4 +1,4 @@
-//! The status of a StoreBackup after a step. Pure.
+//! Computes the status of a StoreBackup. Pure.
 
 use kube::Resource;
 
@@ -8,7 +8,7 @@ use crate::crd::StoreBackupStatus;
 use crate::crd::conditions::{self, SUCCEEDED, Status, Verdict, backup_reason};
 use crate::quantity::human;
 
-/// What was known, and what the step adds.
+/// The previous status, updated with the result of `step`.
 pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
     let now = clock::at(view.now);
     let generation = view.backup.meta().generation;
@@ -40,13 +40,13 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             Verdict::new(
                 Status::Unknown,
                 backup_reason::RUNNING,
-                "the backup has begun",
+                "the backup has started",
             )
         }
         BackupStep::CreatePod(_) => Verdict::new(
             Status::Unknown,
             backup_reason::RUNNING,
-            "the backup pod was started",
+            "the backup pod was created",
         ),
         BackupStep::Retry { message } => {
             status.failed_attempts += 1;
@@ -60,7 +60,7 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             status.size_bytes = Some(report.size_bytes);
             status.sha256 = Some(report.sha256.clone());
             let size = human(report.size_bytes);
-            let message = format!("revision {} in {size}, hash verified", report.revision);
+            let message = format!("saved revision {} ({size}), hash verified", report.revision);
             status.size = Some(size);
             Verdict::new(Status::True, backup_reason::COMPLETED, message)
         }

@@ -1,8 +1,8 @@
-//! Carries out one step, through Kubernetes or through the store.
+//! Applies one planned step, through the Kubernetes API or the store's API.
 //!
 //! No step waits for long work: a defragmentation is started here, and a later pass reads its
-//! result. A claim's size and its owner are patched apart, so that a refusal of the one cannot hold
-//! up the other.
+//! result. A claim's size and owner are patched separately, so a refusal of one cannot block the
+//! other.
 
 use std::sync::Arc;
 
@@ -29,21 +29,21 @@ use crate::objects::{Kind, Objects, RequestError};
 use crate::quantity::human;
 use crate::store_client::{StoreClient, StoreError, StoreReport};
 
-/// A step that was not carried out.
+/// A failure to apply a step.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error(transparent)]
     Request(#[from] RequestError),
-    #[error("disarming NOSPACE: {0}")]
+    #[error("cannot disarm the NOSPACE alarm: {0}")]
     Disarm(StoreError),
-    #[error("the step was planned for something that was not observed")]
+    #[error("internal error: the step refers to an object that was not observed")]
     NotObserved,
 }
 
-/// What was done, as the note of an event.
+/// On success, the note for the step's event.
 type Done = Result<String, ApplyError>;
 
-/// What a step is carried out with.
+/// The clients and the state that a step needs.
 pub struct Applier<'a> {
     pub objects: &'a Objects<'a>,
     pub store: &'a Arc<dyn StoreClient>,
@@ -52,7 +52,7 @@ pub struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Carries out the step, and says what was done.
+    /// Applies the step and describes the change.
     pub async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Done {
         let (desired, observed) = (self.desired, self.observed);
         let backup_volume = || {
@@ -97,7 +97,7 @@ impl Applier<'_> {
             Step::CreatePod(start) => self.create(&build_pod(desired, start)).await,
             Step::LabelPod => {
                 let change = json!({ "metadata": { "labels": store_labels(desired) } });
-                self.patch::<Pod>(observed.pod.as_ref(), change, "put back the labels of")
+                self.patch::<Pod>(observed.pod.as_ref(), change, "restored the labels of")
                     .await
             }
             Step::DeletePod(fault) => {
@@ -113,7 +113,7 @@ impl Applier<'_> {
             Step::CreateLastBackup { name } => self.create(&build_backup(desired, name)).await,
             Step::DeleteBackup { name } => {
                 let backup = observed.backups.iter().find(|b| b.name_any() == *name);
-                self.delete(backup, "beyond retention").await
+                self.delete(backup, "expired").await
             }
         }
     }
@@ -124,7 +124,7 @@ impl Applier<'_> {
         built: PersistentVolumeClaim,
     ) -> Done {
         let change = json!({ "spec": { "resources": seen(built.spec)?.resources } });
-        self.patch(live, change, "asked for a larger").await
+        self.patch(live, change, "requested more storage for").await
     }
 
     async fn set_volume_owner(&self) -> Done {
@@ -135,8 +135,12 @@ impl Applier<'_> {
         owners.extend((policy == WhenDeleted::Delete).then(|| self.desired.owner.clone()));
         let labels = store_labels(self.desired);
         let change = json!({ "metadata": { "labels": labels, "ownerReferences": owners } });
-        self.patch(claim, change, &format!("whenDeleted {policy:?} holds for"))
-            .await
+        self.patch(
+            claim,
+            change,
+            &format!("applied whenDeleted: {policy:?} to"),
+        )
+        .await
     }
 
     async fn record_restore(&self) -> Done {
@@ -176,7 +180,7 @@ impl Applier<'_> {
                 .await
                 .map_err(ApplyError::Disarm)?;
         }
-        Ok("NOSPACE lifted: the database is below 90% of its quota".to_owned())
+        Ok("disarmed the NOSPACE alarm: the database is below 90% of its quota".to_owned())
     }
 
     fn answering(&self) -> Result<(String, &StoreReport), ApplyError> {
@@ -198,7 +202,7 @@ impl Applier<'_> {
     async fn delete<K: Kind>(&self, live: Option<&K>, why: &str) -> Done {
         let live = seen(live)?;
         self.objects.delete(live).await?;
-        Ok(note(&format!("deleted ({why})"), live))
+        Ok(format!("{} ({why})", note("deleted", live)))
     }
 }
 
@@ -213,7 +217,7 @@ async fn defragment(
         time: clock::now(),
         before_bytes: before.db_size,
         after_bytes: after.db_size,
-        // What was compacted during the run may have been copied already.
+        // Records that were compacted during the run may already have been copied.
         in_use_bytes: Some(before.db_size_in_use.max(after.db_size_in_use)),
     })
 }

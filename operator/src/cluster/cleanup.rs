@@ -1,4 +1,4 @@
-//! The deletion of a StoreCluster. It needs neither a spec that can be parsed nor a healthy store.
+//! Finalizes a deleted StoreCluster, even if its spec is invalid or its store is down.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -9,10 +9,11 @@ use super::build::CLUSTER_UID_LABEL;
 use super::validate::data_claim;
 use crate::objects::{Objects, RequestError, is_owned_by};
 
-/// How long pods are waited for: one on a lost node never ends. Its claim stays as long as it does.
+/// Timeout for pods to terminate, which a pod on a lost node never does. Kubernetes keeps the claim
+/// for as long as the pod exists.
 const PODS_SECS_MAX: i64 = 120;
 
-/// One pass towards the end; true lets the object go.
+/// Deletes the store's pods. Returns whether the finalizer may be removed.
 pub(super) async fn cleanup(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
@@ -31,8 +32,8 @@ pub(super) async fn cleanup(
     Ok(pods.is_empty())
 }
 
-/// Takes the owner off a volume that is to stay. The planner does that too, but a deletion may
-/// follow at once on the change of policy. A policy that this release does not know keeps the data.
+/// Removes the owner reference from a claim that must be retained. The planner does this too, but
+/// the deletion may directly follow the change of policy. An unknown policy counts as `Retain`.
 pub async fn keep_volume(
     objects: &Objects<'_>,
     cluster: &DynamicObject,

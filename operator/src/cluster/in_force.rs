@@ -1,7 +1,7 @@
-//! Decides which quota and compaction a member runs with. Pure.
+//! Computes the quota and compaction settings that a member actually runs with. Pure.
 //!
-//! A value of the spec that would harm the store is not passed on: the member keeps the value it
-//! has, and a finding says so.
+//! A value in the spec that would harm the store is not applied. The member keeps its current
+//! value, and a finding reports the difference.
 
 use super::build::pod::STORE_CONTAINER;
 use super::build::volume::{capacity_bytes, requested_bytes};
@@ -18,14 +18,14 @@ const QUOTA_MIN_BYTES: i64 = 1 << 20;
 /// defragmentation.
 const QUOTA_SHARE_PERCENT: i64 = 60;
 
-/// `desired`, with the values that can be in force now.
+/// Returns `desired` with a quota and compaction settings that are safe to apply now.
 pub fn in_force(mut desired: Desired, observed: &Observed) -> Desired {
     quota(&mut desired, observed);
     compaction(&mut desired, observed);
     desired
 }
 
-/// A full disk stops the store, so the quota stays below what the volume holds today.
+/// A full disk stops the store, so the quota stays below the volume's current capacity.
 fn quota(desired: &mut Desired, observed: &Observed) {
     let claim = observed.volume.as_ref();
     let requested = claim
@@ -51,7 +51,7 @@ fn quota(desired: &mut Desired, observed: &Observed) {
         return;
     }
     desired.quota_bytes = kept;
-    let sentence = |why: &str| format!("quota {} {why}: {} is in force", human(wish), human(kept));
+    let sentence = |why: &str| format!("quota {} {why}; using {}", human(wish), human(kept));
     desired.findings.push(if wish < QUOTA_MIN_BYTES {
         Wait::InvalidSpec(sentence("must be at least 1 MiB"))
     } else if wish >= grown {
@@ -60,7 +60,7 @@ fn quota(desired: &mut Desired, observed: &Observed) {
             human(grown)
         )))
     } else {
-        Wait::VolumeResizing(sentence("waits for the volume to grow"))
+        Wait::VolumeResizing(sentence("does not fit until the volume is resized"))
     });
 }
 
@@ -69,7 +69,7 @@ fn compaction(desired: &mut Desired, observed: &Observed) {
         return;
     };
     desired.findings.push(Wait::InvalidSpec(format!(
-        "compaction.retention {:?} does not fit mode {:?} and is not in force",
+        "compaction.retention {:?} is invalid in mode {:?} and is ignored",
         wish.retention, wish.mode
     )));
     let mode = [CompactionMode::Periodic, CompactionMode::Revision]

@@ -1,11 +1,11 @@
-//! The pipeline of a StoreCluster, on one screen.
+//! Reconciles a StoreCluster, one step per pass.
 //!
 //! ```text
-//! validate -> observe -> in force -> plan -> build + apply -> status
+//! validate -> observe -> effective -> plan -> build + apply -> status
 //! ```
 //!
-//! One pass does one step. Everything a pass knows it has just read; only the status and the pauses
-//! in `memory.rs` outlive it. A pass over a store that needs nothing writes nothing.
+//! Each pass reads all of its input again. Only the status and the backoffs in `memory.rs` outlive
+//! it. A pass over a store that needs no change writes nothing.
 
 pub mod apply;
 pub mod build;
@@ -38,7 +38,7 @@ use crate::memory::StoreMemory;
 use crate::objects::{Objects, RequestError, is_going};
 use crate::quantity::human;
 
-/// Keeps a StoreCluster until its pods are gone and a volume that is to stay has no owner.
+/// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
 pub const FINALIZER: &str = "ballast.dev/cluster";
 const KIND: &str = "StoreCluster";
 
@@ -109,7 +109,7 @@ async fn dispatch(
             tracing::info!(
                 cluster = name,
                 namespace = objects.namespace,
-                "store removed"
+                "removed finalizer of deleted store"
             );
         }
         return Ok(Action::await_change());
@@ -175,7 +175,7 @@ async fn pass(
         .await
         .map_err(at("status"))?;
     tell_changes(&desired.reference, &observed.history, &new, ctx).await;
-    // A result is kept until the status holds it.
+    // Drop the defragmentation's result only after the status has recorded it.
     if let Some(run) = observed
         .defragmentation
         .as_ref()
@@ -188,7 +188,7 @@ async fn pass(
     Ok(ctx.again(decision.again_secs))
 }
 
-/// Takes the step, tells of it, and notes the attempt. True if it was carried out.
+/// Applies the step, records the attempt and publishes an event. Returns whether it succeeded.
 async fn take(applier: &Applier<'_>, step: &Step, memory: &mut StoreMemory, ctx: &Context) -> bool {
     let Desired {
         name: cluster,
@@ -205,12 +205,12 @@ async fn take(applier: &Applier<'_>, step: &Step, memory: &mut StoreMemory, ctx:
     let step = step.name();
     match &result {
         Ok(note) => {
-            tracing::info!(cluster, namespace, step, note, "step");
+            tracing::info!(cluster, namespace, step, note, "applied step");
             ctx.events.result(reference, step, step, note).await;
         }
         Err(error) => {
             ctx.metrics.failed(KIND, "apply");
-            tracing::warn!(cluster, namespace, step, %error, "step failed");
+            tracing::warn!(cluster, namespace, step, %error, "failed to apply step; retrying with backoff");
             ctx.events
                 .warning(
                     reference,
@@ -260,7 +260,6 @@ async fn tell_changes(
         }
         let reason = &condition.reason;
         if is == bad {
-            // A store that was never ready has nothing to complain about yet.
             ctx.events
                 .warning(about, type_, reason, &condition.message)
                 .await;

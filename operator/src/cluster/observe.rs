@@ -1,9 +1,8 @@
-//! What is there now, read afresh on every pass.
+//! Reads the current state of a store and its Kubernetes objects, on every pass.
 //!
 //! Reads go to the API server, not to a cache: a stale cache makes an operator create twice, and a
-//! store's pass needs a handful of reads. The store itself is asked through its pod's address, so
-//! that the answer is that member's, whatever stands behind a Service.
-//! Nothing here decides anything.
+//! pass needs only a handful of reads. The store is queried at its pod's address, so the response
+//! comes from that member whatever the Service selects. Decisions are left to `plan/`.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use kube::core::DeserializeGuard;
@@ -19,7 +18,7 @@ use crate::memory::StoreMemory;
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_going, is_owned_by};
 use crate::store_client::{StoreClient, StoreReport};
 
-/// How far the defragmentation is that this process asked for.
+/// The progress of the defragmentation that this process started.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Defragmentation {
     Running,
@@ -27,10 +26,10 @@ pub enum Defragmentation {
     Failed(String),
 }
 
-/// What the store answered.
+/// The result of querying the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum StoreView {
-    /// There is no pod with an address to ask.
+    /// There is no running pod with an address.
     #[default]
     NotAsked,
     Unreachable(String),
@@ -47,7 +46,7 @@ impl StoreView {
     }
 }
 
-/// Everything the planner may look at.
+/// The observed state: the planner's input, together with `Desired`.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     /// Seconds since the epoch.
@@ -60,13 +59,13 @@ pub struct Observed {
     pub restore_pod: Option<Pod>,
     pub check_pod: Option<Pod>,
     pub store: StoreView,
-    /// Every StoreBackup of this StoreCluster, older ones of the same name left out.
+    /// The StoreBackups of this StoreCluster, excluding those of earlier stores of the same name.
     pub backups: Vec<StoreBackup>,
-    /// The backup a new store is to be filled from.
+    /// The backup from which this new store is restored.
     pub restore_backup: Option<StoreBackup>,
-    /// Backups that stores of the namespace are being filled from. Read only when one is to be pruned.
+    /// Backups that stores in the namespace are restoring. Read only when a backup has expired.
     pub backups_in_use: Vec<String>,
-    /// The status as it was written last.
+    /// The status that the previous pass wrote.
     pub history: StoreClusterStatus,
     pub attempts: Vec<Attempt>,
     pub defragmentation: Option<Defragmentation>,
@@ -86,7 +85,7 @@ impl Observed {
     }
 }
 
-/// Reads everything about one StoreCluster.
+/// Reads the state of one StoreCluster.
 pub async fn observe(
     objects: &Objects<'_>,
     store: &dyn StoreClient,
@@ -105,7 +104,7 @@ pub async fn observe(
         backups: objects
             .list(&format!("{CLUSTER_LABEL}={}", desired.name))
             .await?,
-        // Before the store is asked, so that its sizes are not older than a result.
+        // Read before querying the store, so the store's sizes are at least as new as the result.
         defragmentation: memory.defragmentation.as_ref().map(|run| match run.get() {
             None => Defragmentation::Running,
             Some(Ok(figures)) => Defragmentation::Ended(figures.clone()),
@@ -137,7 +136,7 @@ pub async fn observe(
     Ok(observed)
 }
 
-/// The backup a store is to be filled from, until that store has answered.
+/// The backup from which the store is restored, until the store has first answered.
 pub fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
     let lived = cluster
         .status
@@ -147,9 +146,9 @@ pub fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
     (!lived).then_some(&restore.backup_ref.name)
 }
 
-/// Whether an object belongs to this store. Its owner decides. Without one, as for a retained
-/// volume or after a deletion with `--cascade=orphan`, the operator's labels do; for a claim, which
-/// a person may prepare, the store's name is enough.
+/// Whether an object belongs to this store. The owner reference decides. An object without a
+/// controller (a retained claim, or after `--cascade=orphan`) is matched by the operator's labels.
+/// For a claim, which a user may prepare, the label with the store's name is enough.
 pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> bool {
     let controlled = object
         .owner_references()
@@ -162,7 +161,7 @@ pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> 
         || (!controlled && (named || has_label(object, CLUSTER_UID_LABEL, &desired.uid)))
 }
 
-/// Names come back, UIDs do not: a backup that ran knows whose it is, one that did not goes by name.
+/// Matches by UID, because names are reused. A backup that has not started has only the name.
 fn is_of(backup: &StoreBackup, desired: &Desired) -> bool {
     let uid = backup.status.as_ref().and_then(|s| s.cluster_uid.as_ref());
     backup.spec.cluster_ref.name == desired.name && uid.is_none_or(|uid| *uid == desired.uid)
@@ -178,7 +177,7 @@ async fn ask(store: &dyn StoreClient, pod: Option<&Pod>) -> StoreView {
     }
 }
 
-/// URL of the store in that very pod.
+/// The client URL at the pod's own IP address.
 pub fn pod_endpoint(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     if is_going(pod) || status.phase.as_deref() != Some("Running") {

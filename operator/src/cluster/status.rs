@@ -1,10 +1,10 @@
-//! What was seen and done, as a status: pure, so that the words are tested as words.
+//! Computes the status of a StoreCluster from the observed state and the plan. Pure.
 //!
-//! Conditions follow from everything that is still open, not from the step of this pass, so that
-//! they do not change when an unrelated step comes in between.
+//! Conditions derive from all pending steps, not from the step of this pass, so an unrelated step
+//! does not make them flap.
 //!
-//! A status is rewritten only when it says something new. Sizes move all the time, so they are
-//! refreshed when they differ noticeably, or the status would be a write per pass.
+//! The status is written only when it changes. Sizes change constantly, so they are refreshed only
+//! after a significant change; otherwise every pass would write.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
@@ -25,12 +25,12 @@ use crate::pod_state::{self, is_ready};
 use crate::quantity::human;
 use crate::store_client::StoreReport;
 
-/// Failures after which a person should look.
+/// Number of consecutive failed defragmentations that makes the store Degraded.
 const DEFRAGMENTATION_FAILURES_DEGRADED: i32 = 3;
-/// Sizes closer than this to the last ones are not worth a write.
+/// A size is refreshed when it has changed by at least this much, and by at least 5%.
 const SIZE_NOTICE_BYTES: i64 = 1 << 20;
 
-/// The status of an object that this release cannot parse. Its other fields stay as they are.
+/// The status of an object that this release cannot parse. Unrelated fields are preserved.
 pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -> Value {
     let message = format!("this release of the operator cannot read the object: {error}");
     let mut all = serde_json::from_value(old["conditions"].clone()).unwrap_or_default();
@@ -49,7 +49,7 @@ pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -
     status
 }
 
-/// The status after a pass. `done`: the decision's step was carried out.
+/// The status after a pass. `done` is whether the decision's step was applied.
 pub fn compute(
     desired: &Desired,
     observed: &Observed,
@@ -85,7 +85,7 @@ pub fn compute(
         observed,
     ));
 
-    // A pod of an older spec is ready for that spec, and `kubectl wait` goes on waiting.
+    // While an outdated pod serves, Ready keeps its old generation, so `kubectl wait` still waits.
     let generation = match conditions::get(&status.conditions, conditions::READY) {
         Some(old)
             if pod.is_some_and(|pod| is_outdated(desired, pod)) && ready.status == Status::True =>
@@ -139,7 +139,7 @@ fn facts(
     report: &StoreReport,
     now: &Time,
 ) {
-    // Recorded once: from then on an empty volume is a loss, and another ID a stranger.
+    // Recorded once. From then on a missing volume is `VolumeLost`, and another ID `WrongCluster`.
     status
         .cluster_id
         .get_or_insert_with(|| format!("{:x}", report.cluster_id));
@@ -201,7 +201,7 @@ fn history(status: &mut StoreClusterStatus, observed: &Observed, done: Option<&S
         }
         Some(Defragmentation::Failed(_)) => {
             status.defragmentation_failures = status.defragmentation_failures.saturating_add(1);
-            // The pause counts from the failure.
+            // The backoff starts at the failure.
             status.last_defragmentation_attempt_time = Some(now.clone());
         }
         Some(Defragmentation::Running) | None => {}
@@ -228,7 +228,7 @@ fn newest_success(backups: &[StoreBackup]) -> Option<LastBackup> {
         .max_by(|a, b| a.time.cmp(&b.time))
 }
 
-/// Whether clients are served: a linearizable answer of the right store, and a pod in the Service.
+/// The Ready condition: the expected store serves a linearizable read, and the Service has its pod.
 fn ready(desired: &Desired, observed: &Observed, decision: &Decision, done: bool) -> Verdict {
     if done && matches!(decision.step, Step::DeletePod(_)) {
         return because(Status::False, &decision.step);
@@ -243,11 +243,11 @@ fn ready(desired: &Desired, observed: &Observed, decision: &Decision, done: bool
             .is_some_and(|service| is_ours(desired, service));
     match &observed.store {
         StoreView::Up(_) if serving => {
-            let sentence = format!("{} answers linearizable reads", desired.member_name());
+            let sentence = format!("{} serves linearizable reads", desired.member_name());
             Verdict::new(Status::True, reason::STORE_READY, sentence)
         }
         StoreView::Unreachable(detail) if serving => {
-            let sentence = format!("the store does not answer: {detail}");
+            let sentence = format!("the store is unreachable: {detail}");
             Verdict::new(Status::Unknown, reason::STORE_UNREACHABLE, sentence)
         }
         _ => because(
@@ -257,13 +257,13 @@ fn ready(desired: &Desired, observed: &Observed, decision: &Decision, done: bool
     }
 }
 
-/// Tells of the first part of the spec that is not in force, and whether it is on its way.
+/// The Progressing condition: the first part of the spec that is not applied yet.
 fn progressing(decision: &Decision, attempts: &[Attempt]) -> Verdict {
     let Some(step) = decision.open.iter().find(|step| !step.is_upkeep()) else {
         return Verdict::new(
             Status::False,
             reason::UP_TO_DATE,
-            "every part of the spec is in force",
+            "the spec is fully applied",
         );
     };
     match step {
@@ -277,7 +277,7 @@ fn progressing(decision: &Decision, attempts: &[Attempt]) -> Verdict {
 fn because(status: Status, step: &Step) -> Verdict {
     let sentence = match step {
         Step::Wait(wait) => wait.sentence(),
-        _ => format!("{} under way", step.name()),
+        _ => format!("{} in progress", step.name()),
     };
     Verdict::new(status, step.name(), sentence)
 }
@@ -317,7 +317,7 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
         .max_by(|a, b| a.0.cmp(&b.0));
     let Some((time, last, condition)) = finished else {
         let waiting = reason::WAITING_FOR_FIRST_BACKUP;
-        return Verdict::new(Status::Unknown, waiting, "no backup has ended yet");
+        return Verdict::new(Status::Unknown, waiting, "no backup has finished yet");
     };
     let name = last.name_any();
     if condition.status == "False" {
@@ -325,7 +325,7 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
         return Verdict::new(Status::False, reason::LAST_BACKUP_FAILED, message);
     }
     if backup.suspend {
-        let message = format!("no backup is scheduled; the last was {name}");
+        let message = format!("scheduled backups are suspended; the last backup is {name}");
         return Verdict::new(Status::False, reason::SUSPENDED, message);
     }
     let ended = time.map_or(0, |t| t.0.as_second());
@@ -335,7 +335,7 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
         (observed.now > second + backup.deadline_secs).then_some(second)
     });
     if overdue.is_some() {
-        let message = format!("two backups were missed since {name}");
+        let message = format!("at least two scheduled backups were missed since {name}");
         return Verdict::new(Status::False, reason::BACKUP_OVERDUE, message);
     }
     Verdict::new(
@@ -347,7 +347,7 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
 
 fn no_space(observed: &Observed) -> Verdict {
     let Some(report) = observed.store.report() else {
-        let message = "the store was not asked or did not answer";
+        let message = "the store is not running or is unreachable";
         return Verdict::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
     };
     let figures = format!("{} of {}", human(report.db_size), human(report.quota));
@@ -359,7 +359,7 @@ fn no_space(observed: &Observed) -> Verdict {
         let message = format!("the next write raises NOSPACE: {figures} used");
         return Verdict::new(Status::True, reason::QUOTA_REACHED, message);
     }
-    // No figures here: they move, and the status would be rewritten for them.
+    // No sizes in this message: each change of them would rewrite the status.
     Verdict::new(
         Status::False,
         reason::SPACE_AVAILABLE,
@@ -367,7 +367,7 @@ fn no_space(observed: &Observed) -> Verdict {
     )
 }
 
-/// The reason is that of the first trouble; the message names them all.
+/// The Degraded condition. Its reason is that of the first problem; its message lists them all.
 fn degraded(status: &StoreClusterStatus, decision: &Decision, attempts: &[Attempt]) -> Verdict {
     let mut troubles = decision.open.iter().filter_map(|step| match step {
         Step::Wait(wait) => wait.needs_a_person().then(|| because(Status::True, step)),
@@ -381,15 +381,19 @@ fn degraded(status: &StoreClusterStatus, decision: &Decision, attempts: &[Attemp
     }
     if status.defragmentation_failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
         let message = format!(
-            "{} defragmentations failed",
+            "{} consecutive defragmentations failed: see the DefragmentFailed events",
             status.defragmentation_failures
         );
         return Verdict::new(Status::True, reason::DEFRAGMENTATION_FAILING, message);
     }
-    Verdict::new(Status::False, reason::AS_EXPECTED, "nothing needs a person")
+    Verdict::new(
+        Status::False,
+        reason::AS_EXPECTED,
+        "no intervention is needed",
+    )
 }
 
-/// The sentence in `kubectl get`.
+/// The summary that `kubectl get` prints.
 fn message(
     ready: &Verdict,
     progressing: &Verdict,

@@ -1,8 +1,8 @@
-//! Spec to `Desired`: everything parsed, every default filled, names derived.
+//! Validates a StoreCluster's spec and turns it into `Desired`, with defaults and derived names.
 //!
-//! What CEL already refused is not asked again; what it cannot see (sizes, schedules, time zones) is
-//! checked here, section by section. A section that fails becomes a finding for the conditions, and
-//! the rest of the spec is served: a typing error never ends the care for a store that runs.
+//! The CRD's CEL rules are not repeated. Sizes, schedules and time zones are checked here, section
+//! by section. An invalid section becomes a finding in the conditions and the rest of the spec
+//! still applies, so a typo never stops the operator from managing a running store.
 
 use k8s_openapi::api::core::v1::{LocalObjectReference, ObjectReference, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -22,27 +22,27 @@ use crate::schedule::Schedule;
 #[error("the object has no {0}")]
 pub struct Incomplete(&'static str);
 
-/// What the operator is told when it starts, as far as objects depend on it.
+/// The operator's flags that affect the objects it builds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Repository of the store's image; a StoreCluster's version is the tag.
     pub store_repository: String,
-    /// Pull secrets for stores that name none.
+    /// Default pull secrets, for stores that set none.
     pub pull_secrets: Vec<String>,
-    /// The operator's own image: pods of backups take the agent from it.
+    /// The operator's image, from which helper pods copy the agent.
     pub agent_image: String,
     /// Pull policy of the operator's own image in those pods.
     pub agent_pull_policy: String,
 }
 
-/// A StoreCluster that was understood.
+/// The desired state of a store: its validated spec.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Desired {
     pub name: String,
     pub namespace: String,
     pub uid: String,
     pub generation: Option<i64>,
-    /// Seconds since the epoch.
+    /// The creation time, in seconds since the epoch.
     pub created: i64,
     pub owner: OwnerReference,
     pub reference: ObjectReference,
@@ -52,7 +52,7 @@ pub struct Desired {
     pub storage: StorageSpec,
     pub storage_bytes: i64,
     pub quota_bytes: i64,
-    /// The quota is the schema's default, so a volume too small for it is not the owner's mistake.
+    /// The quota equals the schema's default, so a volume too small for it is not a user error.
     pub quota_is_default: bool,
     pub pod: PodSettings,
     pub compaction: Option<CompactionSpec>,
@@ -61,15 +61,15 @@ pub struct Desired {
     pub restore: Option<RestoreSpec>,
     pub paused: bool,
     pub settings: Settings,
-    /// The parts of the spec that are not followed, and why.
+    /// The parts of the spec that are not applied, and why.
     pub findings: Vec<Wait>,
 }
 
-/// The backup half of a spec.
+/// The validated `spec.backup`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DesiredBackup {
     pub schedule: Option<Schedule>,
-    /// Why the schedule of the spec cannot be followed.
+    /// Why the schedule in the spec is invalid.
     pub schedule_error: Option<String>,
     pub resources: Option<ResourceRequirements>,
     pub suspend: bool,
@@ -77,11 +77,11 @@ pub struct DesiredBackup {
     pub deadline_secs: i64,
     /// Name of the claim, given or derived.
     pub claim: String,
-    /// How to make the claim, when it is the operator's to make.
+    /// The claim to create, unless the spec names an existing one.
     pub make: Option<PvcTarget>,
 }
 
-/// The rule of defragmentation.
+/// The validated `spec.defragmentation`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DesiredDefragmentation {
     pub automatic: bool,
@@ -91,28 +91,28 @@ pub struct DesiredDefragmentation {
 }
 
 impl Desired {
-    /// The one member's pod, and its volume.
+    /// Name of the single member and of its pod.
     pub fn member_name(&self) -> String {
         format!("{}-0", self.name)
     }
 
-    /// Volume of the member.
+    /// Name of the member's data claim.
     pub fn volume_name(&self) -> String {
         data_claim(&self.name)
     }
 
-    /// How the pods that write and remove backups run.
+    /// The settings of the pods that write and remove backups.
     pub fn backup_pod(&self) -> PodSettings {
         let resources = self.backup.as_ref().and_then(|b| b.resources.clone());
         self.pod.for_helper(resources)
     }
 
-    /// Service that clients use: only members that are ready stand behind it.
+    /// Name of the Service that routes clients to ready members.
     pub fn client_service(&self) -> String {
         format!("{}-client", self.name)
     }
 
-    /// Headless Service that gives members their names.
+    /// Name of the headless Service that gives members their DNS names.
     pub fn peer_service(&self) -> String {
         self.name.clone()
     }
@@ -132,8 +132,8 @@ impl Desired {
     }
 }
 
-/// Understands a StoreCluster. Quota and compaction are judged by `in_force`, which knows the
-/// volume and what runs.
+/// Validates a StoreCluster. Quota and compaction are checked later, in `effective.rs`, against the
+/// volume and the running pod.
 pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, Incomplete> {
     let spec = &cluster.spec;
     let name = cluster.meta().name.clone().ok_or(Incomplete("name"))?;
@@ -190,12 +190,12 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
     })
 }
 
-/// The claim that holds a cluster's data.
+/// Name of a store's data claim.
 pub fn data_claim(cluster_name: &str) -> String {
     format!("data-{cluster_name}-0")
 }
 
-/// The claim a cluster's backups go to.
+/// Name of a store's backup claim.
 pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
     target
         .claim_name
@@ -203,7 +203,7 @@ pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
         .unwrap_or_else(|| format!("{cluster_name}-backup"))
 }
 
-/// An empty list means the same as none, and must not replace a pod.
+/// Treats an empty list like an absent one, so that the difference never replaces a pod.
 fn pod_settings(spec: &StoreClusterSpec, settings: &Settings) -> PodSettings {
     let by_default = settings
         .pull_secrets

@@ -1,21 +1,20 @@
-//! Condition types and reasons: the part of the status other programs may rely on.
+//! Defines the condition types and reasons, and reads and sets conditions.
 //!
-//! Types and reasons are API: they are listed in `docs/operator.md` and only ever added to.
-//! Setting a condition keeps `lastTransitionTime` unless its status really changed.
+//! Types and reasons are API: `docs/operator.md` lists them, and none is ever removed or renamed.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// Clients are served. Whether the whole spec is in force is for Progressing to say.
+/// The store serves clients. Progressing reports whether the whole spec is applied.
 pub const READY: &str = "Ready";
-/// The operator is changing something, or waits for a change to land.
+/// The operator is applying a change, or waiting for one to take effect.
 pub const PROGRESSING: &str = "Progressing";
 /// Backups are configured and the last one that was due succeeded.
 pub const BACKUP_READY: &str = "BackupReady";
-/// The store refuses writes for want of space, or is about to.
+/// The store has reached its quota and refuses writes, or is about to.
 pub const NO_SPACE: &str = "NoSpace";
-/// Something needs a person: the operator will not act further on it by itself.
+/// A problem needs manual intervention.
 pub const DEGRADED: &str = "Degraded";
-/// The one summary of a StoreBackup.
+/// The only condition of a StoreBackup.
 pub const SUCCEEDED: &str = "Succeeded";
 
 /// Reasons of the conditions of a StoreCluster.
@@ -48,7 +47,7 @@ pub mod backup_reason {
     pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 }
 
-/// What a condition should say now.
+/// A condition without its type, generation and transition time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     pub status: Status,
@@ -84,7 +83,7 @@ impl Verdict {
     }
 }
 
-/// Puts `verdict` into `conditions` under `type_`.
+/// Sets the condition `type_`. Its `lastTransitionTime` changes only if its status does.
 pub fn set(
     conditions: &mut Vec<Condition>,
     type_: &str,
@@ -115,7 +114,7 @@ pub fn get<'a>(conditions: &'a [Condition], type_: &str) -> Option<&'a Condition
     conditions.iter().find(|c| c.type_ == type_)
 }
 
-/// Whether the condition of that type is there and True.
+/// Whether the condition of that type exists and is True.
 pub fn is_true(conditions: &[Condition], type_: &str) -> bool {
     get(conditions, type_).is_some_and(|c| c.status == "True")
 }

@@ -1,7 +1,7 @@
-//! The API: StoreCluster and StoreBackup, and the words of their conditions.
+//! Defines the operator's API: StoreCluster, StoreBackup and their conditions.
 //!
-//! Types only: nothing here talks to a cluster. The CRDs under `crds/` and in the chart are printed
-//! from these types (`crdgen.rs`), and a test fails when they differ.
+//! Types only: nothing here talks to a cluster. The CRDs in `crds/` and in the chart are generated
+//! from these types (`crdgen.rs`), and a test fails when they are stale.
 
 pub mod conditions;
 mod store_backup;
@@ -24,7 +24,7 @@ pub use store_cluster_status::{
 /// The API group of every kind here.
 pub const GROUP: &str = "ballast.dev";
 
-/// The schema of named quantities, in words shorter than Kubernetes' own.
+/// The schema of a map of quantities, without Kubernetes' long description of the type.
 pub(crate) fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({
         "type": "object",
@@ -36,13 +36,13 @@ pub(crate) fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::
     })
 }
 
-/// The schema of a size such as `8Gi`. Its field adds `size_rule`, which answers a typing error
-/// with a sentence where a pattern would answer with itself.
+/// The schema of a size such as `8Gi`. Fields validate it with `size_rule`, because a `pattern`
+/// would answer a typo with a regular expression instead of a message.
 pub(crate) fn size_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({ "x-kubernetes-int-or-string": true, "maxLength": 32 })
 }
 
-/// Takes every quantity that Kubernetes takes and that stands in `relation` to zero.
+/// Accepts every Kubernetes quantity that compares to zero as `relation` (`>` or `>=`) demands.
 pub(crate) fn size_rule(relation: &str) -> kube::core::Rule {
     let sign = "quantity(string(self)).compareTo(quantity('0'))";
     kube::core::Rule::new(format!("isQuantity(string(self)) && {sign} {relation} 0"))

@@ -1,7 +1,7 @@
-//! StoreBackup: one backup of one StoreCluster, taken once.
+//! Defines StoreBackup: one backup of one StoreCluster.
 //!
-//! The operator makes one per scheduled moment; one made by hand is a backup on demand. The object
-//! is the backup's record and its handle: deleting it deletes the file.
+//! The operator creates one for each scheduled time, and users create them for on-demand backups.
+//! Deleting the object deletes the file.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"
@@ -12,7 +12,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What to back up. Immutable.
+/// The store to back up. Immutable.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "ballast.dev",
@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StoreBackupSpec {
-    /// The StoreCluster to back up, in the same namespace. It says where backups are kept.
+    /// The StoreCluster to back up, in the same namespace. Its `spec.backup` sets the destination.
     pub cluster_ref: ClusterRef,
 }
 
@@ -53,15 +53,15 @@ pub struct ClusterRef {
     pub name: String,
 }
 
-/// How the backup went.
+/// Progress and result of the backup.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreBackupStatus {
-    /// Generation of the spec this status speaks of.
+    /// Generation of the spec that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Succeeded: Unknown while pending or running, then True or False for good.
+    /// The Succeeded condition: Unknown while pending or running, then permanently True or False.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -74,19 +74,19 @@ pub struct StoreBackupStatus {
     )]
     pub cluster_uid: Option<String>,
 
-    /// Pods that were started for it and failed.
+    /// Number of backup pods that failed and were retried.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failed_attempts: i32,
 
-    /// When the work began.
+    /// Time at which the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Time>,
 
-    /// When it ended, either way.
+    /// Time at which the backup succeeded or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completion_time: Option<Time>,
 
-    /// Revision the backup holds, read from the file itself.
+    /// Revision of the backup, read from the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
 
@@ -94,11 +94,11 @@ pub struct StoreBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_keys: Option<i64>,
 
-    /// Size of the file.
+    /// Size of the file in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
 
-    /// Size of the file as people read it.
+    /// Size of the file in human-readable form.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
 
@@ -106,17 +106,17 @@ pub struct StoreBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
 
-    /// Where the file is.
+    /// Location of the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<BackupLocation>,
 
-    /// User, placement and resources of the pod that wrote the file, kept for the pod that removes
-    /// it when the StoreCluster is gone.
+    /// User, placement and resources of the pod that wrote the file. Used to remove the file after
+    /// the StoreCluster is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::record_schema")]
     pub pod_settings: Option<serde_json::Value>,
 
-    /// One sentence for people: what it waits for, or why it failed.
+    /// Human-readable summary of the backup's progress or failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -135,6 +135,6 @@ fn is_zero(n: &i32) -> bool {
 pub struct BackupLocation {
     /// Name of the PersistentVolumeClaim.
     pub claim_name: String,
-    /// Path below the claim's root.
+    /// Path relative to the root of the volume.
     pub path: String,
 }

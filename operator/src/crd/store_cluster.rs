@@ -1,8 +1,8 @@
-//! StoreCluster: one store under a control plane, as its owner wants it.
+//! Defines the spec of a StoreCluster, with its defaults and CEL validation rules.
 //!
-//! Promises: what CEL can refuse is refused at apply; every default is in the schema, where
-//! `kubectl explain` and a dry run show it; nothing here is a verb.
-//! Not here: what the operator derives from a spec (`cluster/validate.rs`).
+//! Promises: the API server rejects every mistake that CEL can detect; every default is in the
+//! schema, where `kubectl explain` and a dry run show it; fields describe state, never actions. Not
+//! here: the values that the operator derives from a spec (`cluster/validate.rs`).
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"
@@ -20,18 +20,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{StoreClusterStatus, quantities_schema, size_rule, size_schema};
 
-/// The quota of a StoreCluster that names none.
+/// The default of `spec.quota`.
 pub const DEFAULT_QUOTA: &str = "2Gi";
 
-/// Files belong to the user that wrote them. A store that is down may change its user, since that
-/// is how a wrong one is corrected.
+/// Forbids changing the user, which owns the data files. A store that is not ready may change it,
+/// so that a wrong user can be corrected.
 const USER_RULE: &str = "(has(oldSelf.status) && oldSelf.status.readyReplicas == 0) || \
     (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && \
     (has(self.spec.security.user) && self.spec.security.user == 'Platform') == \
     (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))";
 
-/// Ties the retention of a compaction to its mode, unless `exempt` holds. It is used once for new
-/// objects and once for changed values, so that a stored object that breaks it stays writable.
+/// Requires the compaction retention to match its mode, unless `exempt` holds. One instance checks
+/// new objects and one checks changed values, so a stored object that violates it stays writable.
 fn retention_rule(exempt: &str) -> kube::core::Rule {
     kube::core::Rule::new(format!(
         "!has(self.spec.compaction) || {exempt} || (self.spec.compaction.mode == 'Revision' ? \
@@ -44,7 +44,7 @@ fn retention_rule(exempt: &str) -> kube::core::Rule {
     )
 }
 
-/// What a StoreCluster should be.
+/// Desired state of the store.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "ballast.dev",
@@ -83,37 +83,37 @@ fn retention_rule(exempt: &str) -> kube::core::Rule {
     validation = Rule::new("has(self.bootstrap) == has(oldSelf.bootstrap)").message("bootstrap must not be added or removed after creation")
 )]
 pub struct StoreClusterSpec {
-    /// Number of voting members. Only 1 is served for now; more is answered with the condition
-    /// Degraded, reason ReplicasNotSupported, and a store that runs keeps its one member.
+    /// Number of voting members. Only 1 is supported: a higher number sets the Degraded condition
+    /// with reason ReplicasNotSupported, and a running store keeps its one member.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 1, max = 7))]
-    #[x_kube(validation = Rule::new("self % 2 == 1").message("must be odd, since an even member adds a way to fail and no tolerance"))]
+    #[x_kube(validation = Rule::new("self % 2 == 1").message("must be odd, since an even number of members adds no fault tolerance"))]
     pub replicas: i32,
 
-    /// Version of the store to run. Without a leading `v` it is the image's tag, unless `image` is set.
+    /// Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')").message("must be a version such as 0.1.0; for any other tag set image"))]
     pub version: Option<String>,
 
-    /// Image of the store, in place of the operator's default repository and `version`.
+    /// Image of the store. Overrides `version` and the operator's default repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub image: Option<String>,
 
-    /// When the kubelet pulls the image.
+    /// Pull policy of the store's image.
     #[serde(default)]
     pub image_pull_policy: ImagePullPolicy,
 
-    /// Secrets for pulling the images of all pods of this store, in place of the operator's default.
+    /// Image pull secrets for all pods of this store. Overrides the operator's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_secrets: Option<Vec<LocalObjectReference>>,
 
-    /// The volume of each member.
+    /// Data volume of each member.
     pub storage: StorageSpec,
 
-    /// Size of the database from which on the store refuses writes (NOSPACE). It must be smaller
-    /// than the volume; on a volume too small for the default, 60% of the volume is in force.
+    /// Database size at which the store refuses writes (NOSPACE). Must be smaller than the volume.
+    /// If the volume is too small for the default, 60% of the volume is used.
     #[serde(default = "default_quota")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">"))]
@@ -131,11 +131,11 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tolerations: Option<Vec<Toleration>>,
 
-    /// Affinity of members, as in a pod's spec. Pods of backups follow its node affinity only.
+    /// Affinity of members, as in a pod's spec. Backup pods use only its node affinity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
 
-    /// How members are spread, as in a pod's spec.
+    /// Topology spread constraints of members, as in a pod's spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
 
@@ -144,19 +144,19 @@ pub struct StoreClusterSpec {
     #[schemars(length(max = 253))]
     pub priority_class_name: Option<String>,
 
-    /// Compaction by the store itself. Leave it out under a kube-apiserver, which compacts.
+    /// Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compaction: Option<CompactionSpec>,
 
-    /// Backups: where to, how often, how many are kept.
+    /// Destination, schedule and retention of backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSpec>,
 
-    /// When the operator defragments without being asked.
+    /// Thresholds for automatic defragmentation.
     #[serde(default)]
     pub defragmentation: DefragmentationSpec,
 
-    /// How the first data comes to be. Immutable.
+    /// Initial data of the store. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("must not change after creation"))]
     pub bootstrap: Option<BootstrapSpec>,
@@ -178,7 +178,7 @@ fn default_quota() -> Quantity {
     Quantity(DEFAULT_QUOTA.to_owned())
 }
 
-/// When the kubelet pulls an image.
+/// Image pull policy, as in a pod's spec.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ImagePullPolicy {
     Always,
@@ -204,59 +204,59 @@ impl ImagePullPolicy {
     validation = Rule::new("has(self.storageClassName) == has(oldSelf.storageClassName)").message("storageClassName must not be added or removed after creation")
 )]
 pub struct StorageSpec {
-    /// Size of the volume. May grow when the StorageClass can expand volumes; may not shrink.
+    /// Size of the volume. Can be increased if the StorageClass allows expansion, never decreased.
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">"), validation = Rule::new("!isQuantity(string(self)) || quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0").message("must not shrink"))]
     pub size: Quantity,
 
-    /// StorageClass of the volume; the cluster's default when left out. Immutable.
+    /// StorageClass of the volume. Defaults to the cluster's default class. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new("self == oldSelf").message("must not change after creation"))]
     pub storage_class_name: Option<String>,
 
-    /// What becomes of the volume when the StoreCluster is deleted.
+    /// Whether the volume is deleted or retained when the StoreCluster is deleted.
     #[serde(default)]
     pub when_deleted: WhenDeleted,
 }
 
-/// What becomes of a volume when its owner goes.
+/// Deletion policy of the data volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum WhenDeleted {
     /// The volume is deleted with the StoreCluster. Backups are not.
     #[default]
     Delete,
-    /// The volume stays, and a StoreCluster of the same name takes it over.
+    /// The volume is kept, and a later StoreCluster of the same name adopts it.
     Retain,
 }
 
-/// CPU and memory, as Kubernetes writes them.
+/// Compute resources, as in a container's spec.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// What the scheduler sets aside.
+    /// Resources that the scheduler reserves.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "quantities_schema")]
     pub requests: BTreeMap<String, Quantity>,
-    /// What the container may not exceed.
+    /// Resources that the container may not exceed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "quantities_schema")]
     pub limits: BTreeMap<String, Quantity>,
 }
 
-/// Compaction by the store itself, as etcd's `--auto-compaction-*` flags.
+/// Automatic compaction, as with etcd's `--auto-compaction-*` flags.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CompactionSpec {
-    /// By age or by number of revisions.
+    /// Whether history is retained by age (Periodic) or by number of revisions (Revision).
     pub mode: CompactionMode,
-    /// How much history stays: a number of revisions, or in mode Periodic a duration such as
-    /// `1h30m`, where a number below 1000 without a unit means hours.
+    /// History to retain. In mode Revision, a number of revisions. In mode Periodic, a duration
+    /// such as `1h30m`, or a number of hours below 1000.
     #[schemars(length(min = 1, max = 16))]
     pub retention: String,
 }
 
-/// What the retention of a compaction counts.
+/// The unit of a compaction's retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CompactionMode {
     Periodic,
@@ -276,35 +276,35 @@ impl CompactionMode {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSpec {
-    /// When backups are taken: five cron fields, `@hourly` and its kin, or `@every 30m`.
-    /// Without it only StoreBackups made by hand are taken.
+    /// Backup schedule: five cron fields, a macro such as `@hourly`, or `@every 30m`. If omitted,
+    /// backups are taken only on demand, by creating a StoreBackup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
     #[x_kube(validation = Rule::new("self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')").message("must have five cron fields or begin with @; a time zone belongs in timeZone"))]
     pub schedule: Option<String>,
 
-    /// IANA name of the time zone the schedule is read in; UTC when left out.
+    /// IANA name of the schedule's time zone. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub time_zone: Option<String>,
 
-    /// While true no scheduled backup begins.
+    /// While true, no scheduled backup starts.
     #[serde(default)]
     pub suspend: bool,
 
-    /// Which scheduled backups are kept.
+    /// Retention of scheduled backups.
     #[serde(default)]
     pub retention: RetentionSpec,
 
-    /// Where backups are kept.
+    /// Destination of backups.
     pub storage: BackupStorage,
 
-    /// CPU and memory of the pods that write and remove backups. If left out: the store's limits,
-    /// and its requests up to 100m and 128Mi.
+    /// CPU and memory of the pods that write and remove backups. Defaults to the store's limits,
+    /// and its requests capped at 100m and 128Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
-    /// Seconds after which a backup that has not ended is given up.
+    /// Seconds that a backup may wait to start, and then to finish, before it fails.
     #[serde(default = "default_backup_deadline")]
     #[schemars(range(min = 10, max = 86400))]
     pub deadline_seconds: i32,
@@ -314,12 +314,12 @@ fn default_backup_deadline() -> i32 {
     3600
 }
 
-/// Which scheduled backups are kept.
+/// Retention of scheduled backups.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RetentionSpec {
-    /// Number of successful scheduled backups to keep. Failed ones are not counted, and the newest
-    /// successful one always stays.
+    /// Number of successful scheduled backups to keep. Failed backups are not counted, and the
+    /// newest successful one is always kept.
     #[serde(default = "default_retention_count")]
     #[schemars(range(min = 1, max = 1000))]
     pub count: i32,
@@ -337,7 +337,7 @@ impl Default for RetentionSpec {
     }
 }
 
-/// Where backups are kept.
+/// Destination of backups.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStorage {
@@ -345,52 +345,53 @@ pub struct BackupStorage {
     pub pvc: PvcTarget,
 }
 
-/// A claim that backups are written to: one that exists, or one the operator makes.
+/// The claim for backups: an existing one, or one that the operator creates.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("has(self.claimName) != has(self.size)").message("must set exactly one of claimName (a claim that exists) and size (the operator makes one)"),
+    validation = Rule::new("has(self.claimName) != has(self.size)").message("must set exactly one of claimName (an existing claim) and size (a new claim)"),
     validation = Rule::new("!has(self.storageClassName) || has(self.size)").message("storageClassName must come with size")
 )]
 pub struct PvcTarget {
-    /// Name of a claim in the same namespace.
+    /// Name of an existing claim in the same namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: Option<String>,
 
-    /// Size of the claim the operator makes. The claim grows with it, never shrinks, and outlives the StoreCluster.
+    /// Size of the claim that the operator creates. The claim can grow, never shrinks, and outlives
+    /// the StoreCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">"))]
     pub size: Option<Quantity>,
 
-    /// StorageClass of the claim the operator makes.
+    /// StorageClass of the claim that the operator creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 }
 
-/// When the operator defragments: the database is at least `minSize` and at least
+/// The operator defragments when the database is at least `minSize` and at least
 /// `minFreeRatioPercent` of it is free.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DefragmentationSpec {
-    /// Automatic follows the rule; Disabled leaves it to a person.
+    /// Whether the operator defragments the store (Automatic) or not (Disabled).
     #[serde(default)]
     pub mode: DefragmentationMode,
 
-    /// Size of the database below which it is left alone.
+    /// Minimum database size for a defragmentation.
     #[serde(default = "default_min_size")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = size_rule(">="))]
     pub min_size: Quantity,
 
-    /// Free share of the database below which it is left alone.
+    /// Minimum reclaimable share of the database for a defragmentation, in percent.
     #[serde(default = "default_min_free")]
     #[schemars(range(min = 1, max = 99))]
     pub min_free_ratio_percent: i32,
 
-    /// Seconds between the end of one defragmentation and the start of the next.
+    /// Minimum seconds between the end of one defragmentation and the start of the next.
     #[serde(default = "default_defrag_interval")]
     #[schemars(range(min = 10, max = 604_800))]
     pub min_interval_seconds: i32,
@@ -419,7 +420,7 @@ impl Default for DefragmentationSpec {
     }
 }
 
-/// Whether the defragmentation rule is followed.
+/// Whether the operator defragments the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum DefragmentationMode {
     #[default]
@@ -427,11 +428,11 @@ pub enum DefragmentationMode {
     Disabled,
 }
 
-/// How the first data comes to be.
+/// Initial data of a store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BootstrapSpec {
-    /// Begin with the contents of a backup.
+    /// Restores the store from a backup.
     pub restore: RestoreSpec,
 }
 
@@ -442,8 +443,8 @@ pub struct RestoreSpec {
     /// The backup, in the same namespace.
     pub backup_ref: BackupRef,
 
-    /// How far the revision is raised above the backup's, so that no client of the old store can
-    /// mistake an old revision for a new one. Everything below is marked compacted.
+    /// Amount added to the backup's revision, so that clients of the old store cannot mistake an
+    /// old revision for a new one. All earlier revisions are marked compacted.
     #[serde(default = "default_bump")]
     #[schemars(range(min = 1, max = 1_000_000_000_000_i64))]
     pub bump_revision: i64,
@@ -462,12 +463,12 @@ pub struct BackupRef {
     pub name: String,
 }
 
-/// Who the pods run as.
+/// User and group of the pods.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSecurity {
-    /// Fixed, if left out: `runAsUser` and `fsGroup` hold. Platform: pods name no user or group,
-    /// for platforms that assign them, such as OpenShift.
+    /// Fixed (the default) applies `runAsUser` and `fsGroup`. Platform sets no user or group, for
+    /// platforms that assign them, such as OpenShift.
     #[serde(default, skip_serializing_if = "PodUser::is_fixed")]
     pub user: PodUser,
 
@@ -476,13 +477,13 @@ pub struct PodSecurity {
     #[schemars(range(min = 1, max = 2_147_483_647_i64))]
     pub run_as_user: i64,
 
-    /// Group that owns the volumes, where the volume's kind supports it.
+    /// Group that owns the volumes, if the volume type supports it.
     #[serde(default = "default_user")]
     #[schemars(range(min = 1, max = 2_147_483_647_i64))]
     pub fs_group: i64,
 }
 
-/// Where the user of the pods comes from.
+/// Whether the spec or the platform chooses the pods' user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum PodUser {
     #[default]

@@ -1,16 +1,17 @@
-//! The status of a StoreCluster. A field that is added must be optional, and the operator must work
-//! without it: an API server that still has the CRD of the release before drops it.
+//! Defines the status of a StoreCluster.
+//!
+//! A new field must be optional, and the operator must work without it: an API server that still
+//! has the previous release's CRD drops it.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What the operator last saw of a StoreCluster. Everything but the history of the last backup and
-/// defragmentation can be computed again.
+/// Observed state of the store, and the history of its backups, defragmentations and restore.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreClusterStatus {
-    /// Generation of the spec this status speaks of.
+    /// Generation of the spec that this status describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
@@ -19,11 +20,11 @@ pub struct StoreClusterStatus {
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
 
-    /// One sentence for people; programs read the conditions.
+    /// Human-readable summary. Programs should read the conditions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 
-    /// Members that have a pod.
+    /// Number of members that have a pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
 
@@ -31,19 +32,19 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
 
-    /// What `kubectl get` prints; programs read the other fields.
+    /// Values for the columns of `kubectl get`. Programs should read the other fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns: Option<Columns>,
 
-    /// Voting members that answer.
+    /// Number of voting members that are ready.
     #[serde(default)]
     pub ready_replicas: i32,
 
-    /// URL clients use inside the cluster.
+    /// Client URL inside the Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
 
-    /// The store's cluster ID, hexadecimal. Once set, the operator never lets a blank volume start.
+    /// The store's cluster ID, hexadecimal. Once it is set, no member starts on an empty volume.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
 
@@ -51,7 +52,7 @@ pub struct StoreClusterStatus {
     #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,
 
-    /// Name of the leading member.
+    /// Name of the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 
@@ -63,24 +64,24 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 
-    /// Alarms raised, such as NOSPACE.
+    /// Active alarms, such as NOSPACE.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "set"))]
     pub alarms: Vec<String>,
 
-    /// Sizes of the database, refreshed when they change noticeably; the metrics are exact.
+    /// Database sizes, refreshed after significant changes. The metrics have exact values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<StoreSizes>,
 
-    /// The defragmentation that ended last.
+    /// The last successful defragmentation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_defragmentation: Option<LastDefragmentation>,
 
-    /// Defragmentations that failed since the last one that succeeded.
+    /// Number of consecutive failed defragmentations.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub defragmentation_failures: i32,
 
-    /// When a defragmentation was last begun.
+    /// Time at which a defragmentation last started or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_defragmentation_attempt_time: Option<Time>,
 
@@ -88,15 +89,15 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<LastBackup>,
 
-    /// The moment of the schedule that was last acted on.
+    /// Scheduled time of the last scheduled backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_schedule_time: Option<Time>,
 
-    /// When the next scheduled backup begins.
+    /// Time of the next scheduled backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_backup_time: Option<Time>,
 
-    /// What the store was restored from.
+    /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
 }
@@ -109,15 +110,15 @@ fn is_zero(n: &i32) -> bool {
     *n == 0
 }
 
-/// Figures as people read them.
+/// Human-readable values for `kubectl get`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Columns {
-    /// Ready members of wanted ones: `1/1`.
+    /// Ready and desired members, such as `1/1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<String>,
 
-    /// Tag of the image that runs.
+    /// Tag of the running image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
 
@@ -125,7 +126,7 @@ pub struct Columns {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub db_size: Option<String>,
 
-    /// The quota in force.
+    /// The effective quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<String>,
 }
@@ -136,23 +137,23 @@ pub struct Columns {
 pub struct StoreSizes {
     /// Bytes the database occupies; the quota is measured against it.
     pub db_size: i64,
-    /// Bytes of it that hold live data.
+    /// Bytes of the database that hold live data.
     pub db_size_in_use: i64,
     /// Quota the store reports.
     pub quota: i64,
 }
 
-/// A defragmentation that ended.
+/// A successful defragmentation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LastDefragmentation {
-    /// When it ended.
+    /// Completion time.
     pub time: Time,
-    /// Size of the database before.
+    /// Database size before the defragmentation.
     pub before_bytes: i64,
-    /// Size of the database after.
+    /// Database size after the defragmentation.
     pub after_bytes: i64,
-    /// Live data at that time. The rest of `afterBytes` is what no defragmentation returns.
+    /// Bytes of live data at that time. The rest of `afterBytes` cannot be reclaimed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_use_bytes: Option<i64>,
 }
@@ -163,20 +164,20 @@ pub struct LastDefragmentation {
 pub struct LastBackup {
     /// Name of the StoreBackup.
     pub name: String,
-    /// When it ended.
+    /// Completion time.
     pub time: Time,
-    /// Revision it holds.
+    /// Revision of the backup.
     pub revision: i64,
 }
 
-/// A restore that happened.
+/// A completed restore.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreStatus {
     /// Name of the StoreBackup.
     pub backup_name: String,
-    /// Revision of the backup, before it was raised.
+    /// Revision of the backup, before `bumpRevision` was added.
     pub backup_revision: i64,
-    /// When the restored store first answered.
+    /// Time at which the restored store first answered.
     pub time: Time,
 }

@@ -1,4 +1,4 @@
-//! The agent beside a store, with a script in the store's place.
+//! Tests the agent's commands, with a shell script in place of the `ballast` binary.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +11,7 @@ use ballast_operator::cluster::build::hex;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-/// A folder with a `ballast` in it that does what `script` says.
+/// A temporary directory with a snapshot and a fake `ballast`.
 struct Beside {
     folder: TempDir,
 }
@@ -37,8 +37,8 @@ impl Beside {
             format!("#!/bin/sh\nset -e\ncd {here}\necho \"$@\" >> calls\n{script}"),
         )
         .unwrap();
-        // Another process makes the executable: a file that this one has open for writing while
-        // a second test forks cannot be run ("text file busy").
+        // A child process writes the executable. If this process had it open for writing while
+        // another test forks, running it would fail with "text file busy".
         let installed = Command::new("install")
             .arg(path)
             .arg(self.path("ballast"))
@@ -160,7 +160,7 @@ fn data_that_this_restore_did_not_write_is_refused_and_kept() {
         let beside = Beside::new("mkdir \"$5\"; echo old > \"$5/db\"");
         beside.restore_as(earlier).unwrap();
         assert!(matches!(beside.restore(), Err(AgentError::NotEmpty(_))));
-        // A member's pod of 0.1.0 runs the restore, without a mark, at each of its starts.
+        // Member pods created by release 0.1.0 run the restore without a mark at every start.
         beside.restore_as(None).unwrap();
         assert_eq!(beside.calls().lines().count(), 1);
         assert!(exists(&beside.path("data/db")));

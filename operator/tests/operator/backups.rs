@@ -1,4 +1,4 @@
-//! The life of a StoreBackup, in whole passes: taken, failed, deleted.
+//! Tests the reconciliation of StoreBackups: success, failure and deletion.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ fn backup_object(name: &str) -> Value {
     })
 }
 
-/// A running store with the backup `b` under way.
+/// A running store with the backup `b` in progress.
 async fn begun(change: Value) -> World {
     let world = World::running(change).await;
     world.kube.put(BACKUPS, backup_object("b"));
@@ -49,7 +49,7 @@ async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_delete
     assert_eq!(status["conditions"][0]["reason"], "Running");
     assert!(
         status["startTime"].is_string(),
-        "intent is recorded before the pod"
+        "the start is recorded before the pod is created"
     );
     assert_eq!(world.kube.names(PODS), ["by-hand-run", "sample-0"]);
 
@@ -63,7 +63,7 @@ async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_delete
     assert_eq!(
         world.kube.names(PODS),
         ["sample-0"],
-        "the pod is tidied away"
+        "the backup pod is deleted"
     );
     world.settle().await;
     assert_eq!(world.cluster()["status"]["lastBackup"]["name"], "by-hand");
@@ -196,7 +196,7 @@ async fn a_backup_that_only_queued_does_not_blame_the_store() {
     late["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
     world.kube.put(BACKUPS, late);
     world.settle_backup("late").await;
-    assert!(verdict(&world, "late").contains("within 3600s: waiting for backup b to end"));
+    assert!(verdict(&world, "late").contains("within 3600s: waiting for backup b to finish"));
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! Built objects against golden YAML: what a reviewer sees when a builder changes.
+//! Compares built objects with golden YAML files, so that a change to a builder shows in review.
+//!
 //! `UPDATE=1 cargo test -p ballast-operator` rewrites the files.
 
 use std::path::Path;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 fn golden(name: &str, object: &impl Serialize) {
-    // Cargo runs tests in their package.
+    // Cargo runs tests in the package directory.
     let path = Path::new("tests/golden").join(name);
     let built = serde_yaml_ng::to_string(object).unwrap();
     if std::env::var_os("UPDATE").is_some() {
@@ -26,7 +27,7 @@ fn golden(name: &str, object: &impl Serialize) {
     assert_eq!(built, wanted, "{name} changed; UPDATE=1 rewrites it");
 }
 
-/// A store that sets all that its pods can be told.
+/// A store that uses every pod setting.
 fn placed() -> Desired {
     let members = json!({ "matchLabels": { "app.kubernetes.io/component": "store" } });
     desired_with(json!({

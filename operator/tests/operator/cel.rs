@@ -1,4 +1,4 @@
-//! The CRDs' CEL rules, both ways, evaluated here as the API server evaluates them.
+//! Tests that the CRDs' CEL rules accept valid objects and reject invalid ones.
 
 use crate::support::{UID, backup, cluster, cluster_with};
 use ballast_operator::crd::{StoreBackup, StoreCluster};
@@ -82,7 +82,7 @@ fn names_that_cannot_name_a_service_are_refused() {
     }
 }
 
-/// The change, and what the update is refused with.
+/// Each row has the old spec, the new spec and the expected error.
 #[test]
 fn what_cannot_change_is_held() {
     let restore = json!({ "bootstrap": { "restore": { "backupRef": { "name": "b" } } } });

@@ -1,4 +1,4 @@
-//! Edits of a store that runs, mistaken ones above all: none may stop it or end the care for it.
+//! Tests spec edits on a running store: no mistake may stop the store or its reconciliation.
 
 use ballast_operator::store_client::StoreReport;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ async fn a_mistake_in_the_spec_is_named_and_the_store_is_still_looked_after() {
         (
             json!({ "compaction": { "mode": "Revision", "retention": "1h" } }),
             "InvalidSpec",
-            "does not fit",
+            "invalid in mode",
         ),
         (
             json!({ "replicas": 3 }),
@@ -141,7 +141,7 @@ async fn a_refusal_stays_in_the_conditions_while_other_work_goes_on() {
     assert_eq!(
         world.says("Degraded"),
         "False AsExpected",
-        "an edit ends the pause"
+        "an edit resets the backoff"
     );
 }
 

@@ -1,11 +1,13 @@
-//! Generated files are what the types say: `ballast-operator crds --write`.
-//! `UPDATE=1 cargo test -p ballast-operator --test operator generated` rewrites both.
+//! Tests that the generated CRD files are current and follow the Kubernetes API conventions.
+//!
+//! `make crds` rewrites the files, as does running these tests with `UPDATE=1`.
 
 use std::path::PathBuf;
 
 use ballast_operator::crdgen;
 
-/// Cargo runs tests in their package. The folder that they were built in may be another clone's, where clones share a target folder.
+/// The repository root, from the working directory. The build-time path may belong to another clone
+/// if clones share a target directory.
 fn root() -> PathBuf {
     std::env::current_dir()
         .unwrap()
@@ -35,13 +37,13 @@ fn crds_on_paper_are_the_ones_in_the_types() {
         assert_eq!(
             files,
             all.len(),
-            "{} holds a file no type stands for",
+            "{} has a file that is not generated",
             folder.display()
         );
     }
 }
 
-/// Every list and string a CEL rule walks has a bound, or the API server refuses the rule's cost.
+/// Strings in a spec need a maximum length, or the API server rejects CEL rules as too costly.
 #[test]
 fn crds_hold_to_the_api_conventions() {
     for (name, yaml) in crdgen::all() {
@@ -72,7 +74,7 @@ fn crds_hold_to_the_api_conventions() {
                 let message = rule["message"].as_str().unwrap_or_default();
                 assert!(
                     message.contains("must"),
-                    "{name}{path}: {message:?} must say must"
+                    "{name}{path}: {message:?} lacks the word 'must'"
                 );
             }
             let property = path.rsplit('.').next().unwrap_or_default();

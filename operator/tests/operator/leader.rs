@@ -1,5 +1,4 @@
-//! Leader election against an API server in memory: one leads, the next follows at once when the
-//! lease is given up, and a leader whose lease another holds stops.
+//! Tests leader election against an in-memory API server.
 
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use serde_json::json;
 use crate::support::fake_kube::FakeKube;
 
 const LEASES: &str = "apis/coordination.k8s.io/v1/namespaces/default/leases";
-/// Long enough for two tries. The clock is tokio's paused one, so a busy machine changes nothing.
+/// Long enough for two attempts. Tokio's clock is paused, so machine load has no effect.
 const A_WHILE: Duration = Duration::from_secs(4);
 
 fn candidate(kube: &FakeKube, identity: &str) -> Candidate {
@@ -49,7 +48,7 @@ async fn a_leader_whose_lease_another_holds_stops_and_does_not_release_it() {
     kube.change(LEASES, "lease", other);
     tokio::time::timeout(A_WHILE, leader.keep())
         .await
-        .expect("it goes on leading");
+        .expect("the leader steps down");
     leader.release().await.unwrap();
     assert_eq!(holder(&kube), "b");
 }
@@ -61,7 +60,7 @@ async fn a_leader_renews() {
     leader.acquire().await;
     kube.writes();
     let kept = tokio::time::timeout(A_WHILE, leader.keep()).await;
-    assert!(kept.is_err(), "it stopped leading");
+    assert!(kept.is_err(), "the leader stepped down");
     assert!(kube.writes().iter().any(|w| w.starts_with("PUT")));
 }
 
@@ -73,5 +72,5 @@ async fn a_leader_that_cannot_renew_stops_before_its_lease_ends() {
     kube.refuse("/lease", 500);
     tokio::time::timeout(Duration::from_secs(11), leader.keep())
         .await
-        .expect("it goes on leading");
+        .expect("the leader steps down");
 }

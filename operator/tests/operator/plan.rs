@@ -1,4 +1,4 @@
-//! The planner as tables: what is different from a healthy store, and the step that follows.
+//! Tests the planner: each case changes a healthy store and checks the next step.
 
 use crate::support::{CREATED, NOW, UID, backup, desired, desired_with, healthy, report};
 use ballast_operator::clock;
@@ -129,7 +129,7 @@ fn a_service_that_only_happens_to_have_the_name_is_left_alone() {
     assert_eq!(waits(&step), "NameTaken");
 }
 
-/// Others let a blank volume start a new, empty store under the same name.
+/// An empty volume would start a new, empty store under the same name.
 #[test]
 fn a_lost_volume_of_a_store_that_ran_is_never_replaced_by_an_empty_one() {
     let d = desired();
@@ -149,7 +149,7 @@ fn the_pod_of_a_store_that_ran_before_starts_as_existing() {
     );
 }
 
-/// After a node was shut down its pods stay Succeeded or Failed for ever.
+/// After a node shutdown, its pods stay Succeeded or Failed permanently.
 #[test]
 fn a_pod_that_ended_is_replaced() {
     for phase in ["Succeeded", "Failed"] {
@@ -369,7 +369,7 @@ fn a_due_backup_is_created_once_and_named_after_its_moment() {
     assert_eq!(
         at(CREATED + 400, |_| {}),
         due(6),
-        "of several missed moments the last"
+        "only the latest missed backup is taken"
     );
     assert_eq!(
         at(CREATED + 120, |o| o.backups =
@@ -380,7 +380,7 @@ fn a_due_backup_is_created_once_and_named_after_its_moment() {
         at(CREATED + 120, |o| o.backups =
             vec![backup("sample-20260301000200", UID, None)]),
         due(2),
-        "a pass that died after the create writes down what it did"
+        "the step is repeated until the status records it"
     );
     assert_eq!(
         at(CREATED + 61, |o| o.history.last_schedule_time = None),
@@ -399,7 +399,7 @@ fn no_backup_is_scheduled_while_suspended_or_without_a_schedule() {
     }
 }
 
-/// Retention that looked at names or counted failures deleted the last good backup of others.
+/// Matching by name or counting failures could delete the last good backup.
 #[test]
 fn retention_counts_successes_of_this_very_store_and_deletes_the_oldest() {
     let d = desired();
@@ -441,11 +441,7 @@ fn retention_counts_successes_of_this_very_store_and_deletes_the_oldest() {
         o.backups = ["s-1", "s-2", "s-3"].map(|n| backup(n, UID, ok)).into();
         o.backups[0].metadata.labels = None;
     });
-    assert_eq!(
-        by_hand,
-        Step::Idle,
-        "a backup made by hand is nobody's to prune"
-    );
+    assert_eq!(by_hand, Step::Idle, "an on-demand backup is never pruned");
     let failed: Vec<_> = ["f-1", "f-2", "f-3", "f-4"]
         .map(|n| (n, UID, Some(false)))
         .into();
@@ -538,7 +534,7 @@ fn what_only_a_person_can_end_is_not_polled() {
 #[test]
 fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another() {
     let d = desired_with(json!({ "defragmentation": { "minFreeRatioPercent": 20 } }));
-    // Live data of the 200 MiB, seconds since the last attempt, and the step.
+    // Each row has the live MiB out of 200, the seconds since the last attempt, and the step.
     for (live_mib, attempted, want) in [
         (120, 5000, "Idle"),
         (60, 5000, "Defragment"),

@@ -1,4 +1,4 @@
-//! The operator as a process: its probes, a pass that was overtaken, and its uninstallation.
+//! Tests the operator's probes, its status writes from stale data, and its uninstall hook.
 
 use ballast_operator::crd::StoreCluster;
 use ballast_operator::objects::Objects;

@@ -1,5 +1,4 @@
-//! Whole passes against an API server in memory and a store that says what the test wants.
-//! One scenario per test: what a user does, and what is there afterwards.
+//! Tests the reconciliation of StoreClusters against an in-memory API server and a fake store.
 
 use std::sync::Arc;
 
@@ -47,7 +46,7 @@ async fn one_pass_changes_one_object() {
     world.pass().await.unwrap();
     assert!(
         world.kube.names(SERVICES).is_empty(),
-        "the first pass only takes the finalizer"
+        "the first pass only adds the finalizer"
     );
     for _ in 0..10 {
         world.kube.writes();
@@ -105,7 +104,7 @@ async fn deletion_waits_for_the_pods_and_then_lets_go() {
         .iter()
         .filter(|w| w.starts_with("DELETE"))
         .count();
-    assert_eq!(deletes, 1, "a pod that is going is not deleted again");
+    assert_eq!(deletes, 1, "a terminating pod is not deleted again");
     assert!(world.kube.get(CLUSTERS, "sample").is_some());
     world.kube.vanish(PODS, "sample-0");
     world.pass().await.unwrap();
@@ -140,7 +139,7 @@ async fn a_pod_on_a_lost_node_does_not_hold_a_deletion_for_ever() {
     assert!(world.kube.get(CLUSTERS, "sample").is_none());
 }
 
-/// A pod that is being deleted must not be replaced under its own name before it is gone.
+/// The replacement has the same name, so it must wait until the terminating pod is gone.
 #[tokio::test]
 async fn a_pod_that_is_going_is_waited_for() {
     let world = World::running(json!({})).await;
@@ -270,7 +269,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
     );
     assert!(
         world.store.calls().is_empty(),
-        "nothing but a person can help"
+        "neither defragmenting nor disarming would help"
     );
 
     world.store.says(Some(StoreReport {

@@ -1,5 +1,6 @@
-//! Objects that a released operator wrote, dumped from a real cluster and never edited: they can be
-//! read, pass today's rules, and are taken over without a restart.
+//! Tests that objects written by a released operator stay valid and are adopted without a restart.
+//!
+//! The fixtures were dumped from a real cluster and are never edited.
 
 use std::sync::Arc;
 
@@ -69,10 +70,13 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
         }
         let name = before["metadata"]["name"].as_str().unwrap();
         let after = world.kube.get(CLUSTERS, name).unwrap();
-        // Whether a backup is overdue depends on today's date.
+        // BackupReady depends on today's date, and messages are not API.
         let timeless = |object: &Value| {
             let mut all = object["status"]["conditions"].as_array().unwrap().clone();
             all.retain(|condition| condition["type"] != "BackupReady");
+            for condition in &mut all {
+                condition["message"].take();
+            }
             all
         };
         assert_eq!(timeless(&after), timeless(&before), "{name}");

@@ -1,4 +1,4 @@
-//! New stores that are filled from a backup, in whole passes.
+//! Tests the reconciliation of new stores that are restored from a backup.
 
 use ballast_operator::agent::EXIT_NOT_EMPTY;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ async fn a_retained_volume_is_neither_passed_off_as_the_backup_nor_taken_over() 
     assert!(world.cluster()["status"]["restore"].is_null());
     assert!(!world.volume_is_owned());
 
-    // The owner follows the message and deletes the claim.
+    // The user deletes the claim, as the message suggests.
     world.going(CLAIMS, "data-sample-0");
     world.settle().await;
     assert!(world.kube.names(PODS).is_empty());

@@ -1,5 +1,6 @@
-//! The StoreBackups that the operator makes. They have no owner: backups are what is left when the
-//! StoreCluster is gone.
+//! Builds the StoreBackups that the operator creates.
+//!
+//! They have no owner, because backups must outlive their StoreCluster.
 
 use kube::ResourceExt;
 
@@ -8,9 +9,9 @@ use crate::clock;
 use crate::cluster::validate::Desired;
 use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
 
-/// Marks a StoreBackup the schedule made, and that retention may delete.
+/// Marks a scheduled StoreBackup. Retention deletes only these.
 pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
-/// The moment it was made for.
+/// The time for which the backup was scheduled.
 const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
 
 /// A backup that retention never deletes.
@@ -27,7 +28,7 @@ pub fn build_backup(desired: &Desired, name: &str) -> StoreBackup {
     backup
 }
 
-/// The backup of one moment of the schedule.
+/// The backup for the scheduled time `due`.
 pub fn build_scheduled_backup(desired: &Desired, name: &str, due: i64) -> StoreBackup {
     let mut backup = build_backup(desired, name);
     backup

@@ -1,8 +1,7 @@
-//! Short-lived pods of a store: one fills its volume from a backup, one tries out a changed spec.
+//! Builds a store's helper pods: one restores a backup, one checks a changed spec.
 //!
-//! An image of the store holds one static binary and no shell, so what a restore or a backup needs
-//! beside `ballast snapshot` is done by an agent: the operator's own binary, which an init container
-//! copies into an empty volume.
+//! The store's image has one static binary and no shell. Backups and restores therefore run the
+//! agent (`agent/`), which an init container copies from the operator's image to an empty volume.
 
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
@@ -19,20 +18,20 @@ use super::{COMPONENT_LABEL, hash, owned, stamp};
 use crate::cluster::validate::{Desired, Settings};
 use crate::pod_state;
 
-/// Where the operator's image holds its binary.
+/// Path of the binary in the operator's image.
 const OPERATOR_BINARY: &str = "/usr/local/bin/ballast-operator";
-/// Where the agent is copied to.
+/// Path of the agent's copy in a helper pod.
 pub const AGENT_BINARY: &str = "/agent/ballast-agent";
-/// Where a backup claim is mounted.
+/// Mount point of the backup claim.
 pub const BACKUP_MOUNT: &str = "/backup";
-/// On a restore's pod, and then on the claim it filled: the revision of the backup.
+/// The backup's revision. Set on the restore pod, then copied to the data claim.
 pub const REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
-/// On a claim: the UID of the StoreCluster whose restore filled it.
+/// On a data claim: the UID of the StoreCluster for which it was restored.
 pub const RESTORED_FOR_ANNOTATION: &str = "ballast.dev/restored-for";
-/// A helper has nothing to save when it is stopped.
+/// Termination grace period of helper pods, which have no state to save.
 pub const GRACE_SECS: i64 = 5;
 
-/// Which of the two pods.
+/// The kind of a helper pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Helper {
     Restore,
@@ -53,7 +52,7 @@ impl Helper {
     }
 }
 
-/// A backup that is there to be restored.
+/// A completed backup that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreSource {
     pub claim: String,
@@ -63,8 +62,9 @@ pub struct RestoreSource {
     pub bump_revision: i64,
 }
 
-/// Fills the volume and ends, so that the member's pod never holds the backup volume. It is placed
-/// like the member, since the first pod of a claim decides where its volume is made.
+/// The pod that restores the data volume. It is separate so that the member's pod never mounts the
+/// backup volume. It is scheduled like the member, because a claim's first pod decides where the
+/// volume is provisioned.
 pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
     let mut args = vec![
         "agent".to_owned(),
@@ -106,8 +106,8 @@ pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
     pod
 }
 
-/// Runs the new image with `--version` while `member` still serves: on its node if possible, so that
-/// the image is there afterwards, and with the resources that the new pod needs in addition.
+/// The pod that runs the new image with `--version` while `member` still serves. It prefers the
+/// member's node, to pull the image there, and requests the extra resources that the new pod needs.
 pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
     let running = member.spec.clone().unwrap_or_default();
     let old = pod_state::container(member, STORE_CONTAINER).and_then(|c| c.resources.clone());
@@ -129,7 +129,7 @@ pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
     };
     let spec = PodSpec {
         containers: vec![check],
-        // Named but not mounted: the scheduler then considers only nodes that can reach the volume.
+        // Declared but not mounted, so the scheduler picks a node that can reach the volume.
         volumes: Some(vec![claim_volume("data", &desired.volume_name(), false)]),
         ..settings.spec("OnFailure", GRACE_SECS)
     };
@@ -154,7 +154,7 @@ fn prefer_node(node: String) -> PreferredSchedulingTerm {
 fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) -> Pod {
     let mut metadata = owned(desired, helper.pod_name(desired));
     let labels = metadata.labels.get_or_insert_default();
-    // No Service selects it, and no anti-affinity among this store's members applies to it.
+    // Keeps the pod out of the Services and of anti-affinity rules among the members.
     labels.insert(COMPONENT_LABEL.to_owned(), helper.name().to_owned());
     labels.remove("app.kubernetes.io/instance");
     stamp(&mut metadata, hash);
@@ -165,7 +165,7 @@ fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) ->
     }
 }
 
-/// A container of the store's image, still without a command.
+/// A container of the store's image, without a command.
 pub fn in_store_image(name: &str, desired: &Desired, pod: &PodSettings) -> Container {
     container(name, &desired.image, desired.pull_policy, pod)
 }
@@ -201,7 +201,7 @@ fn container(name: &str, image: &str, pull_policy: &str, pod: &PodSettings) -> C
     }
 }
 
-/// Copies the agent to where a container of another image can run it.
+/// The init container that copies the agent to the shared volume.
 pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
     Container {
         name: "agent".to_owned(),

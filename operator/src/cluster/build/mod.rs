@@ -1,7 +1,7 @@
-//! Pure builders: `Desired` in, Kubernetes objects out. One file per kind.
+//! Builds Kubernetes objects from `Desired`, one file per kind. Pure.
 //!
-//! Promises: the same input gives the same bytes, since a hash of them decides whether a live object
-//! is up to date; no builder reads a clock or the network.
+//! Promises: the same input gives the same bytes, because their hash decides whether a live object
+//! is up to date. No builder reads a clock or the network.
 
 pub mod backup;
 pub mod helper;
@@ -19,18 +19,18 @@ use sha2::{Digest, Sha256};
 use super::validate::Desired;
 use crate::objects::MANAGER;
 
-/// The program that made an object.
+/// The program that created an object.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
-/// Hash of the object as built; a live object with another one is out of date.
+/// Hash of the object as built. A live object with a different hash is out of date.
 pub const HASH_ANNOTATION: &str = "ballast.dev/spec-hash";
 /// Name of the StoreCluster.
 pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
-/// UID of the StoreCluster: names come back, UIDs do not.
+/// UID of the StoreCluster. Unlike its name, it is never reused.
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
-/// What a pod is for: `store`, `backup`, `restore` or `check`.
+/// The role of a pod: `store`, `backup`, `restore` or `check`.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
-/// Labels by which a member of the store is found.
+/// The labels that select the store's members.
 pub fn store_selector(name: &str) -> BTreeMap<String, String> {
     [
         ("app.kubernetes.io/name", "ballast"),
@@ -50,7 +50,7 @@ pub fn store_labels(desired: &Desired) -> BTreeMap<String, String> {
     labels
 }
 
-/// Metadata of an object that goes when the StoreCluster goes.
+/// Metadata of an object that is garbage-collected with the StoreCluster.
 fn owned(desired: &Desired, name: String) -> ObjectMeta {
     ObjectMeta {
         name: Some(name),
@@ -61,7 +61,7 @@ fn owned(desired: &Desired, name: String) -> ObjectMeta {
     }
 }
 
-/// A short hash of what was built, stable between runs.
+/// A short hash of a built object, stable across processes and releases.
 pub fn hash(object: &impl Serialize) -> String {
     let json = serde_json::to_vec(object).expect("a built object is plain data");
     hex(&Sha256::digest(json)[..8])
@@ -78,7 +78,7 @@ pub fn hex(bytes: &[u8]) -> String {
         })
 }
 
-/// Stamps an object with its hash.
+/// Sets the object's `HASH_ANNOTATION`.
 pub fn stamp(meta: &mut ObjectMeta, hash: String) {
     meta.annotations
         .get_or_insert_default()

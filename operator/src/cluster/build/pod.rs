@@ -1,8 +1,8 @@
-//! The pod of a member: etcd's flags and probes.
+//! Builds the pod of a member, with etcd's flags and probes.
 //!
-//! The hash that decides whether a running pod is out of date leaves out what matters only at its
-//! start: whether the store was new, and the pull secrets. Any other change to what is built here
-//! restarts every store at the operator's upgrade; the tests of released objects guard that.
+//! A hash decides whether a running pod is out of date. It omits two settings that matter only at
+//! startup: the initial cluster state and the pull secrets. Any other change to the pod built here
+//! restarts every store when the operator is upgraded; `tests/operator/released.rs` catches that.
 
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, ContainerPort, HTTPGetAction, PersistentVolumeClaimVolumeSource, Pod,
@@ -15,7 +15,7 @@ use super::service::{CLIENT_PORT, PEER_PORT};
 use super::{hash, owned, stamp};
 use crate::cluster::validate::Desired;
 
-/// Where the store's image holds its binary.
+/// Path of the binary in the store's image.
 pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
 /// The container that runs the store.
 pub const STORE_CONTAINER: &str = "store";
@@ -24,7 +24,7 @@ pub const NEEDS_ANNOTATION: &str = "ballast.dev/needs-hash";
 pub(super) const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
 
-/// How a pod begins.
+/// The member's `--initial-cluster-state`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// The store never ran: an empty volume becomes a new store.
@@ -40,13 +40,13 @@ pub fn pod_hash(desired: &Desired) -> String {
     hash(&pod)
 }
 
-/// The hash of what a pod needs from registry and nodes. A change of it is tried out before the
-/// running pod is given up.
+/// The hash of the image, resources and placement. When it changes, a check pod must succeed before
+/// the running pod is deleted.
 pub fn needs_hash(desired: &Desired) -> String {
     hash(&(&desired.image, desired.pull_policy, &desired.pod))
 }
 
-/// The pod of the one member.
+/// The pod of the single member.
 pub fn build_pod(desired: &Desired, start: &Start) -> Pod {
     let mut pod = unstamped(desired, start);
     stamp(&mut pod.metadata, pod_hash(desired));
@@ -77,20 +77,20 @@ fn store_container(desired: &Desired, start: &Start) -> Container {
         command: Some(vec![STORE_BINARY.to_owned()]),
         args: Some(store_args(desired, start)),
         ports: Some(vec![port("client", CLIENT_PORT), port("peer", PEER_PORT)]),
-        // Recovery of a large store may take long; only a store that has started can be hung.
+        // Recovering a large store can take long, so liveness is probed only after startup.
         startup_probe: Some(probe("/livez", 2, 900)),
         liveness_probe: Some(probe("/livez", 10, 6)),
         readiness_probe: Some(probe("/readyz", 3, 3)),
         resources: desired.pod.resources.clone(),
         security_context: Some(container_security()),
-        // The last words of a store that refuses its data directory are what a person needs.
+        // If the store refuses to start, the end of its log explains why in the status.
         termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         volume_mounts: Some(vec![mount("data", DATA_MOUNT, false)]),
         ..Container::default()
     }
 }
 
-/// etcd's flags. Equals signs keep a value that begins with a dash a value.
+/// etcd's flags. The `--flag=value` form also allows values that start with a dash.
 fn store_args(desired: &Desired, start: &Start) -> Vec<String> {
     let state = match start {
         Start::New => "new",
@@ -109,7 +109,8 @@ fn store_args(desired: &Desired, start: &Start) -> Vec<String> {
     ];
     args.extend(cluster_args(desired));
     args.push(format!("--quota-backend-bytes={}", desired.quota_bytes));
-    // The rule is ours to follow: we know of backups, and tell in status and events. (Near its quota a member does it by itself.)
+    // The operator schedules defragmentation itself, to avoid backups and to report it in the
+    // status and events. Near its quota, a member still defragments on its own.
     args.push("--auto-defrag=off".to_owned());
     if let Some(compaction) = &desired.compaction {
         args.push(format!(
@@ -143,7 +144,7 @@ fn member_url(desired: &Desired, port: i32) -> String {
     format!("http://{pod}.{service}.{namespace}.svc:{port}")
 }
 
-/// A claim as a volume.
+/// A volume backed by a claim.
 pub fn claim_volume(name: &str, claim: &str, read_only: bool) -> Volume {
     Volume {
         name: name.to_owned(),
@@ -155,7 +156,6 @@ pub fn claim_volume(name: &str, claim: &str, read_only: bool) -> Volume {
     }
 }
 
-/// A volume in a container.
 pub fn mount(name: &str, path: &str, read_only: bool) -> VolumeMount {
     VolumeMount {
         name: name.to_owned(),
@@ -165,7 +165,7 @@ pub fn mount(name: &str, path: &str, read_only: bool) -> VolumeMount {
     }
 }
 
-/// The container's half of the "restricted" standard.
+/// The container settings that the "restricted" Pod Security Standard requires.
 pub fn container_security() -> SecurityContext {
     SecurityContext {
         allow_privilege_escalation: Some(false),

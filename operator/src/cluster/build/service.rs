@@ -1,7 +1,7 @@
-//! The two Services of a store.
+//! Builds the two Services of a store.
 //!
-//! `<name>` is headless and names members, ready or not, since a member must be found by its peers
-//! before it can become ready. `<name>-client` is what clients use: ready members only.
+//! `<name>` is headless and gives DNS names to all members, because peers must reach a member
+//! before it can become ready. `<name>-client` routes clients to ready members only.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -11,10 +11,10 @@ use crate::cluster::validate::Desired;
 
 /// Port of etcd's client API.
 pub const CLIENT_PORT: i32 = 2379;
-/// Port between members.
+/// Port for traffic between members.
 pub const PEER_PORT: i32 = 2380;
 
-/// What clients use.
+/// The Service for clients.
 pub fn build_client_service(desired: &Desired) -> Service {
     stamped(Service {
         metadata: owned(desired, desired.client_service()),
@@ -28,7 +28,7 @@ pub fn build_client_service(desired: &Desired) -> Service {
     })
 }
 
-/// What gives members their names.
+/// The headless Service that gives members their DNS names.
 pub fn build_peer_service(desired: &Desired) -> Service {
     stamped(Service {
         metadata: owned(desired, desired.peer_service()),

@@ -1,4 +1,4 @@
-//! What all pods of a store share: their user, where they may run, what they may use.
+//! Settings shared by all pods of a store: user, placement and resources.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use crate::crd::PodSecurity;
 use crate::quantity;
 
-/// The resources that a helper pod names if its store does, since a ResourceQuota may insist on
-/// them, and how much of each is enough for it, in thousandths.
+/// The amount of each resource that a helper pod needs, in thousandths. A helper sets a resource
+/// whenever its store does, because a ResourceQuota may require it.
 const ENOUGH: [(&str, i64); 3] = [
     ("cpu", 100),
     ("memory", (128 << 20) * 1000),
     ("ephemeral-storage", (128 << 20) * 1000),
 ];
 
-/// How a pod runs. A StoreBackup keeps this in its status, so fields are only ever added.
+/// A pod's user, placement and resources. Stored in StoreBackup statuses, so only add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PodSettings {
@@ -42,7 +42,7 @@ pub struct PodSettings {
 }
 
 impl PodSettings {
-    /// A pod's spec, still without containers, that meets the "restricted" security standard.
+    /// A pod spec without containers that meets the "restricted" Pod Security Standard.
     pub fn spec(&self, restart_policy: &str, grace_secs: i64) -> PodSpec {
         let fixed = |id| self.security.user.is_fixed().then_some(id);
         PodSpec {
@@ -72,8 +72,8 @@ impl PodSettings {
         }
     }
 
-    /// For a short-lived pod beside the member: the same nodes, without the rules that keep members
-    /// apart. Unless `resources` are given it has the member's limits and small requests.
+    /// The settings for a helper pod: the member's nodes, without pod affinity and spread. Unless
+    /// `resources` are given, it has the member's limits and small requests.
     #[must_use]
     pub fn for_helper(&self, resources: Option<ResourceRequirements>) -> Self {
         let small = |member| {
@@ -96,8 +96,8 @@ impl PodSettings {
     }
 }
 
-/// What `new` needs beyond `old`, and at least enough for a helper. If that cannot be had beside the
-/// old pod, the new pod cannot be had in its place.
+/// The resources that `new` needs beyond `old`, and at least enough for a helper. If these do not
+/// fit next to the old pod, the new pod will not fit in its place.
 pub fn increase(old: &ResourceRequirements, new: &ResourceRequirements) -> ResourceRequirements {
     requirements(|name, enough| {
         let more = |old: Option<i64>, new: i64| (new - old.unwrap_or(0)).max(new.min(enough));
@@ -107,7 +107,7 @@ pub fn increase(old: &ResourceRequirements, new: &ResourceRequirements) -> Resou
     })
 }
 
-/// Asks `amounts` for the request and the limit of each resource in `ENOUGH`.
+/// Calls `amounts` for the request and the limit of each resource in `ENOUGH`.
 fn requirements(amounts: impl Fn(&str, i64) -> (Option<i64>, Option<i64>)) -> ResourceRequirements {
     let mut all = ResourceRequirements::default();
     for (name, enough) in ENOUGH {
@@ -125,7 +125,7 @@ fn requirements(amounts: impl Fn(&str, i64) -> (Option<i64>, Option<i64>)) -> Re
     all
 }
 
-/// Kubernetes takes the limit for a request that is left out.
+/// As in Kubernetes, a missing request defaults to the limit.
 fn request(resources: &ResourceRequirements, name: &str) -> Option<i64> {
     let named = resources.requests.as_ref().and_then(|all| all.get(name));
     named.map_or_else(|| limit(resources, name), quantity::millis)

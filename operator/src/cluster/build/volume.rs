@@ -1,8 +1,8 @@
-//! The volume of a member, and the one for backups.
+//! Builds the claims for a member's data and for backups.
 //!
-//! Who owns a volume is policy: with `whenDeleted: Delete` the data goes with the StoreCluster, with
-//! Retain it has no owner and a StoreCluster of the same name finds it again. Backups are never
-//! owned: they are what is left when everything else is gone.
+//! With `whenDeleted: Delete` the StoreCluster owns the data claim. With `Retain` the claim has no
+//! owner, and a later StoreCluster of the same name adopts it. The backup claim never has an owner,
+//! because backups must outlive the store.
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
@@ -14,7 +14,7 @@ use crate::cluster::validate::{Desired, DesiredBackup};
 use crate::crd::WhenDeleted;
 use crate::quantity;
 
-/// The data of the one member.
+/// The data claim of the single member.
 pub fn build_data_volume(desired: &Desired) -> PersistentVolumeClaim {
     let mut metadata = owned(desired, desired.volume_name());
     if desired.storage.when_deleted == WhenDeleted::Retain {
@@ -30,7 +30,7 @@ pub fn build_data_volume(desired: &Desired) -> PersistentVolumeClaim {
     }
 }
 
-/// The claim for backups, when it is the operator's to make.
+/// The backup claim, or None if the spec names an existing claim.
 pub fn build_backup_volume(
     desired: &Desired,
     backup: &DesiredBackup,
@@ -62,13 +62,13 @@ fn claim(size: &Quantity, class: Option<String>) -> PersistentVolumeClaimSpec {
     }
 }
 
-/// The size a claim asks for.
+/// The claim's requested size.
 pub fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<i64> {
     let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
     quantity::bytes(requests.get("storage")?).ok()
 }
 
-/// The size a claim has, once it is bound.
+/// The claim's actual size, known once it is bound.
 pub fn capacity_bytes(claim: &PersistentVolumeClaim) -> Option<i64> {
     quantity::bytes(claim.status.as_ref()?.capacity.as_ref()?.get("storage")?).ok()
 }

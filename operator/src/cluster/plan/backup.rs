@@ -1,9 +1,8 @@
-//! Scheduled backups: one StoreBackup per due moment, and the pruning of old ones.
+//! Plans scheduled backups and prunes expired ones.
 //!
-//! Only one backup of a store runs at a time; a moment that comes meanwhile waits. Of several missed
-//! moments the last is made up for. Retention looks only at scheduled backups of this very
-//! StoreCluster (its UID, not its name) and counts only those that succeeded. A backup that is
-//! being restored stays.
+//! A store runs one backup at a time; a backup that falls due meanwhile waits. Of several missed
+//! backups only the latest is taken. Retention counts only the successful scheduled backups of this
+//! StoreCluster, matched by UID. A backup that is being restored is never pruned.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,10 +15,10 @@ use crate::cluster::validate::Desired;
 use crate::crd::{StoreBackup, conditions};
 use crate::objects::is_going;
 
-/// Failed scheduled backups that stay to be looked at.
+/// Number of failed scheduled backups that are kept for diagnosis.
 const FAILED_KEPT_MAX: usize = 3;
 
-/// A store whose volume is being deleted is backed up at once, whatever its schedule says.
+/// Backs up a store immediately when its data claim is being deleted, regardless of the schedule.
 pub(super) fn last(desired: &Desired, observed: &Observed) -> Option<Step> {
     serving(observed).and(desired.backup.as_ref())?;
     observed.volume.as_ref().filter(|claim| is_going(*claim))?;
@@ -28,7 +27,7 @@ pub(super) fn last(desired: &Desired, observed: &Observed) -> Option<Step> {
     (!taken).then_some(Step::CreateLastBackup { name })
 }
 
-/// When the next scheduled backup begins.
+/// The time of the next scheduled backup.
 pub fn next_backup(desired: &Desired, observed: &Observed) -> Option<i64> {
     let backup = desired.backup.as_ref().filter(|b| !b.suspend)?;
     backup
@@ -37,7 +36,7 @@ pub fn next_backup(desired: &Desired, observed: &Observed) -> Option<i64> {
         .next_after(observed.now, desired.created)
 }
 
-/// The backup of this store that has not ended.
+/// A pending or running backup of this store.
 pub fn active_backup(observed: &Observed) -> Option<&StoreBackup> {
     observed
         .backups
@@ -57,7 +56,7 @@ pub(super) fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
     let since = last.unwrap_or(desired.created).max(desired.created);
     let moment = schedule.last_due(since, observed.now, desired.created)?;
     let name = format!("{}-{}", desired.name, compact_time(moment));
-    // A pass that died after the create is continued, not repeated: apply finds it there.
+    // If a pass created this backup and then crashed, repeat the step to record it in the status.
     let running = active_backup(observed).filter(|b| b.name_any() != name);
     running
         .is_none()
@@ -73,7 +72,7 @@ pub(super) fn prune(desired: &Desired, observed: &Observed) -> Option<Step> {
         .map(|name| Step::DeleteBackup { name })
 }
 
-/// The scheduled backups beyond retention, in the order in which they go.
+/// The scheduled backups beyond retention, in order of deletion.
 pub fn expired_backups<'a>(desired: &Desired, observed: &'a Observed) -> Vec<&'a StoreBackup> {
     let Some(backup) = &desired.backup else {
         return Vec::new();
@@ -85,7 +84,7 @@ pub fn expired_backups<'a>(desired: &Desired, observed: &'a Observed) -> Vec<&'a
             .filter(|b| !is_going(*b) && is_scheduled_for(b, &desired.uid))
             .filter(|b| outcome(b) == Some(succeeded))
             .collect();
-        // Names hold the moment, so that they sort by age.
+        // Names end in the scheduled time, so they sort by age.
         all.sort_by_key(|b| b.name_any());
         all.truncate(all.len().saturating_sub(keep));
         all
@@ -114,7 +113,7 @@ pub(super) fn outcome(backup: &StoreBackup) -> Option<bool> {
     }
 }
 
-/// `YYYYMMDDhhmmss` in UTC, as Kubernetes' schedulers name what they make.
+/// `YYYYMMDDhhmmss` in UTC.
 fn compact_time(moment: i64) -> String {
     Timestamp::from_second(moment)
         .unwrap_or(Timestamp::UNIX_EPOCH)

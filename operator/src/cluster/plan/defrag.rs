@@ -1,19 +1,19 @@
-//! The rule of defragmentation: large enough, empty enough, not too soon after the last.
+//! Plans a defragmentation when the database is large and fragmented enough.
 
 use super::{DefragCause, Step, active_backup, serving};
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::store_client::StoreReport;
 
-/// Longest pause after failures.
+/// Longest backoff after failures.
 const BACKOFF_SECS_MAX: i64 = 3600;
-/// Pause after the first failure; it doubles from there.
+/// Backoff after the first failure; it doubles with each further one.
 const BACKOFF_SECS: i64 = 60;
-/// Time left to a run that an earlier operator process began and did not see end.
+/// Time allowed for a run whose result was lost in a restart of the operator.
 const UNSEEN_RUN_SECS: i64 = 600;
-/// With less live data the overhead of a database says nothing about a larger one.
+/// With less live data, the measured overhead does not predict that of a larger database.
 const TELLING_BYTES: i64 = 1 << 20;
-/// A larger ratio of size to live data after a run comes from writes during it, not from its pages.
+/// Cap on the ratio of size to live data after a run. A higher one is due to concurrent writes.
 const OVERHEAD_FACTOR_MAX: i64 = 3;
 
 pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
@@ -25,7 +25,7 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
     (worth_it && may_run(desired, observed)).then_some(Step::Defragment(DefragCause::Rule))
 }
 
-/// The size a run would leave: the live data, with the overhead that the last run left.
+/// The expected size after a run: the live data, scaled by the overhead that the last run left.
 pub(super) fn expected_size(observed: &Observed, report: &StoreReport) -> i64 {
     let live = report.db_size_in_use;
     let last = observed.history.last_defragmentation.as_ref();
@@ -38,7 +38,8 @@ pub(super) fn expected_size(observed: &Observed, report: &StoreReport) -> i64 {
     })
 }
 
-/// Whether one may begin now: not switched off, no other and no backup under way, the pauses kept.
+/// Whether a run may start now: the mode is Automatic, no run or backup is in progress, and both
+/// the minimum interval and the backoff have passed.
 pub(super) fn may_run(desired: &Desired, observed: &Observed) -> bool {
     let rule = &desired.defragmentation;
     if !rule.automatic || observed.defragmentation.is_some() || active_backup(observed).is_some() {

@@ -1,4 +1,4 @@
-//! The member's pod: made, watched, and replaced on the same volume when it has ended.
+//! Plans the member's pod: creates it, restores its labels, and replaces it if it has terminated.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -9,7 +9,7 @@ use crate::cluster::validate::Desired;
 use crate::pod_state;
 
 pub(super) fn pod(desired: &Desired, observed: &Observed) -> Option<Step> {
-    // No pod can be made without the volume, and a claim that is being deleted goes with its pod.
+    // A pod needs its claim, and deleting the pod would let a terminating claim disappear.
     usable(desired, observed.volume.as_ref())?;
     let Some(pod) = &observed.pod else {
         return start(desired, observed).map(Step::CreatePod);

@@ -1,8 +1,8 @@
-//! The planner: what a store should be, what was seen of it, and the one next step.
+//! The planner: compares the desired and the observed state of a store and chooses the next step.
 //!
-//! Pure: no clock, no network. Every rule says what it still needs, a step or a wait, and checks its
-//! own preconditions, so that neither a wait nor a refused step holds up an unrelated rule. The first
-//! step is taken, one per pass; the conditions are computed from the whole list.
+//! Pure: no clock, no network. Each rule checks its own preconditions and returns the step or wait
+//! that it still needs, so a wait or a refused step never blocks an unrelated rule. A pass applies
+//! the first step that is not in backoff. The conditions are computed from the whole list.
 
 mod backup;
 mod defrag;
@@ -27,14 +27,14 @@ use crate::objects::{has_label, is_going};
 use crate::pod_state::is_ready;
 use crate::store_client::StoreReport;
 
-/// Time between two looks at a store that needs nothing, or needs a person.
+/// Requeue interval for a store that is up to date or needs manual intervention.
 pub const IDLE_SECS: i64 = 30;
-/// Time until the next look at something that is on its way.
+/// Requeue interval while a change is in progress.
 const WAIT_SECS: i64 = 5;
 
 type Rule = fn(&Desired, &Observed) -> Option<Step>;
 
-/// In the order of precedence.
+/// The rules, in order of precedence.
 const RULES: &[Rule] = &[
     volume::owner,
     service::peer,
@@ -60,22 +60,22 @@ const RULES: &[Rule] = &[
 pub struct Attempt {
     pub step: Step,
     pub count: u32,
-    /// When it may be tried again.
+    /// The earliest time for a retry.
     pub not_before: i64,
-    /// Kubernetes' words, if it refused the step.
+    /// The API server's message, if it refused the step.
     pub refusal: Option<String>,
 }
 
-/// A step, and when to look again if nothing happens in between.
+/// The step for this pass, and the delay until the next pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub step: Step,
-    /// Everything that is still to be done or waited for, `step` included.
+    /// All pending steps and waits, including `step`.
     pub open: Vec<Step>,
     pub again_secs: i64,
 }
 
-/// The one next step.
+/// Chooses the next step.
 pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
     let open = open(desired, observed);
     let due_in = |step: &Step| match step {
@@ -107,7 +107,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
 fn open(desired: &Desired, observed: &Observed) -> Vec<Step> {
     let mut open = Vec::new();
     let wanted = desired.replicas;
-    // A store that cannot have three members keeps its one, but none is begun.
+    // With more than one replica, an existing store keeps its member but a new one is not created.
     if wanted == 1 || observed.has_lived() || observed.pod.is_some() {
         open.extend(RULES.iter().filter_map(|rule| rule(desired, observed)));
     }
@@ -135,7 +135,7 @@ fn store(desired: &Desired, observed: &Observed) -> Option<Step> {
     }))
 }
 
-/// Why a store that answers must not be worked on.
+/// The reason, if any, why a store that answers must not be trusted.
 pub fn distrust(observed: &Observed) -> Option<Wait> {
     let report = observed.store.report()?;
     match &observed.history.cluster_id {
@@ -149,13 +149,13 @@ pub fn distrust(observed: &Observed) -> Option<Wait> {
     }
 }
 
-/// The report of a store that is fit for upkeep: ready, the right one, and not corrupt.
+/// The store's report, if maintenance is safe: it is ready, the recorded cluster, and not corrupt.
 fn serving(observed: &Observed) -> Option<&StoreReport> {
     let fit = observed.pod.as_ref().is_some_and(is_ready) && distrust(observed).is_none();
     observed.store.report().filter(|_| fit)
 }
 
-/// The object, if it is there, ours, and not being deleted.
+/// The object, if it exists, belongs to this store and is not terminating.
 fn usable<'a, K: Resource<DynamicType = ()>>(
     desired: &Desired,
     live: Option<&'a K>,
@@ -163,7 +163,7 @@ fn usable<'a, K: Resource<DynamicType = ()>>(
     live.filter(|live| is_ours(desired, *live) && !is_going(*live))
 }
 
-/// What forbids touching a live object: it is going, or it is somebody else's.
+/// The wait for an object that must not be changed because it is terminating or has another owner.
 fn obstacle<K>(desired: &Desired, live: &K) -> Option<Step>
 where
     K: Resource<DynamicType = ()> + k8s_openapi::Resource,
@@ -175,7 +175,7 @@ where
     (!is_ours(desired, live)).then_some(Step::Wait(Wait::NameTaken { kind, name }))
 }
 
-/// A new store is begun only once both of its Services are its own.
+/// A new store is created only after it owns both of its Services.
 fn may_begin(desired: &Desired, observed: &Observed) -> bool {
     [&observed.peer_service, &observed.client_service]
         .iter()

@@ -1,7 +1,7 @@
-//! NOSPACE: lifted when there is room again, and made room for when the live data would fit.
+//! Plans the recovery from a NOSPACE alarm: defragment if that helps, then disarm.
 //!
-//! Never disarmed without headroom, or the next write raises it again. When the live data itself
-//! fills the quota only a person can decide: raise the quota, or delete and compact.
+//! The alarm is disarmed only with headroom, or the next write would raise it again. If live data
+//! fills the quota, the user must raise the quota, or delete keys and compact.
 
 use super::{DefragCause, Step, defrag, serving};
 use crate::cluster::observe::Observed;
@@ -16,7 +16,7 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
     if has_headroom(report, report.db_size) {
         return Some(Step::DisarmNoSpace);
     }
-    // Defragmenting cannot take the database below what is live.
+    // Defragmentation cannot shrink the database below its live data.
     let would_help = has_headroom(report, defrag::expected_size(observed, report));
     (would_help && defrag::may_run(desired, observed))
         .then_some(Step::Defragment(DefragCause::NoSpace))

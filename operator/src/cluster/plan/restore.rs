@@ -1,7 +1,7 @@
-//! Fills the volume of a new store from a backup, before the member has a pod.
+//! Plans the restore of a backup onto the volume of a new store, before the member has a pod.
 //!
 //! ```text
-//! the backup has succeeded -> a pod fills the volume -> the claim is marked -> that pod goes
+//! backup succeeded -> a pod restores the volume -> the claim is annotated -> the pod is deleted
 //! ```
 
 use k8s_openapi::api::core::v1::Pod;
@@ -38,7 +38,7 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
     if let Some(wait) = obstacle(desired, pod) {
         return Some(wait);
     }
-    // A claim that is being deleted waits for this pod to go.
+    // The pod would block the deletion of a terminating claim.
     if !to_fill || !is_owned_by(pod, &desired.uid) {
         return Some(DELETE_POD);
     }
@@ -62,7 +62,7 @@ fn follow(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step 
     }
     let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
     let current = source.is_some_and(|s| hash(&build_restore_pod(desired, s)) == hash(pod));
-    // A pod that is at work may finish, even if its backup was deleted meanwhile.
+    // A running restore may finish, even if its backup was deleted meanwhile.
     let at_work = pod_state::phase(pod) == "Running" && exit_code.is_none();
     if pod_state::has_ended(pod) || !(current || at_work) {
         return DELETE_POD;
@@ -75,13 +75,13 @@ fn follow(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step 
         Wait::PodFailing { detail }
     } else {
         let detail = pod_state::unschedulable(pod)
-            .unwrap_or_else(|| "filling the volume from the backup".to_owned());
+            .unwrap_or_else(|| "restoring the backup to the data volume".to_owned());
         Wait::Restoring { detail }
     })
 }
 
-/// The source, or the sentence that says what is missing. Waiting is right in every case but one:
-/// the backup may be running, or be applied after the StoreCluster.
+/// The restore source, or a message on why it is unavailable. The caller waits in every case: the
+/// backup may still be running, be created later, or be replaced.
 fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSource, String> {
     let name = &spec.backup_ref.name;
     let Some(backup) = backup else {
@@ -94,11 +94,12 @@ fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSo
     match conditions::get(&status.conditions, conditions::SUCCEEDED) {
         Some(c) if c.status == "True" => {}
         Some(c) if c.status == "False" => {
-            return Err(format!("StoreBackup {name} did not succeed: {}", c.message));
+            return Err(format!("StoreBackup {name} failed: {}", c.message));
         }
         _ => return Err(format!("waiting for StoreBackup {name} to succeed")),
     }
-    let incomplete = || format!("StoreBackup {name} does not say where its file is");
+    let incomplete =
+        || format!("StoreBackup {name} has no location, hash or revision in its status");
     let location = status.location.ok_or_else(incomplete)?;
     Ok(RestoreSource {
         claim: location.claim_name,

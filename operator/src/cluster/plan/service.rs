@@ -1,4 +1,4 @@
-//! The two Services: made, and put right when somebody changed what we set.
+//! Plans the two Services: creates them, and reverts changes to the fields that the operator sets.
 
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
@@ -38,12 +38,12 @@ fn plan(
         return Some(wait);
     }
     let (built, live) = (json!(built), json!(live));
-    // One more key in a selector selects nothing.
+    // The selector must match exactly: with an extra key it would select no pod.
     let right = contains(&live, &built) && live["spec"]["selector"] == built["spec"]["selector"];
     (!right).then_some(Step::ApplyService(kind))
 }
 
-/// Whether `live` says everything that `built` says; the API server and others add to it.
+/// Whether `live` has every value of `built`. The API server and other controllers may add more.
 fn contains(live: &Value, built: &Value) -> bool {
     match (live, built) {
         (_, Value::Object(built)) => built.iter().all(|(key, value)| contains(&live[key], value)),

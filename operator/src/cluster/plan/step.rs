@@ -1,53 +1,53 @@
-//! What the planner can answer: the steps, and the reasons to wait. Their names are API.
+//! The planner's output: steps and reasons to wait. Their names are part of the API.
 
 use crate::cluster::build::helper::{Helper, RestoreSource};
 use crate::cluster::build::pod::Start;
 use crate::crd::conditions::reason;
 
-/// Which of the two Services.
+/// One of a store's two Services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceKind {
     Client,
     Peer,
 }
 
-/// Why a pod has to go.
+/// Why the member's pod is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PodFault {
-    /// It ended and would never come back by itself, as after a node was shut down.
+    /// The pod has terminated and will not restart, for example after a node shutdown.
     Terminated,
-    /// It was built from an older spec.
+    /// The pod was built from an older spec.
     OutOfDate,
 }
 
 /// Why a store is defragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefragCause {
-    /// The rule of the spec.
+    /// The thresholds of `spec.defragmentation` are reached.
     Rule,
     /// NOSPACE is raised and the live data would fit.
     NoSpace,
 }
 
-/// Why nothing is done, although something is missing.
+/// Why a rule cannot act although the store is not in its desired state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
     Paused,
-    /// A part of the spec cannot be followed; the rest is.
+    /// A part of the spec is invalid; the rest is applied.
     InvalidSpec(String),
     ReplicasNotSupported {
         wanted: i32,
     },
-    /// An object of that name belongs to somebody else.
+    /// An object of that name has another owner.
     NameTaken {
         kind: &'static str,
         name: String,
     },
-    /// The store ran before and its volume is gone: an empty one must not take its place.
+    /// The store ran before and its volume is gone. An empty volume must not replace it.
     VolumeLost {
         volume: String,
     },
-    /// The claim was deleted, and only the pod keeps it.
+    /// The data claim was deleted and exists only as long as the pod does.
     VolumeTerminating {
         volume: String,
     },
@@ -56,11 +56,11 @@ pub enum Wait {
         volume: String,
     },
     VolumeResizing(String),
-    /// The pod is out of date and stays until this backup has ended.
+    /// The pod is out of date and is kept until this backup finishes.
     Backup {
         name: String,
     },
-    /// The pod is out of date and stays until the new spec was tried out.
+    /// The pod is out of date and is kept until the check pod succeeds.
     CheckingUpdate,
     UpdateCheckFailed {
         detail: String,
@@ -78,7 +78,7 @@ pub enum Wait {
     PodStarting {
         detail: String,
     },
-    /// It fails again and again, or what it needs cannot be had.
+    /// A container keeps crashing or cannot start.
     PodFailing {
         detail: String,
     },
@@ -93,26 +93,26 @@ pub enum Wait {
     Corrupt,
 }
 
-/// The next thing to do. Its name is the event's reason and the metric's label.
+/// One action of the operator. Its name is the event's reason and the metric's label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Everything is as it should be.
+    /// No step is due.
     Idle,
     Wait(Wait),
     ApplyService(ServiceKind),
     CreateVolume,
-    /// Asks for a larger volume.
+    /// Requests a larger data volume.
     UpdateVolume,
-    /// Gives the claim its labels, and the owner that `whenDeleted` calls for.
+    /// Sets the claim's labels, and its owner according to `whenDeleted`.
     SetVolumeOwner,
     CreateBackupVolume,
     UpdateBackupVolume,
     RestorePod(RestoreSource),
-    /// Notes on the claim that the restore has filled it.
+    /// Annotates the data claim as restored.
     RecordRestore,
     CheckUpdate,
     DeleteHelper(Helper),
-    /// Puts back the labels by which the Services find the pod.
+    /// Restores the labels by which the Services select the pod.
     LabelPod,
     CreatePod(Start),
     DeletePod(PodFault),
@@ -122,7 +122,7 @@ pub enum Step {
         name: String,
         due: i64,
     },
-    /// Saves a store whose volume is being deleted.
+    /// Backs up a store whose data claim is being deleted.
     CreateLastBackup {
         name: String,
     },
@@ -157,7 +157,7 @@ impl Step {
         }
     }
 
-    /// Whether the step is routine care of a store whose spec is in force.
+    /// Whether the step is routine maintenance, as opposed to applying the spec.
     pub fn is_upkeep(&self) -> bool {
         matches!(
             self,
@@ -176,7 +176,7 @@ impl Step {
 }
 
 impl Wait {
-    /// Name of what is waited for: the reason in the conditions.
+    /// The reason that the conditions show.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Paused => "Paused",
@@ -201,7 +201,7 @@ impl Wait {
         }
     }
 
-    /// Whether only a person can help.
+    /// Whether the wait ends only through manual intervention.
     pub fn needs_a_person(&self) -> bool {
         match self {
             Self::ReplicasNotSupported { .. }
@@ -226,37 +226,37 @@ impl Wait {
         }
     }
 
-    /// The sentence for the status.
+    /// The message that the conditions show.
     pub fn sentence(&self) -> String {
         match self {
             Self::Paused => "paused: the operator changes nothing while spec.paused is true".into(),
             Self::ReplicasNotSupported { wanted } => {
-                format!("replicas {wanted} is not served yet: set replicas to 1")
+                format!("replicas {wanted} is not supported: set replicas to 1")
             }
             Self::NameTaken { kind, name } => {
                 format!(
-                    "{kind} {name} belongs to another owner: rename the StoreCluster or remove it"
+                    "{kind} {name} belongs to another owner: rename the StoreCluster or delete the {kind}"
                 )
             }
             Self::VolumeLost { volume } => format!(
-                "volume {volume} is gone and an empty one must not take its place: \
+                "volume {volume} is missing and will not be replaced by an empty one: \
                  restore a StoreBackup into a new StoreCluster"
             ),
             Self::ObjectTerminating { kind, name } => {
-                format!("waiting until {kind} {name} is gone")
+                format!("waiting for {kind} {name} to be deleted")
             }
             Self::VolumeTerminating { volume } => format!(
-                "volume {volume} is being deleted and goes with the pod: do not restart the pod, \
-                 restore a fresh StoreBackup into a new StoreCluster"
+                "volume {volume} is being deleted and will be lost with the pod: \
+                 do not restart the pod; restore a fresh StoreBackup into a new StoreCluster"
             ),
             Self::VolumeNotEmpty { volume } => format!(
                 "volume {volume} holds another store and nothing was restored: delete that claim, \
-                 restore under another name, or leave out bootstrap to use its data"
+                 restore under another name, or omit bootstrap to use its data"
             ),
-            Self::Backup { name } => format!("the pod is replaced when backup {name} has ended"),
-            Self::CheckingUpdate => "trying out the new spec before the pod is replaced".into(),
+            Self::Backup { name } => format!("waiting for backup {name} before replacing the pod"),
+            Self::CheckingUpdate => "checking the new spec before replacing the pod".into(),
             Self::UpdateCheckFailed { detail } => {
-                format!("the pod is kept, since the new spec would not run: {detail}")
+                format!("keeping the current pod because the new spec cannot run: {detail}")
             }
             Self::InvalidSpec(detail)
             | Self::VolumeResizing(detail)
@@ -264,11 +264,11 @@ impl Wait {
             | Self::RestoreSource { detail }
             | Self::PodStarting { detail }
             | Self::PodFailing { detail } => detail.clone(),
-            Self::StoreUnreachable { detail } => format!("the store does not answer: {detail}"),
+            Self::StoreUnreachable { detail } => format!("the store is unreachable: {detail}"),
             Self::WrongCluster { seen, recorded } => {
-                format!("the store answers as cluster {seen:x}, but {recorded} was recorded")
+                format!("cluster ID mismatch: the store reports {seen:x}, expected {recorded}")
             }
-            Self::Corrupt => "the store raised CORRUPT: compare it with a backup".into(),
+            Self::Corrupt => "the CORRUPT alarm is raised: compare the store with a backup".into(),
         }
     }
 }

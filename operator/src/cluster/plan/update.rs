@@ -1,10 +1,10 @@
-//! Replaces a pod that was built from an older spec.
+//! Plans the replacement of a pod that was built from an older spec.
 //!
 //! ```text
-//! out of date -> try out image, resources and placement -> let a backup end -> delete the pod
+//! out of date -> check image, resources and placement -> wait for a backup -> delete the pod
 //! ```
 //!
-//! A pod that does not work anyway is replaced at once, or it would block its own repair.
+//! A pod that is already failing is replaced immediately, because the new spec may be the fix.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -36,7 +36,7 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
     })
 }
 
-/// Removes the pod of a check once the member was replaced, or the spec was set back.
+/// Deletes the check pod after the member was replaced or the spec was reverted.
 pub(super) fn tidy(desired: &Desired, observed: &Observed) -> Option<Step> {
     usable(desired, observed.check_pod.as_ref())?;
     to_replace(desired, observed)
@@ -44,7 +44,7 @@ pub(super) fn tidy(desired: &Desired, observed: &Observed) -> Option<Step> {
         .then_some(Step::DeleteHelper(Helper::Check))
 }
 
-/// Whether the pod is of an older spec. Pull secrets count only while it waits for its image.
+/// Whether the pod was built from an older spec. Pull secrets count only if its image pull fails.
 pub fn is_outdated(desired: &Desired, pod: &Pod) -> bool {
     let secrets = pod
         .spec
@@ -65,7 +65,7 @@ fn to_replace<'a>(desired: &Desired, observed: &'a Observed) -> Option<&'a Pod> 
     usable(desired, observed.pod.as_ref()).filter(|pod| is_outdated(desired, pod))
 }
 
-/// None when the check has passed.
+/// The next step of the update check, or None when it has passed.
 fn check(desired: &Desired, observed: &Observed) -> Option<Step> {
     let Some(pod) = &observed.check_pod else {
         return Some(Step::CheckUpdate);

@@ -1,8 +1,8 @@
-//! The claims for data and for backups: made, grown, owned by policy.
+//! Plans the data and backup claims: creates them, expands them and sets their owner.
 //!
-//! The data volume is never replaced, since an empty one under a store that ran before would be a
-//! silent, empty store. Growth does not wait for a healthy store, which a full disk prevents, and
-//! no claim is asked for less than it has.
+//! A lost data claim is never recreated, because the store would silently start empty. Expansion
+//! does not wait for a healthy store, which a full disk prevents. A claim's request is never
+//! lowered.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
@@ -27,7 +27,7 @@ pub(super) fn data(desired: &Desired, observed: &Observed) -> Option<Step> {
     }
 }
 
-/// `Retain` takes the owner off at once. A retained volume gets a new owner only when its store has
+/// `Retain` removes the owner immediately. A retained claim is adopted only after the new store has
 /// answered: deleting a StoreCluster that never ran must not delete the data of an earlier one.
 pub(super) fn owner(desired: &Desired, observed: &Observed) -> Option<Step> {
     let live = usable(desired, observed.volume.as_ref())?;
@@ -42,7 +42,7 @@ pub(super) fn growth(desired: &Desired, observed: &Observed) -> Option<Step> {
     grow(live, desired.storage_bytes, Step::UpdateVolume).or_else(|| resizing(live))
 }
 
-/// The growth of this claim is not waited for: its file system follows at the next backup.
+/// Does not wait for an expansion: the file system is resized when the next backup mounts it.
 pub(super) fn backups(desired: &Desired, observed: &Observed) -> Option<Step> {
     let target = desired.backup.as_ref()?.make.as_ref()?;
     if observed.backup_volume.is_none() {
@@ -63,7 +63,7 @@ pub(super) fn backups(desired: &Desired, observed: &Observed) -> Option<Step> {
     )
 }
 
-/// Kubernetes lets a claim grow only once it is bound.
+/// Kubernetes expands only bound claims.
 fn grow(live: &PersistentVolumeClaim, wanted: i64, step: Step) -> Option<Step> {
     let pending = live.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Pending");
     (requested_bytes(live)? < wanted && !pending).then_some(step)
@@ -77,7 +77,7 @@ fn resizing(live: &PersistentVolumeClaim) -> Option<Step> {
     let mut conditions = live.status.as_ref()?.conditions.iter().flatten();
     let said = conditions.find_map(|c| c.message.as_deref().filter(|_| c.type_.contains("Resiz")));
     Some(Step::Wait(Wait::VolumeResizing(format!(
-        "volume {} grows from {} to {}: {}",
+        "resizing volume {} from {} to {}: {}",
         live.name_any(),
         human(has),
         human(wanted),

@@ -1,5 +1,7 @@
-//! An API server in memory, as far as the operator uses one: names, UIDs, resource versions,
-//! generations, finalizers, deletion timestamps, the status subresource, and a log of every write.
+//! An in-memory Kubernetes API server with the features that the operator uses.
+//!
+//! It has UIDs, resource versions, generations, finalizers, deletion timestamps and the status
+//! subresource, and it logs every write.
 //!
 //! Server-side apply is a deep merge without ownership, in which a Service's selector is replaced
 //! as a whole. There is no garbage collector: tests look at owner references.
@@ -41,14 +43,13 @@ impl FakeKube {
         Client::new(service, "default")
     }
 
-    /// Puts an object in as somebody else would.
+    /// Creates or replaces an object, as another client would.
     pub(crate) fn put(&self, collection: &str, object: Value) {
         let mut state = self.state.lock().unwrap();
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();
         state.create(collection, &name, object);
     }
 
-    /// The object as it is.
     pub(crate) fn get(&self, collection: &str, name: &str) -> Option<Value> {
         let key = (collection.to_owned(), name.to_owned());
         self.state.lock().unwrap().objects.get(&key).cloned()
@@ -69,7 +70,7 @@ impl FakeKube {
     pub(crate) fn change(&self, collection: &str, name: &str, change: Value) {
         let mut state = self.state.lock().unwrap();
         let key = (collection.to_owned(), name.to_owned());
-        let object = state.objects.get_mut(&key).expect("the object is there");
+        let object = state.objects.get_mut(&key).expect("the object exists");
         if change.get("spec").is_some() {
             let generation = object["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
             object["metadata"]["generation"] = json!(generation);
@@ -79,18 +80,18 @@ impl FakeKube {
         state.store(collection, name, object);
     }
 
-    /// Deletes as a user would: finalizers hold.
+    /// Deletes an object as a user would, respecting finalizers.
     pub(crate) fn delete(&self, collection: &str, name: &str) {
         self.state.lock().unwrap().delete(collection, name);
     }
 
-    /// Removes an object whatever holds it.
+    /// Removes an object regardless of its finalizers.
     pub(crate) fn vanish(&self, collection: &str, name: &str) {
         let key = (collection.to_owned(), name.to_owned());
         self.state.lock().unwrap().objects.remove(&key);
     }
 
-    /// From now on writes whose path ends so are answered with this code; so is `/version`.
+    /// Fails all later writes, and reads of `/version`, whose path ends in `path_end`.
     pub(crate) fn refuse(&self, path_end: &str, code: u16) {
         self.state
             .lock()
@@ -170,7 +171,7 @@ impl FakeKube {
                 };
                 let wanted = &body["preconditions"]["uid"];
                 if wanted.is_string() && *wanted != live["metadata"]["uid"] {
-                    return failure(409, "the UID is another");
+                    return failure(409, "UID precondition failed");
                 }
                 state.delete(&target.collection, name);
                 success(live)
@@ -307,10 +308,7 @@ fn found(object: Option<Value>) -> Response<Body> {
     object.map_or_else(|| failure(404, "not found"), success)
 }
 
-#[expect(
-    clippy::needless_pass_by_value,
-    reason = "the last use of what was built"
-)]
+#[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
 fn success(object: Value) -> Response<Body> {
     respond(StatusCode::OK, &object)
 }

@@ -1,5 +1,4 @@
-//! What the operator's tests share: a StoreCluster of the sample's shape, and the world around it
-//! when all is well. Each test says only what is different.
+//! Shared fixtures: a sample StoreCluster and its healthy state, which each test then changes.
 
 pub(crate) mod fake_kube;
 pub(crate) mod world;
@@ -14,9 +13,9 @@ use ballast_operator::store_client::{MemberReport, StoreReport};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-/// When the cluster of these tests was created: 2026-03-01T00:00:00Z.
+/// Creation time of the sample: 2026-03-01T00:00:00Z.
 pub(crate) const CREATED: i64 = 1_772_323_200;
-/// A moment between two backups.
+/// A time between two scheduled backups.
 pub(crate) const NOW: i64 = CREATED + 90;
 pub(crate) const UID: &str = "11111111-2222-3333-4444-555555555555";
 
@@ -68,7 +67,7 @@ pub(crate) fn desired() -> Desired {
     desired_with(json!({}))
 }
 
-/// A JSON merge patch: null removes.
+/// Applies a JSON merge patch, in which null removes a field.
 pub(crate) fn merge(into: &mut Value, change: Value) {
     match change {
         Value::Object(map) => {
@@ -87,7 +86,7 @@ pub(crate) fn merge(into: &mut Value, change: Value) {
     }
 }
 
-/// A store that needs nothing: 200 MiB, nearly all of it live.
+/// The report of a healthy store: 200 MiB, nearly all of it live.
 pub(crate) fn report() -> StoreReport {
     StoreReport {
         cluster_id: 0xabc,
@@ -108,7 +107,7 @@ pub(crate) fn report() -> StoreReport {
     }
 }
 
-/// A running, ready pod of today's spec.
+/// A running, ready and up-to-date pod.
 pub(crate) fn ready_pod(desired: &Desired) -> Pod {
     let mut pod = build_pod(desired, &Start::Existing);
     pod.status = Some(
@@ -122,7 +121,7 @@ pub(crate) fn ready_pod(desired: &Desired) -> Pod {
     pod
 }
 
-/// Everything as it should be, with one backup behind it.
+/// The observed state of a healthy store after its first scheduled backup.
 pub(crate) fn healthy(desired: &Desired) -> Observed {
     let backup = desired.backup.as_ref();
     Observed {
@@ -142,7 +141,7 @@ pub(crate) fn healthy(desired: &Desired) -> Observed {
     }
 }
 
-/// A scheduled backup of the sample. `succeeded`: Some(true), Some(false), None while running.
+/// A scheduled backup of the sample. `succeeded` is None for a running backup.
 pub(crate) fn backup(name: &str, uid: &str, succeeded: Option<bool>) -> StoreBackup {
     let (status, reason) = match succeeded {
         Some(true) => ("True", "Completed"),
@@ -175,7 +174,7 @@ pub(crate) fn backup(name: &str, uid: &str, succeeded: Option<bool>) -> StoreBac
                 "type": "Succeeded",
                 "status": status,
                 "reason": reason,
-                "message": "as the test wants it",
+                "message": "set by the test",
                 "lastTransitionTime": "2026-03-01T00:01:02Z",
             }],
         },

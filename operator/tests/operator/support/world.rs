@@ -1,4 +1,4 @@
-//! The operator between an API server in memory and a store that says what the test wants.
+//! Runs the operator's reconcilers against an in-memory API server and a fake store.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,12 +23,12 @@ pub(crate) const CLAIMS: &str = "api/v1/namespaces/default/persistentvolumeclaim
 pub(crate) const SERVICES: &str = "api/v1/namespaces/default/services";
 pub(crate) const EVENTS: &str = "apis/events.k8s.io/v1/namespaces/default/events";
 
-/// A store in memory: what it reports, and what it was asked to do.
+/// Returns the report that the test has set, and records maintenance calls.
 #[derive(Default)]
 pub(crate) struct FakeStore {
     report: Mutex<Option<StoreReport>>,
     calls: Mutex<Vec<&'static str>>,
-    /// No defragmentation ends while a test holds this.
+    /// Defragmentations block while a test holds this lock.
     pub(crate) busy: tokio::sync::Mutex<()>,
 }
 
@@ -95,7 +95,7 @@ impl World {
         Self { kube, store, ctx }
     }
 
-    /// A user applies a StoreCluster without a schedule, so that the wall clock decides nothing.
+    /// Creates the StoreCluster, without a schedule so that the wall clock has no effect.
     pub(crate) fn apply(&self, change: Value) {
         let mut object =
             serde_json::to_value(cluster_with(json!({ "backup": { "schedule": null } }))).unwrap();
@@ -107,7 +107,7 @@ impl World {
     pub(crate) fn cluster(&self) -> Value {
         self.kube
             .get(CLUSTERS, "sample")
-            .expect("the StoreCluster is there")
+            .expect("the StoreCluster exists")
     }
 
     pub(crate) fn condition(&self, type_: &str) -> Value {
@@ -121,7 +121,7 @@ impl World {
             .unwrap_or(Value::Null)
     }
 
-    /// One pass over the StoreCluster; an error is the text of it.
+    /// Runs one pass over the StoreCluster.
     pub(crate) async fn pass(&self) -> Result<(), String> {
         let Some(object) = self.kube.get(CLUSTERS, "sample") else {
             return Ok(());
@@ -140,7 +140,7 @@ impl World {
         result.map(|_| ()).map_err(|e| e.to_string())
     }
 
-    /// Passes until one writes nothing.
+    /// Runs passes until one writes nothing.
     pub(crate) async fn settle(&self) {
         for _ in 0..30 {
             self.kube.writes();
@@ -149,10 +149,10 @@ impl World {
                 return;
             }
         }
-        panic!("the operator never comes to rest");
+        panic!("the StoreCluster does not converge");
     }
 
-    /// The kubelet brings the pod up, and the store in it answers.
+    /// Makes the member's pod ready and the store reachable.
     pub(crate) fn kubelet_starts(&self) {
         self.kube.change(
             PODS,
@@ -175,7 +175,7 @@ impl World {
         world
     }
 
-    /// Passes over a StoreBackup until one writes nothing.
+    /// Runs passes over a StoreBackup until one writes nothing.
     pub(crate) async fn settle_backup(&self, name: &str) {
         for _ in 0..30 {
             self.kube.writes();
@@ -184,16 +184,16 @@ impl World {
                 return;
             }
         }
-        panic!("the backup never comes to rest");
+        panic!("the StoreBackup does not converge");
     }
 
-    /// A user changes the spec.
+    /// Merges a change into the spec.
     pub(crate) fn edit(&self, spec: Value) {
         self.kube
             .change(CLUSTERS, "sample", Value::from_iter([("spec", spec)]));
     }
 
-    /// The object was deleted long ago and is still there.
+    /// Marks the object as terminating since long ago, so that all deletion timeouts have passed.
     pub(crate) fn going(&self, collection: &str, name: &str) {
         let change = json!({ "metadata": { "deletionTimestamp": "2020-01-01T00:00:00Z" } });
         self.kube.change(collection, name, change);
@@ -212,7 +212,7 @@ impl World {
     }
 
     pub(crate) fn pod(&self, name: &str) -> Value {
-        self.kube.get(PODS, name).expect("the pod is there")
+        self.kube.get(PODS, name).expect("the pod exists")
     }
 
     /// The value of a flag of the pod's container.
@@ -234,7 +234,7 @@ impl World {
             .is_object()
     }
 
-    /// The pod's own container ends. A mesh's proxy beside it keeps the pod Running.
+    /// Terminates the pod's main container. A sidecar keeps the pod Running.
     pub(crate) fn container_ends(&self, pod: &str, code: i32, message: &str) {
         let state = json!({ "terminated": { "exitCode": code, "message": message } });
         self.container_is(pod, "Running", &state);
