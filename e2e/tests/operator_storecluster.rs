@@ -29,7 +29,7 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 
-const BUDGET: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 const MINUTE: Duration = Duration::from_secs(60);
 const BUMP: i64 = 1_000_000_000;
 /// Number of 100 KiB values to write and delete: enough to exceed `minSize`, 16 MiB.
@@ -50,7 +50,7 @@ spec:
   defragmentation: {minSize: 16Mi, minFreeRatioPercent: 50, minIntervalSeconds: 10}
 "#;
 
-const BY_HAND: &str = r"
+const ON_DEMAND: &str = r"
 apiVersion: ballast.dev/v1alpha1
 kind: StoreBackup
 metadata: {name: by-hand, namespace: default}
@@ -71,7 +71,7 @@ spec:
 #[tokio::test]
 async fn a_store_is_backed_up_defragmented_kept_within_quota_and_restored() -> Result<()> {
     let _guard = Guard("operator".to_owned());
-    tokio::time::timeout(BUDGET, run())
+    tokio::time::timeout(TIMEOUT, run())
         .await
         .context("the test timed out")?
 }
@@ -86,7 +86,7 @@ async fn run() -> Result<()> {
     let world = World {
         client: cluster.client(0).await?,
         cluster,
-        doors: AtomicU32::new(0),
+        forwarders: AtomicU32::new(0),
     };
     addons::apply(&world.cluster.kubeconfig(0), STORE)?;
     operator::wait_cluster_ready(&world.client, "life", 3 * MINUTE).await?;
@@ -97,7 +97,7 @@ async fn run() -> Result<()> {
     world
         .patch(json!({ "backup": { "suspend": true } }))
         .await?;
-    the_rule_shrinks_an_emptied_store(&world)
+    an_emptied_store_is_defragmented(&world)
         .await
         .context("defragmentation")?;
     a_lowered_quota_shows_as_no_space(&world)
@@ -121,7 +121,7 @@ struct World {
     client: Client,
     cluster: Cluster,
     /// Number of port forwarders started so far.
-    doors: AtomicU32,
+    forwarders: AtomicU32,
 }
 
 impl World {
@@ -131,11 +131,12 @@ impl World {
         addons::kubectl(&self.cluster.kubeconfig(0), &arguments, "")
     }
 
-    /// Waits until a StoreCluster is Degraded and its message contains `words`.
-    async fn wait_degraded(&self, name: &str, words: &str) -> Result<Value> {
-        self.wait_status(name, words, 2 * MINUTE, |object| {
+    /// Waits until a StoreCluster is Degraded and its message contains `fragment`.
+    async fn wait_degraded(&self, name: &str, fragment: &str) -> Result<Value> {
+        self.wait_status(name, fragment, 2 * MINUTE, |object| {
             let status = &object.data["status"];
-            condition(object, "Degraded", "True") && status["message"].to_string().contains(words)
+            condition(object, "Degraded", "True")
+                && status["message"].to_string().contains(fragment)
         })
         .await
     }
@@ -163,8 +164,8 @@ impl World {
         let url = operator::service_url(&self.client, name).await?;
         let inside: SocketAddr = url.trim_start_matches("http://").parse()?;
         // Each channel gets its own forwarder, because earlier channels are still in use.
-        let doors = self.doors.fetch_add(1, Ordering::Relaxed);
-        let forwarder = format!("forward-{name}-{doors}");
+        let forwarders = self.forwarders.fetch_add(1, Ordering::Relaxed);
+        let forwarder = format!("forward-{name}-{forwarders}");
         let state = self.cluster.state();
         let (_, outside) = forward::start(state, &forwarder, self.cluster.namespace(), inside)?;
         Ok(Channel::from_shared(format!("http://{outside}"))?.connect_lazy())
@@ -254,7 +255,7 @@ async fn backup_folder(world: &World) -> Result<String> {
     Ok(local.context("the volume is not a local volume")?.path)
 }
 
-async fn the_rule_shrinks_an_emptied_store(world: &World) -> Result<()> {
+async fn an_emptied_store_is_defragmented(world: &World) -> Result<()> {
     let mut kv = KvClient::new(world.connect("life").await?);
     for n in 0..100 {
         let value = format!("value {n}").into_bytes();
@@ -295,9 +296,10 @@ async fn the_rule_shrinks_an_emptied_store(world: &World) -> Result<()> {
         "the database went from {before} to {after} bytes"
     );
     let events: Api<Event> = Api::namespaced(world.client.clone(), "default");
-    let told = events.list(&ListParams::default()).await?;
+    let received = events.list(&ListParams::default()).await?;
     ensure!(
-        told.iter()
+        received
+            .iter()
             .any(|e| e.reason.as_deref() == Some("Defragmented")),
         "no Defragmented event was published"
     );
@@ -354,8 +356,8 @@ async fn a_lowered_quota_shows_as_no_space(world: &World) -> Result<()> {
 
 async fn a_restored_store_holds_the_same_at_a_later_revision(world: &World) -> Result<()> {
     let mut old = KvClient::new(world.connect("life").await?);
-    let before = everything(&mut old).await?;
-    addons::apply(&world.cluster.kubeconfig(0), BY_HAND)?;
+    let before = read_contents(&mut old).await?;
+    addons::apply(&world.cluster.kubeconfig(0), ON_DEMAND)?;
     let taken = wait_for("the on-demand backup succeeds", 2 * MINUTE, || async {
         let backups = world.backups().await?;
         let ours = backups.into_iter().find(|b| b.name_any() == "by-hand");
@@ -381,7 +383,7 @@ async fn a_restored_store_holds_the_same_at_a_later_revision(world: &World) -> R
     operator::wait_cluster_ready(&world.client, "again", 3 * MINUTE).await?;
     let channel = world.connect("again").await?;
     let mut new = KvClient::new(channel.clone());
-    let after = everything(&mut new).await?;
+    let after = read_contents(&mut new).await?;
     ensure!(
         after.pairs == before.pairs,
         "the restored store holds other data"
@@ -426,8 +428,8 @@ async fn watch_is_compacted(channel: Channel, revision: i64) -> Result<()> {
         }
         bail!("the stream ended")
     };
-    let told = tokio::time::timeout(MINUTE, compacted).await;
-    let at = told.context("the watch was not canceled")??;
+    let received = tokio::time::timeout(MINUTE, compacted).await;
+    let at = received.context("the watch was not canceled")??;
     ensure!(at >= revision, "the compact revision is only {at}");
     Ok(())
 }
@@ -436,7 +438,7 @@ async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
     let pod = || world.kubectl("get pod life-0 -o jsonpath={.metadata.uid}");
     let before = pod()?;
     let cpu = |request: &str, limit: &str| json!({ "resources": { "requests": { "cpu": request }, "limits": { "cpu": limit } } });
-    for (change, words) in [
+    for (change, fragment) in [
         (
             json!({ "version": "9.9.9", "imagePullPolicy": "Never" }),
             "ErrImageNeverPull",
@@ -452,8 +454,11 @@ async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
         (cpu("2", "1"), "less than or equal to"),
     ] {
         world.patch(change).await?;
-        world.wait_degraded("life", words).await?;
-        ensure!(pod()? == before, "the pod was replaced in spite of {words}");
+        world.wait_degraded("life", fragment).await?;
+        ensure!(
+            pod()? == before,
+            "the pod was replaced in spite of {fragment}"
+        );
     }
     world.patch(cpu("50m", "2")).await?;
     world.kubectl("wait storecluster/life --for=condition=Ready --timeout=120s")?;
@@ -498,7 +503,7 @@ fn nothing_waits_for_an_uninstalled_operator(world: &World) -> Result<()> {
 
 /// The API server enforces the CRD's CEL rules.
 fn a_refused_spec_says_why(world: &World) -> Result<()> {
-    for (spec, words) in [
+    for (spec, fragment) in [
         ("replicas: 2", "must be odd"),
         ("storage: {size: 512Mi}", "must not shrink"),
         ("quota: 512MB", "such as 8Gi"),
@@ -522,8 +527,8 @@ fn a_refused_spec_says_why(world: &World) -> Result<()> {
         let Err(refusal) = addons::kubectl(&world.cluster.kubeconfig(0), &arguments, "") else {
             bail!("{spec} was accepted");
         };
-        let said = format!("{refusal:#}");
-        ensure!(said.contains(words), "{spec}: {said}");
+        let message = format!("{refusal:#}");
+        ensure!(message.contains(fragment), "{spec}: {message}");
     }
     Ok(())
 }
@@ -573,7 +578,7 @@ struct Contents {
 }
 
 /// Reads all small values and a sample of the large ones, to stay below the message size limit.
-async fn everything(kv: &mut KvClient<Channel>) -> Result<Contents> {
+async fn read_contents(kv: &mut KvClient<Channel>) -> Result<Contents> {
     let mut pairs = Vec::new();
     let mut revision = 0;
     for (from, to) in [

@@ -26,7 +26,7 @@ pub struct Context {
 
 impl Context {
     /// Schedules the next pass after `seconds`, or after the resync interval if that is shorter.
-    pub fn again(&self, seconds: i64) -> Action {
+    pub fn requeue(&self, seconds: i64) -> Action {
         Action::requeue(Duration::from_secs(seconds.unsigned_abs()).min(self.resync))
     }
 

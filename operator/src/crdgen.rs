@@ -44,12 +44,12 @@ pub fn all() -> Vec<(String, String)> {
 
 fn print(crd: &CustomResourceDefinition) -> String {
     let mut value = serde_json::to_value(crd).expect("a CRD is plain data");
-    tidy(&mut value, false);
+    normalize(&mut value, false);
     serde_yaml_ng::to_string(&value).expect("a CRD is plain data")
 }
 
 /// Drops `nullable` and the descriptions inside `POD_FIELDS`, and prints bounds as integers.
-fn tidy(value: &mut Value, in_pod_field: bool) {
+fn normalize(value: &mut Value, in_pod_field: bool) {
     match value {
         Value::Object(map) => {
             map.remove("nullable");
@@ -63,14 +63,16 @@ fn tidy(value: &mut Value, in_pod_field: bool) {
                     }
                     _ if POD_FIELDS.contains(&key.as_str()) => {
                         let own = child["description"].take();
-                        tidy(child, true);
+                        normalize(child, true);
                         child["description"] = own;
                     }
-                    _ => tidy(child, in_pod_field),
+                    _ => normalize(child, in_pod_field),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| tidy(item, in_pod_field)),
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| normalize(item, in_pod_field)),
         _ => {}
     }
 }

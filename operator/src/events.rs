@@ -38,7 +38,7 @@ impl Events {
     }
 
     /// Publishes a Normal event, which is never merged with an earlier one.
-    pub async fn result(&self, about: &ObjectReference, action: &str, reason: &str, note: &str) {
+    pub async fn normal(&self, about: &ObjectReference, action: &str, reason: &str, note: &str) {
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         publish(&recorder, about, EventType::Normal, action, reason, note).await;
     }
@@ -69,7 +69,7 @@ async fn publish(
     let event = Event {
         type_,
         reason: reason.to_owned(),
-        note: Some(shortened(note)),
+        note: Some(truncated(note)),
         action: action.to_owned(),
         secondary: None,
     };
@@ -80,7 +80,7 @@ async fn publish(
     }
 }
 
-fn shortened(note: &str) -> String {
+fn truncated(note: &str) -> String {
     let mut end = note.len().min(NOTE_BYTES_MAX);
     while !note.is_char_boundary(end) {
         end -= 1;

@@ -58,7 +58,7 @@ impl Candidate {
     /// Waits until this candidate is the leader.
     pub async fn acquire(&mut self) {
         loop {
-            match tokio::time::timeout(RENEW_DEADLINE, self.try_once()).await {
+            match tokio::time::timeout(RENEW_DEADLINE, self.try_acquire_or_renew()).await {
                 Ok(Ok(true)) => return,
                 Ok(Ok(false)) => {
                     tracing::debug!(lease = %self.name, "lease is held by another operator")
@@ -71,7 +71,7 @@ impl Candidate {
     }
 
     /// Keeps renewing the Lease. Returns when leadership is lost.
-    pub async fn keep(&mut self) {
+    pub async fn keep_renewing(&mut self) {
         // One deadline for all tries: a request that hangs must not outlast the lease.
         while tokio::time::timeout(RENEW_DEADLINE, self.renew()).await == Ok(true) {}
     }
@@ -80,7 +80,7 @@ impl Candidate {
     async fn renew(&mut self) -> bool {
         loop {
             tokio::time::sleep(RETRY_PERIOD).await;
-            match self.try_once().await {
+            match self.try_acquire_or_renew().await {
                 Ok(true) => return true,
                 // The conflict may come from our own earlier renewal, whose response was lost.
                 Ok(false) if self.holds().await => {}
@@ -104,7 +104,7 @@ impl Candidate {
         self.replace(&lease).await.map(|_| ())
     }
 
-    async fn try_once(&mut self) -> Result<bool, LeaseError> {
+    async fn try_acquire_or_renew(&mut self) -> Result<bool, LeaseError> {
         let now = MicroTime(clock::now_micros());
         let Some(mut lease) = self.get().await? else {
             return self.create(now).await;

@@ -15,13 +15,13 @@ use crate::cluster::plan::{Attempt, Step};
 use crate::crd::LastDefragmentation;
 
 /// The first backoff; it doubles with each failure.
-const PAUSE_SECS: u64 = 5;
+const BACKOFF_SECS: u64 = 5;
 /// Longest backoff before a step is retried.
-const STEP_PAUSE_SECS_MAX: u64 = 300;
+const STEP_BACKOFF_SECS_MAX: u64 = 300;
 /// Longest backoff after a failed pass, and for a step without which the store is down.
-const URGENT_PAUSE_SECS_MAX: u64 = 30;
+const URGENT_BACKOFF_SECS_MAX: u64 = 30;
 /// How often a step may succeed without effect before it also backs off.
-const REPEATS_WITHOUT_PAUSE: u32 = 2;
+const REPEATS_WITHOUT_BACKOFF: u32 = 2;
 /// Each store has a pass every 30 seconds. After this long without any, the controller is stalled.
 const STALLED_SECS: i64 = 600;
 
@@ -48,7 +48,7 @@ pub struct StoreMemory {
 
 impl Memory {
     /// Records the start of a pass and returns the store's state. A spec change resets backoffs.
-    pub fn recall(&self, cluster: &impl kube::ResourceExt, now: i64) -> StoreMemory {
+    pub fn begin_pass(&self, cluster: &impl kube::ResourceExt, now: i64) -> StoreMemory {
         let mut stores = lock(&self.stores);
         let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
         let store = stores.entry(key).or_default();
@@ -70,7 +70,7 @@ impl Memory {
     }
 
     /// Saves the state for the next pass. Passes over one object never overlap.
-    pub fn keep(&self, namespace: &str, name: &str, store: StoreMemory) {
+    pub fn save(&self, namespace: &str, name: &str, store: StoreMemory) {
         lock(&self.stores).insert((namespace.to_owned(), name.to_owned()), store);
     }
 
@@ -90,7 +90,7 @@ impl Memory {
         let mut failed = lock(&self.failed_passes);
         let count = failed.entry(object).or_default();
         *count = count.saturating_add(1);
-        Duration::from_secs(pause_secs(*count, URGENT_PAUSE_SECS_MAX))
+        Duration::from_secs(backoff_secs(*count, URGENT_BACKOFF_SECS_MAX))
     }
 
     /// Resets the backoff after a successful pass or the object's deletion.
@@ -101,19 +101,19 @@ impl Memory {
 
 impl StoreMemory {
     /// Records an attempt at `step`. The backoff grows for as long as the step stays pending.
-    pub fn tried(&mut self, step: &Step, failed: bool, refusal: Option<String>, now: i64) {
+    pub fn record_attempt(&mut self, step: &Step, failed: bool, refusal: Option<String>, now: i64) {
         let before = self.attempts.iter().position(|a| a.step == *step);
         let before = before.map(|at| self.attempts.swap_remove(at));
         let count = before.as_ref().map_or(1, |a| a.count.saturating_add(1));
         let longest = match step {
-            Step::CreatePod(_) | Step::ApplyService(_) => URGENT_PAUSE_SECS_MAX,
-            _ => STEP_PAUSE_SECS_MAX,
+            Step::CreatePod(_) | Step::ApplyService(_) => URGENT_BACKOFF_SECS_MAX,
+            _ => STEP_BACKOFF_SECS_MAX,
         };
-        let free = if failed { 0 } else { REPEATS_WITHOUT_PAUSE };
+        let free = if failed { 0 } else { REPEATS_WITHOUT_BACKOFF };
         self.attempts.push(Attempt {
             step: step.clone(),
             count,
-            not_before: now + pause_secs(count.saturating_sub(free), longest) as i64,
+            not_before: now + backoff_secs(count.saturating_sub(free), longest) as i64,
             // A transient failure, such as a timeout, does not clear an earlier refusal.
             refusal: refusal.or(before.and_then(|a| a.refusal).filter(|_| failed)),
         });
@@ -121,12 +121,12 @@ impl StoreMemory {
 }
 
 /// Exponential backoff with up to 25% jitter, so that stores do not retry in lockstep.
-fn pause_secs(failures: u32, longest: u64) -> u64 {
+fn backoff_secs(failures: u32, longest: u64) -> u64 {
     let Some(doublings) = failures.checked_sub(1) else {
         return 0;
     };
-    let pause = (PAUSE_SECS << doublings.min(16)).min(longest);
-    pause + RandomState::new().hash_one(failures) % (pause / 4 + 1)
+    let backoff = (BACKOFF_SECS << doublings.min(16)).min(longest);
+    backoff + RandomState::new().hash_one(failures) % (backoff / 4 + 1)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -138,21 +138,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_their_limit() {
+    fn the_backoff_doubles_up_to_its_limit() {
         let mut store = StoreMemory::default();
         for least in [5, 10, 20, 40, 80, 160, 300, 300] {
-            store.tried(&Step::UpdateVolume, true, None, 0);
-            let pause = store.attempts[0].not_before;
-            assert!((least..=least + least / 4).contains(&pause), "{pause}");
+            store.record_attempt(&Step::UpdateVolume, true, None, 0);
+            let backoff = store.attempts[0].not_before;
+            assert!((least..=least + least / 4).contains(&backoff), "{backoff}");
         }
     }
 
     #[test]
     fn a_step_that_succeeds_without_effect_is_slowed_down() {
         let mut store = StoreMemory::default();
-        for paused in [false, false, true] {
-            store.tried(&Step::DisarmNoSpace, false, None, 0);
-            assert_eq!(store.attempts[0].not_before > 0, paused);
+        for delayed in [false, false, true] {
+            store.record_attempt(&Step::DisarmNoSpace, false, None, 0);
+            assert_eq!(store.attempts[0].not_before > 0, delayed);
         }
     }
 }

@@ -53,7 +53,7 @@ impl RequestError {
     }
 
     /// Whether the object was created, changed or deleted since it was read.
-    pub fn is_overtaken(&self) -> bool {
+    pub fn is_stale(&self) -> bool {
         matches!(self.code(), 404 | 409)
     }
 
@@ -69,7 +69,7 @@ impl RequestError {
 }
 
 /// Whether the object is being deleted.
-pub fn is_going<K: Resource>(object: &K) -> bool {
+pub fn is_terminating<K: Resource>(object: &K) -> bool {
     object.meta().deletion_timestamp.is_some()
 }
 
@@ -159,7 +159,7 @@ impl Objects<'_> {
 
     /// Deletes the object with this UID, unless it is already terminating or gone.
     pub async fn delete<K: Kind>(&self, object: &K) -> Result<(), RequestError> {
-        if is_going(object) {
+        if is_terminating(object) {
             return Ok(());
         }
         let params = DeleteParams::default().preconditions(Preconditions {
@@ -168,7 +168,7 @@ impl Objects<'_> {
         });
         let (api, name) = (self.untyped::<K>(), object.name_any());
         match request::<K, _>("delete", &name, api.delete(&name, &params)).await {
-            Err(error) if !error.is_overtaken() => Err(error),
+            Err(error) if !error.is_stale() => Err(error),
             _ => Ok(()),
         }
     }

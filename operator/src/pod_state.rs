@@ -12,7 +12,7 @@ pub fn phase(pod: &Pod) -> &str {
 }
 
 /// Whether the pod is in a terminal phase, in which no container is restarted.
-pub fn has_ended(pod: &Pod) -> bool {
+pub fn has_terminated(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
@@ -51,9 +51,9 @@ pub fn has_succeeded(pod: &Pod, name: &str) -> bool {
 }
 
 /// The container's termination message or, without one, its reason and exit status.
-pub fn last_words(exit: &ContainerStateTerminated) -> String {
+pub fn termination_message(exit: &ContainerStateTerminated) -> String {
     match exit.message.as_deref().map(str::trim) {
-        Some(said) if !said.is_empty() => said.to_owned(),
+        Some(message) if !message.is_empty() => message.to_owned(),
         _ => {
             let reason = exit.reason.as_deref().unwrap_or("Error");
             format!("{reason}, exit status {}", exit.exit_code)
@@ -76,34 +76,36 @@ pub fn failure(pod: &Pod) -> Option<String> {
         .as_ref()?
         .message
         .clone()
-        .filter(|_| has_ended(pod));
+        .filter(|_| has_terminated(pod));
     evicted.or_else(|| statuses(pod).find_map(container_failure))
 }
 
 /// Why the pod cannot be scheduled or is failing.
-pub fn trouble(pod: &Pod) -> Option<String> {
+pub fn problem(pod: &Pod) -> Option<String> {
     unschedulable(pod).or_else(|| failure(pod))
 }
 
 fn container_failure(status: &ContainerStatus) -> Option<String> {
     let state = status.state.as_ref()?;
     let crash = last_exit(status).filter(|exit| exit.exit_code != 0);
-    let (reason, said) = if let Some(waiting) = &state.waiting {
+    let (reason, message) = if let Some(waiting) = &state.waiting {
         let reason = waiting.reason.as_deref()?;
         if matches!(reason, "PodInitializing" | "ContainerCreating") {
             return None;
         }
-        let said = crash.map(last_words).or_else(|| waiting.message.clone());
-        (reason, said.unwrap_or_else(|| "no message".to_owned()))
+        let message = crash
+            .map(termination_message)
+            .or_else(|| waiting.message.clone());
+        (reason, message.unwrap_or_else(|| "no message".to_owned()))
     } else {
         // A crash loop still counts as a failure while the next attempt is starting.
         let looping = status.restart_count > 1 && status.started != Some(true);
         let crash = crash.filter(|_| state.terminated.is_some() || looping)?;
-        ("failed", last_words(crash))
+        ("failed", termination_message(crash))
     };
     let (name, restarts) = (&status.name, status.restart_count);
     Some(format!(
-        "container {name}: {reason} after {restarts} restarts: {said}"
+        "container {name}: {reason} after {restarts} restarts: {message}"
     ))
 }
 

@@ -61,7 +61,7 @@ pub fn seconds(text: &str) -> Option<i64> {
     let mut rest = text;
     loop {
         let (number, tail) = split_number(rest);
-        let (unit, tail) = tail.split_at(tail.find(is_of_number).unwrap_or(tail.len()));
+        let (unit, tail) = tail.split_at(tail.find(is_number_char).unwrap_or(tail.len()));
         let (shift, factor) = match unit {
             "ns" => (0, 1),
             "us" => (3, 1),
@@ -81,10 +81,10 @@ pub fn seconds(text: &str) -> Option<i64> {
 }
 
 fn split_number(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c| !is_of_number(c)).unwrap_or(text.len()))
+    text.split_at(text.find(|c| !is_number_char(c)).unwrap_or(text.len()))
 }
 
-fn is_of_number(c: char) -> bool {
+fn is_number_char(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_binary_units() {
+    fn sizes_are_formatted_in_binary_units() {
         assert_eq!(human(512), "512 B");
         assert_eq!(human(1536), "1.5 KiB");
         assert_eq!(human(200 << 20), "200.0 MiB");

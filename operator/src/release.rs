@@ -16,7 +16,7 @@ pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result
         for object in list::<StoreCluster>(client, *scope).await? {
             let namespace = &object.namespace().unwrap_or_default();
             let objects = Objects { client, namespace };
-            cluster::cleanup::keep_volume(&objects, &object).await?;
+            cluster::cleanup::retain_volume(&objects, &object).await?;
             objects
                 .set_finalizer::<StoreCluster>(&object.metadata, cluster::FINALIZER, false)
                 .await?;

@@ -124,7 +124,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
         if args.leader_election {
             lead(&ctx, &args, &stop).await
         } else {
-            control(&ctx, &args, &stop).await;
+            run_controllers(&ctx, &args, &stop).await;
             Ok(())
         }
     };
@@ -147,8 +147,8 @@ async fn lead(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) -> a
     }
     tracing::info!(lease = %args.lease_name, "acquired leadership");
     tokio::select! {
-        () = control(ctx, args, stop) => {}
-        () = candidate.keep() => anyhow::bail!("lost leadership: the lease was not renewed"),
+        () = run_controllers(ctx, args, stop) => {}
+        () = candidate.keep_renewing() => anyhow::bail!("lost leadership: the lease was not renewed"),
     }
     candidate.release().await?;
     Ok(())
@@ -173,7 +173,7 @@ fn context(client: Client, args: &RunArgs) -> Context {
 }
 
 /// Runs the controllers of every namespace until `stop`.
-async fn control(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) {
+async fn run_controllers(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) {
     let client = &ctx.client;
     let all = args.namespaces.scopes().into_iter().map(|namespace| {
         let scope = Scope { client, namespace };
@@ -240,7 +240,7 @@ fn clusters(
             if let Err(controller::Error::ObjectNotFound(gone)) = &result {
                 ctx.forget_store(gone.namespace.as_deref().unwrap_or_default(), &gone.name);
             }
-            note_result(&ctx, result);
+            record_result(&ctx, result);
             future::ready(())
         })
 }
@@ -262,12 +262,12 @@ fn backups(
         .controller::<StoreBackup>(stop)
         .run(backup::reconcile, backup::error_policy, ctx.clone())
         .for_each(move |result| {
-            note_result(&ctx, result);
+            record_result(&ctx, result);
             future::ready(())
         })
 }
 
-fn note_result<K: Kind, E: std::error::Error>(
+fn record_result<K: Kind, E: std::error::Error>(
     ctx: &Context,
     result: Result<(ObjectRef<K>, Action), controller::Error<E, watcher::Error>>,
 ) {

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rhythm_goes_on_through_the_hour_that_occurs_twice() {
+    fn a_wildcard_hour_also_runs_in_a_repeated_hour() {
         for (schedule, after, want) in [
             ("*/15 * * * *", "00:30", "00:45"),
             ("*/15 * * * *", "00:45", "01:00"),
@@ -457,21 +457,21 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_zone_is_answered_with_the_one_that_may_be_meant() {
+    fn the_error_for_an_unknown_zone_suggests_a_similar_one() {
         for (typed, meant) in [
             ("Vienna", "Europe/Vienna"),
             ("new york", "America/New_York"),
             ("PDT", "America/Los_Angeles"),
         ] {
-            let said = Schedule::parse("@daily", Some(typed))
+            let error = Schedule::parse("@daily", Some(typed))
                 .unwrap_err()
                 .to_string();
-            assert!(said.contains(meant), "{said}");
+            assert!(error.contains(meant), "{error}");
         }
     }
 
     #[test]
-    fn what_cannot_be_followed_is_refused_with_a_sentence() {
+    fn an_invalid_schedule_is_rejected_with_a_clear_error() {
         for (schedule, part) in [
             ("* * * *", "five fields"),
             ("60 * * * *", "0-59"),
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_missed_moments_the_last_is_due() {
+    fn only_the_latest_missed_time_is_due() {
         let daily = Schedule::parse("0 3 * * *", None).unwrap();
         let due = |s: &Schedule, after: &str, until: &str| s.last_due(ts(after), ts(until), 0);
         assert_eq!(

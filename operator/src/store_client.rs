@@ -101,7 +101,7 @@ impl StoreClient for GrpcStoreClient {
         let fail = |call| move |status: tonic::Status| failed(call, endpoint, &status);
         let mut maintenance = MaintenanceClient::new(channel.clone());
         let members = ClusterClient::new(channel)
-            .member_list(deadline(
+            .member_list(with_timeout(
                 MemberListRequest { linearizable: true },
                 CALL_TIMEOUT,
             ))
@@ -109,7 +109,7 @@ impl StoreClient for GrpcStoreClient {
             .map_err(fail("member list"))?
             .into_inner();
         let status = maintenance
-            .status(deadline(StatusRequest::default(), CALL_TIMEOUT))
+            .status(with_timeout(StatusRequest::default(), CALL_TIMEOUT))
             .await
             .map_err(fail("status"))?
             .into_inner();
@@ -118,7 +118,7 @@ impl StoreClient for GrpcStoreClient {
             ..AlarmRequest::default()
         };
         let alarms = maintenance
-            .alarm(deadline(get, CALL_TIMEOUT))
+            .alarm(with_timeout(get, CALL_TIMEOUT))
             .await
             .map_err(fail("alarm list"))?
             .into_inner()
@@ -150,7 +150,7 @@ impl StoreClient for GrpcStoreClient {
 
     async fn defragment(&self, endpoint: &str) -> Result<(), StoreError> {
         MaintenanceClient::new(connect(endpoint).await?)
-            .defragment(deadline(DefragmentRequest {}, DEFRAGMENT_TIMEOUT))
+            .defragment(with_timeout(DefragmentRequest {}, DEFRAGMENT_TIMEOUT))
             .await
             .map_err(|status| failed("defragment", endpoint, &status))?;
         Ok(())
@@ -163,7 +163,7 @@ impl StoreClient for GrpcStoreClient {
             alarm: AlarmType::Nospace.into(),
         };
         MaintenanceClient::new(connect(endpoint).await?)
-            .alarm(deadline(request, CALL_TIMEOUT))
+            .alarm(with_timeout(request, CALL_TIMEOUT))
             .await
             .map_err(|status| failed("alarm disarm", endpoint, &status))?;
         Ok(())
@@ -183,7 +183,7 @@ async fn connect(endpoint: &str) -> Result<Channel, StoreError> {
         })
 }
 
-fn deadline<T>(message: T, timeout: Duration) -> tonic::Request<T> {
+fn with_timeout<T>(message: T, timeout: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(timeout);
     request

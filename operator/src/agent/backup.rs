@@ -8,7 +8,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::{AgentError, call, io_error, part_of, sync_dir, verified_hash};
+use super::{AgentError, call, io_error, part_path, sync_dir, verified_hash};
 use crate::backup::plan::BackupReport;
 
 /// The output of `snapshot status -w json`, with etcd's field names.
@@ -31,7 +31,7 @@ pub(super) fn run(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupR
 fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, AgentError> {
     let folder = file.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(folder).map_err(io_error("create", folder))?;
-    let part = part_of(file);
+    let part = part_path(file);
     if part.exists() {
         fs::remove_file(&part).map_err(io_error("remove", &part))?;
     }

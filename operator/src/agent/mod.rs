@@ -24,7 +24,7 @@ pub const EXIT_NOT_EMPTY: u8 = 3;
 /// The file from which the kubelet reads a container's termination message.
 const TERMINATION_LOG: &str = "/dev/termination-log";
 /// Limit on the part of a command's stderr that an error quotes.
-const SAID_BYTES_MAX: usize = 800;
+const STDERR_BYTES_MAX: usize = 800;
 /// An etcd snapshot ends with the SHA-256 of its content.
 const TRAILER_BYTES: u64 = 32;
 /// The content is a whole number of sectors, so a file's length shows whether it has a trailer.
@@ -98,7 +98,7 @@ pub enum AgentError {
         wanted: String,
     },
     #[error("{path} is not the recorded backup: its hash is {found}, expected {wanted}")]
-    OtherFile {
+    HashMismatch {
         path: PathBuf,
         found: String,
         wanted: String,
@@ -115,20 +115,20 @@ pub enum AgentError {
 /// Runs the command. An error also becomes the container's termination message, so that a status
 /// can quote one sentence instead of a JSON log line.
 pub fn run(command: AgentCommand) -> Result<(), AgentError> {
-    let last_words = match &command {
+    let message_file = match &command {
         AgentCommand::Backup { report, .. } => Some(report.clone()),
         // Outside a container the file does not exist and must not be created.
         _ => Some(PathBuf::from(TERMINATION_LOG)).filter(|path| path.exists()),
     };
-    let done = act(command);
-    if let (Err(error), Some(path)) = (&done, last_words) {
+    let done = execute(command);
+    if let (Err(error), Some(path)) = (&done, message_file) {
         // The error is also returned, so a failed write loses nothing.
         let _ = fs::write(path, error.to_string());
     }
     done
 }
 
-fn act(command: AgentCommand) -> Result<(), AgentError> {
+fn execute(command: AgentCommand) -> Result<(), AgentError> {
     match command {
         AgentCommand::Install { to } => install(&to),
         AgentCommand::Backup {
@@ -161,13 +161,13 @@ fn act(command: AgentCommand) -> Result<(), AgentError> {
 }
 
 fn install(to: &Path) -> Result<(), AgentError> {
-    let me = std::env::current_exe().map_err(io_error("find", Path::new("/proc/self/exe")))?;
-    fs::copy(&me, to).map_err(io_error("copy to", to))?;
+    let binary = std::env::current_exe().map_err(io_error("find", Path::new("/proc/self/exe")))?;
+    fs::copy(&binary, to).map_err(io_error("copy to", to))?;
     fs::set_permissions(to, fs::Permissions::from_mode(0o755)).map_err(io_error("chmod", to))
 }
 
 fn remove(file: &Path) -> Result<(), AgentError> {
-    for path in [file.to_owned(), part_of(file)] {
+    for path in [file.to_owned(), part_path(file)] {
         match fs::remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(io_error("remove", &path))?,
@@ -184,7 +184,7 @@ fn remove(file: &Path) -> Result<(), AgentError> {
 }
 
 /// The temporary name of a file that is still being written.
-fn part_of(file: &Path) -> PathBuf {
+fn part_path(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".part");
     PathBuf::from(name)
@@ -196,7 +196,7 @@ fn call(program: &Path, args: &[&str]) -> Result<String, AgentError> {
         .args(args)
         .output()
         .map_err(io_error("run", program))?;
-    let stderr = last_of(&String::from_utf8_lossy(&output.stderr));
+    let stderr = tail(&String::from_utf8_lossy(&output.stderr));
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -210,9 +210,9 @@ fn call(program: &Path, args: &[&str]) -> Result<String, AgentError> {
 }
 
 /// The end of a command's stderr, where it reports why it failed.
-fn last_of(stderr: &str) -> String {
+fn tail(stderr: &str) -> String {
     let stderr = stderr.trim();
-    let mut start = stderr.len().saturating_sub(SAID_BYTES_MAX);
+    let mut start = stderr.len().saturating_sub(STDERR_BYTES_MAX);
     while !stderr.is_char_boundary(start) {
         start += 1;
     }

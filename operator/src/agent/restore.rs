@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use super::{AgentError, call, io_error, part_of, sync_dir, verified_hash};
+use super::{AgentError, call, io_error, part_path, sync_dir, verified_hash};
 
 /// The file in the data directory that holds the mark.
 const MARK_FILE: &str = "restored-from";
@@ -32,13 +32,13 @@ pub(super) fn run(
     }
     let (found, _) = verified_hash(snapshot)?;
     if found != sha256 {
-        return Err(AgentError::OtherFile {
+        return Err(AgentError::HashMismatch {
             path: snapshot.to_owned(),
             found,
             wanted: sha256.to_owned(),
         });
     }
-    let part = part_of(data_dir);
+    let part = part_path(data_dir);
     if part.exists() {
         fs::remove_dir_all(&part).map_err(io_error("remove", &part))?;
     }

@@ -13,7 +13,7 @@ use crate::cluster::build::helper::{
 use crate::cluster::build::pod::{STORE_BINARY, claim_volume, mount};
 use crate::cluster::build::settings::PodSettings;
 use crate::cluster::build::{
-    CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash, stamp,
+    CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash, set_hash,
 };
 use crate::cluster::validate::{Desired, Settings};
 use crate::crd::{BackupLocation, StoreBackup};
@@ -48,7 +48,7 @@ pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired
     let name = run_pod_name(&backup.name_any());
     let mut metadata = metadata(backup, name, Some(desired.uid.clone()));
     metadata.owner_references = backup.controller_owner_ref(&()).map(|owner| vec![owner]);
-    stamp(&mut metadata, hash(&(&desired.image, &pod)));
+    set_hash(&mut metadata, hash(&(&desired.image, &pod)));
     let backup = Container {
         command: Some(vec![AGENT_BINARY.to_owned()]),
         args: Some(vec![

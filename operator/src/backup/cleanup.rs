@@ -11,18 +11,18 @@ use super::read_cluster;
 use crate::cluster::build::settings::PodSettings;
 use crate::context::Context;
 use crate::crd::{BackupLocation, StoreBackup};
-use crate::objects::{Objects, RequestError, is_going, is_owned_by};
+use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};
 use crate::{clock, pod_state};
 
 /// Time from the deletion of the object until the removal of its file is abandoned.
-const REMOVAL_SECS_MAX: i64 = 300;
+const REMOVAL_TIMEOUT_SECS: i64 = 300;
 
 /// The progress of a removal.
 pub(super) enum Removal {
-    UnderWay,
+    InProgress,
     Done,
     /// The message names the file that remains, and the cause.
-    GivenUp(String),
+    Abandoned(String),
 }
 
 /// Takes the next step of the removal.
@@ -37,14 +37,14 @@ pub(super) async fn cleanup(
     };
     let give_up = |why: &str| {
         let BackupLocation { claim_name, path } = location;
-        Removal::GivenUp(format!("{path} on {claim_name} was not removed: {why}"))
+        Removal::Abandoned(format!("{path} on {claim_name} was not removed: {why}"))
     };
     let since = backup
         .metadata
         .deletion_timestamp
         .as_ref()
         .map_or(0, |t| t.0.as_second());
-    let overdue = clock::now().0.as_second() > since + REMOVAL_SECS_MAX;
+    let overdue = clock::now().0.as_second() > since + REMOVAL_TIMEOUT_SECS;
 
     // Stop the backup pod first, or it could write the file again.
     let writer = objects
@@ -55,22 +55,22 @@ pub(super) async fn cleanup(
         return Ok(if overdue {
             give_up("timed out waiting for the backup pod to terminate")
         } else {
-            Removal::UnderWay
+            Removal::InProgress
         });
     }
     let claim = objects
         .get::<PersistentVolumeClaim>(&location.claim_name)
         .await?;
-    let claim_gone = claim.is_none_or(|claim| is_going(&claim));
+    let claim_gone = claim.is_none_or(|claim| is_terminating(&claim));
     let (name, remover) = find_remover(objects, backup, location).await?;
     let removal = match &remover {
         Some(pod) if pod_state::has_succeeded(pod, REMOVE_CONTAINER) => Removal::Done,
         _ if claim_gone => give_up("the claim was deleted"),
         Some(pod) if overdue => {
-            give_up(&pod_state::trouble(pod).unwrap_or("the removal pod timed out".to_owned()))
+            give_up(&pod_state::problem(pod).unwrap_or("the removal pod timed out".to_owned()))
         }
-        Some(pod) if pod_state::has_ended(pod) => Removal::UnderWay,
-        Some(_) => return Ok(Removal::UnderWay),
+        Some(pod) if pod_state::has_terminated(pod) => Removal::InProgress,
+        Some(_) => return Ok(Removal::InProgress),
         None if overdue => give_up("timed out before a removal pod was created"),
         None => {
             let settings = pod_settings(objects, backup, ctx).await?;
@@ -78,7 +78,7 @@ pub(super) async fn cleanup(
             match objects.create(&pod).await {
                 // The claim is deleted with the namespace.
                 Err(error) if error.is_namespace_terminating() => Removal::Done,
-                created => created.map(|()| Removal::UnderWay)?,
+                created => created.map(|()| Removal::InProgress)?,
             }
         }
     };

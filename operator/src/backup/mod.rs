@@ -30,7 +30,7 @@ use crate::cluster::validate::{Desired, validate};
 use crate::context::Context;
 use crate::crd::conditions::{self, READY};
 use crate::crd::{StoreBackup, StoreCluster};
-use crate::objects::{Objects, RequestError, has_label, is_going};
+use crate::objects::{Objects, RequestError, has_label, is_terminating};
 
 /// Blocks the deletion of a StoreBackup until its file is removed.
 pub const FINALIZER: &str = "ballast.dev/backup";
@@ -59,7 +59,7 @@ pub fn error_policy(
     error: &RequestError,
     ctx: Arc<Context>,
 ) -> Action {
-    if !error.is_overtaken() {
+    if !error.is_stale() {
         ctx.metrics.failed(KIND, "pass");
         tracing::warn!(backup = %seen.name_any(), %error, "pass failed");
     }
@@ -77,11 +77,11 @@ async fn dispatch(
     };
     let parsed = serde_json::from_value::<StoreBackup>(json!(live))
         .map_err(|error| format!("this release of the operator cannot read the object: {error}"));
-    if is_going(&live) {
+    if is_terminating(&live) {
         return Box::pin(remove(objects, &live, parsed, ctx)).await;
     }
     match parsed {
-        Ok(backup) if adopt(objects, &backup).await? => Ok(ctx.again(1)),
+        Ok(backup) if adopt(objects, &backup).await? => Ok(ctx.requeue(1)),
         Ok(backup) => Box::pin(pass(objects, &backup, ctx)).await,
         Err(message) => {
             let old = json!({ "message": live.data["status"]["message"] });
@@ -128,12 +128,14 @@ async fn remove(
     let about = live.object_ref(&ApiResource::erase::<StoreBackup>(&()));
     let removal = match parsed {
         Ok(backup) => Box::pin(cleanup::cleanup(objects, &backup, ctx)).await,
-        Err(why) => Ok(Removal::GivenUp(format!("its file was not removed: {why}"))),
+        Err(why) => Ok(Removal::Abandoned(format!(
+            "its file was not removed: {why}"
+        ))),
     };
     match removal {
-        Ok(Removal::UnderWay) => return Ok(ctx.again(2)),
+        Ok(Removal::InProgress) => return Ok(ctx.requeue(2)),
         Ok(Removal::Done) => {}
-        Ok(Removal::GivenUp(note)) => {
+        Ok(Removal::Abandoned(note)) => {
             tracing::warn!(backup = %live.name_any(), note, "backup file was not removed; delete it manually");
             ctx.events
                 .warning(&about, "Remove", "FileRemains", &note)
@@ -176,12 +178,12 @@ async fn pass(
     objects
         .write_status::<StoreBackup>(&backup.metadata, json!(backup.status), json!(new))
         .await?;
-    tell(backup, &step, ctx).await;
+    publish_events(backup, &step, ctx).await;
     applied?;
     Ok(match step {
         BackupStep::Done => Action::await_change(),
-        BackupStep::Wait { .. } => ctx.again(5),
-        _ => ctx.again(1),
+        BackupStep::Wait { .. } => ctx.requeue(5),
+        _ => ctx.requeue(1),
     })
 }
 
@@ -191,12 +193,12 @@ async fn read(
     ctx: &Context,
 ) -> Result<View, RequestError> {
     let cluster = read_cluster(objects, backup, ctx).await?;
-    let begun = backup
+    let started = backup
         .status
         .as_ref()
         .is_some_and(|s| s.start_time.is_some());
     let mut others: Vec<StoreBackup> = Vec::new();
-    if cluster.is_ok() && !begun && !plan::is_over(backup) {
+    if cluster.is_ok() && !started && !plan::is_finished(backup) {
         let selector = format!("{CLUSTER_LABEL}={}", backup.spec.cluster_ref.name);
         others = objects.list(&selector).await?;
         others.retain(|other| other.spec == backup.spec && other.uid() != backup.uid());
@@ -222,7 +224,7 @@ async fn read_cluster(
         return Ok(Err(format!("{name:?} is not a valid StoreCluster name")));
     }
     let live = objects.get::<DeserializeGuard<StoreCluster>>(name).await?;
-    Ok(match live.filter(|live| !is_going(live)) {
+    Ok(match live.filter(|live| !is_terminating(live)) {
         None => Err(format!("StoreCluster {name} does not exist")),
         Some(DeserializeGuard(Err(error))) => {
             Err(format!("cannot parse StoreCluster {name}: {error}"))
@@ -245,7 +247,7 @@ async fn read_cluster(
     })
 }
 
-async fn tell(backup: &StoreBackup, step: &BackupStep, ctx: &Context) {
+async fn publish_events(backup: &StoreBackup, step: &BackupStep, ctx: &Context) {
     let about = backup.object_ref(&());
     let name = backup.name_any();
     match step {
@@ -253,7 +255,7 @@ async fn tell(backup: &StoreBackup, step: &BackupStep, ctx: &Context) {
             let note = format!("backup {name} completed at revision {}", report.revision);
             tracing::info!(backup = %name, revision = report.revision, "backup succeeded");
             ctx.events
-                .result(&about, "Backup", "BackupSucceeded", &note)
+                .normal(&about, "Backup", "BackupSucceeded", &note)
                 .await;
         }
         BackupStep::Fail { reason, message } => {

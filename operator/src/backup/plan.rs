@@ -12,13 +12,13 @@ use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::validate::Desired;
 use crate::crd::conditions::{self, SUCCEEDED, backup_reason};
 use crate::crd::{BackupLocation, StoreBackup, StoreBackupStatus};
-use crate::objects::{is_going, is_owned_by};
+use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
 /// How long a StoreBackup waits for a StoreCluster that does not exist.
 const CLUSTER_WAIT_SECS: i64 = 600;
 /// Deadline of a running backup after `spec.backup` was removed from its StoreCluster.
-const ORPHAN_SECS_MAX: i64 = 3600;
+const FALLBACK_DEADLINE_SECS: i64 = 3600;
 /// Number of failed pods after which the backup fails.
 const ATTEMPTS_MAX: i32 = 3;
 
@@ -75,8 +75,8 @@ pub enum BackupStep {
 /// Chooses the next step.
 pub fn plan(view: &View) -> BackupStep {
     let uid = view.backup.uid().unwrap_or_default();
-    let pod = view.pod.as_ref().filter(|pod| !is_going(*pod));
-    if is_over(&view.backup) {
+    let pod = view.pod.as_ref().filter(|pod| !is_terminating(*pod));
+    if is_finished(&view.backup) {
         return match pod {
             Some(pod) if is_owned_by(pod, &uid) => BackupStep::DeletePod,
             _ => BackupStep::Done,
@@ -99,7 +99,7 @@ fn fail(reason: &'static str, message: String) -> BackupStep {
 }
 
 /// Whether the backup has its verdict.
-pub(super) fn is_over(backup: &StoreBackup) -> bool {
+pub(super) fn is_finished(backup: &StoreBackup) -> bool {
     let conditions = backup
         .status
         .as_ref()
@@ -133,16 +133,16 @@ fn begin(view: &View) -> BackupStep {
     let ahead = view
         .others
         .iter()
-        .find(|other| goes_before(other, &view.backup));
-    let obstacle = ahead
+        .find(|other| is_ahead_of(other, &view.backup));
+    let blocker = ahead
         .map(|other| format!("waiting for backup {} to finish", other.name_any()))
         .or_else(|| (!view.cluster_ready).then(|| format!("StoreCluster {name} is not ready")));
     if waited > spec.deadline_secs {
-        let why = obstacle.map(|why| format!(": {why}")).unwrap_or_default();
+        let why = blocker.map(|why| format!(": {why}")).unwrap_or_default();
         let message = format!("did not start within {}s{why}", spec.deadline_secs);
         return fail(backup_reason::DEADLINE_EXCEEDED, message);
     }
-    if let Some(message) = obstacle {
+    if let Some(message) = blocker {
         return BackupStep::Wait { message };
     }
     // With the backup's UID in the path, the file of an older backup of this name cannot match.
@@ -158,16 +158,16 @@ fn begin(view: &View) -> BackupStep {
 }
 
 /// Whether `other` is ahead in the queue: it has started, or was created earlier.
-fn goes_before(other: &StoreBackup, this: &StoreBackup) -> bool {
-    if is_over(other) || is_going(other) {
+fn is_ahead_of(other: &StoreBackup, this: &StoreBackup) -> bool {
+    if is_finished(other) || is_terminating(other) {
         return false;
     }
-    let begun = other
+    let started = other
         .status
         .as_ref()
         .is_some_and(|s| s.start_time.is_some());
     let key = |b: &StoreBackup| (b.creation_timestamp(), b.name_any());
-    begun || key(other) < key(this)
+    started || key(other) < key(this)
 }
 
 fn run(
@@ -180,7 +180,7 @@ fn run(
     let problem = match view
         .pod
         .as_ref()
-        .filter(|pod| !is_going(*pod))
+        .filter(|pod| !is_terminating(*pod))
         .and_then(result)
     {
         Some(Ok(report)) => return BackupStep::Complete(report),
@@ -198,7 +198,7 @@ fn run(
     let deadline = cluster
         .backup
         .as_ref()
-        .map_or(ORPHAN_SECS_MAX, |b| b.deadline_secs);
+        .map_or(FALLBACK_DEADLINE_SECS, |b| b.deadline_secs);
     if view.now > started + deadline {
         let last = status.message.as_deref().unwrap_or_default();
         return fail(
@@ -215,13 +215,13 @@ fn run(
     match problem {
         Some(message) if status.failed_attempts + 1 < ATTEMPTS_MAX => BackupStep::Retry { message },
         Some(message) => fail(backup_reason::FAILED, message),
-        None if is_going(pod) => BackupStep::Wait {
+        None if is_terminating(pod) => BackupStep::Wait {
             message: "waiting for the pod of the previous attempt to terminate".to_owned(),
         },
         // Replace a stuck pod as soon as the spec is corrected, without waiting for the deadline.
-        None if outdated && pod_state::trouble(pod).is_some() => BackupStep::DeletePod,
+        None if outdated && pod_state::problem(pod).is_some() => BackupStep::DeletePod,
         None => BackupStep::Wait {
-            message: pod_state::trouble(pod)
+            message: pod_state::problem(pod)
                 .unwrap_or_else(|| format!("the backup pod is {}", pod_state::phase(pod))),
         },
     }
@@ -231,13 +231,13 @@ fn run(
 fn result(pod: &Pod) -> Option<Result<BackupReport, String>> {
     let Some(exit) = pod_state::exit(pod, BACKUP_CONTAINER) else {
         let why = pod_state::failure(pod).unwrap_or("the pod failed without a message".to_owned());
-        return pod_state::has_ended(pod).then_some(Err(why));
+        return pod_state::has_terminated(pod).then_some(Err(why));
     };
-    let said = pod_state::last_words(exit);
+    let message = pod_state::termination_message(exit);
     Some(if exit.exit_code == 0 {
-        serde_json::from_str(&said)
+        serde_json::from_str(&message)
             .map_err(|error| format!("cannot parse the backup pod's report: {error}"))
     } else {
-        Err(said)
+        Err(message)
     })
 }

@@ -5,7 +5,7 @@ use kube::Resource;
 use super::plan::{BackupStep, View};
 use crate::clock;
 use crate::crd::StoreBackupStatus;
-use crate::crd::conditions::{self, SUCCEEDED, Status, Verdict, backup_reason};
+use crate::crd::conditions::{self, ConditionState, SUCCEEDED, Status, backup_reason};
 use crate::quantity::human;
 
 /// The previous status, updated with the result of `step`.
@@ -14,7 +14,7 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
     let generation = view.backup.meta().generation;
     let mut status = view.backup.status.clone().unwrap_or_default();
     status.size = status.size_bytes.map(human);
-    let verdict = match step {
+    let state = match step {
         BackupStep::Done | BackupStep::DeletePod => return status,
         BackupStep::Wait { message } => {
             let started = status.start_time.is_some();
@@ -23,7 +23,7 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             } else {
                 backup_reason::PENDING
             };
-            Verdict::new(Status::Unknown, reason, message)
+            ConditionState::new(Status::Unknown, reason, message)
         }
         BackupStep::Begin {
             cluster_uid,
@@ -37,13 +37,13 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
                 .as_ref()
                 .ok()
                 .map(|c| serde_json::json!(c.backup_pod()));
-            Verdict::new(
+            ConditionState::new(
                 Status::Unknown,
                 backup_reason::RUNNING,
                 "the backup has started",
             )
         }
-        BackupStep::CreatePod(_) => Verdict::new(
+        BackupStep::CreatePod(_) => ConditionState::new(
             Status::Unknown,
             backup_reason::RUNNING,
             "the backup pod was created",
@@ -51,7 +51,7 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
         BackupStep::Retry { message } => {
             status.failed_attempts += 1;
             let message = format!("attempt {} failed: {message}", status.failed_attempts);
-            Verdict::new(Status::Unknown, backup_reason::RUNNING, message)
+            ConditionState::new(Status::Unknown, backup_reason::RUNNING, message)
         }
         BackupStep::Complete(report) => {
             status.completion_time = Some(now.clone());
@@ -62,15 +62,15 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             let size = human(report.size_bytes);
             let message = format!("saved revision {} ({size}), hash verified", report.revision);
             status.size = Some(size);
-            Verdict::new(Status::True, backup_reason::COMPLETED, message)
+            ConditionState::new(Status::True, backup_reason::COMPLETED, message)
         }
         BackupStep::Fail { reason, message } => {
             status.completion_time = Some(now.clone());
-            Verdict::new(Status::False, reason, message)
+            ConditionState::new(Status::False, reason, message)
         }
     };
     status.observed_generation = generation;
-    status.message = Some(verdict.message.clone());
-    conditions::set(&mut status.conditions, SUCCEEDED, verdict, generation, &now);
+    status.message = Some(state.message.clone());
+    conditions::set(&mut status.conditions, SUCCEEDED, state, generation, &now);
     status
 }

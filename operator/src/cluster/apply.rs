@@ -41,7 +41,7 @@ pub enum ApplyError {
 }
 
 /// On success, the note for the step's event.
-type Done = Result<String, ApplyError>;
+type Applied = Result<String, ApplyError>;
 
 /// The clients and the state that a step needs.
 pub struct Applier<'a> {
@@ -53,10 +53,10 @@ pub struct Applier<'a> {
 
 impl Applier<'_> {
     /// Applies the step and describes the change.
-    pub async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Done {
+    pub async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Applied {
         let (desired, observed) = (self.desired, self.observed);
         let backup_volume = || {
-            seen(
+            required(
                 desired
                     .backup
                     .as_ref()
@@ -90,7 +90,7 @@ impl Applier<'_> {
                 self.objects
                     .admit(&build_pod(desired, &Start::Existing))
                     .await?;
-                self.create(&build_check_pod(desired, seen(observed.pod.as_ref())?))
+                self.create(&build_check_pod(desired, required(observed.pod.as_ref())?))
                     .await
             }
             Step::DeleteHelper(helper) => self.delete(observed.helper(*helper), "not needed").await,
@@ -122,15 +122,15 @@ impl Applier<'_> {
         &self,
         live: Option<&PersistentVolumeClaim>,
         built: PersistentVolumeClaim,
-    ) -> Done {
-        let change = json!({ "spec": { "resources": seen(built.spec)?.resources } });
+    ) -> Applied {
+        let change = json!({ "spec": { "resources": required(built.spec)?.resources } });
         self.patch(live, change, "requested more storage for").await
     }
 
-    async fn set_volume_owner(&self) -> Done {
+    async fn set_volume_owner(&self) -> Applied {
         let claim = self.observed.volume.as_ref();
         let policy = self.desired.storage.when_deleted;
-        let mut owners = seen(claim)?.owner_references().to_vec();
+        let mut owners = required(claim)?.owner_references().to_vec();
         owners.retain(|owner| owner.uid != self.desired.uid);
         owners.extend((policy == WhenDeleted::Delete).then(|| self.desired.owner.clone()));
         let labels = store_labels(self.desired);
@@ -143,8 +143,8 @@ impl Applier<'_> {
         .await
     }
 
-    async fn record_restore(&self) -> Done {
-        let pod = seen(self.observed.restore_pod.as_ref())?;
+    async fn record_restore(&self) -> Applied {
+        let pod = required(self.observed.restore_pod.as_ref())?;
         let change = json!({ "metadata": { "annotations": {
             RESTORED_FOR_ANNOTATION: self.desired.uid,
             REVISION_ANNOTATION: pod.annotations().get(REVISION_ANNOTATION),
@@ -157,8 +157,8 @@ impl Applier<'_> {
         .await
     }
 
-    fn start_defragmentation(&self, memory: &mut StoreMemory) -> Done {
-        let (endpoint, report) = self.answering()?;
+    fn start_defragmentation(&self, memory: &mut StoreMemory) -> Applied {
+        let (endpoint, report) = self.reachable_store()?;
         let (store, before) = (self.store.clone(), report.clone());
         let result = DefragmentationResult::default();
         memory.defragmentation = Some(result.clone());
@@ -172,8 +172,8 @@ impl Applier<'_> {
         ))
     }
 
-    async fn disarm(&self) -> Done {
-        let (endpoint, report) = self.answering()?;
+    async fn disarm(&self) -> Applied {
+        let (endpoint, report) = self.reachable_store()?;
         for member in &report.no_space_members {
             self.store
                 .disarm_no_space(&endpoint, *member)
@@ -183,24 +183,24 @@ impl Applier<'_> {
         Ok("disarmed the NOSPACE alarm: the database is below 90% of its quota".to_owned())
     }
 
-    fn answering(&self) -> Result<(String, &StoreReport), ApplyError> {
+    fn reachable_store(&self) -> Result<(String, &StoreReport), ApplyError> {
         let endpoint = self.observed.pod.as_ref().and_then(pod_endpoint);
-        seen(endpoint.zip(self.observed.store.report()))
+        required(endpoint.zip(self.observed.store.report()))
     }
 
-    async fn create<K: Kind + Serialize>(&self, object: &K) -> Done {
+    async fn create<K: Kind + Serialize>(&self, object: &K) -> Applied {
         self.objects.create(object).await?;
         Ok(note("created", object))
     }
 
-    async fn patch<K: Kind>(&self, live: Option<&K>, change: Value, what: &str) -> Done {
-        let live = seen(live)?;
+    async fn patch<K: Kind>(&self, live: Option<&K>, change: Value, what: &str) -> Applied {
+        let live = required(live)?;
         self.objects.patch::<K>(live.meta(), change).await?;
         Ok(note(what, live))
     }
 
-    async fn delete<K: Kind>(&self, live: Option<&K>, why: &str) -> Done {
-        let live = seen(live)?;
+    async fn delete<K: Kind>(&self, live: Option<&K>, why: &str) -> Applied {
+        let live = required(live)?;
         self.objects.delete(live).await?;
         Ok(format!("{} ({why})", note("deleted", live)))
     }
@@ -222,7 +222,7 @@ async fn defragment(
     })
 }
 
-fn seen<T>(value: Option<T>) -> Result<T, ApplyError> {
+fn required<T>(value: Option<T>) -> Result<T, ApplyError> {
     value.ok_or(ApplyError::NotObserved)
 }
 

@@ -11,7 +11,7 @@ use crate::objects::{Objects, RequestError, is_owned_by};
 
 /// Timeout for pods to terminate, which a pod on a lost node never does. Kubernetes keeps the claim
 /// for as long as the pod exists.
-const PODS_SECS_MAX: i64 = 120;
+const PODS_TIMEOUT_SECS: i64 = 120;
 
 /// Deletes the store's pods. Returns whether the finalizer may be removed.
 pub(super) async fn cleanup(
@@ -19,9 +19,9 @@ pub(super) async fn cleanup(
     cluster: &DynamicObject,
     now: i64,
 ) -> Result<bool, RequestError> {
-    keep_volume(objects, cluster).await?;
+    retain_volume(objects, cluster).await?;
     let since = cluster.metadata.deletion_timestamp.as_ref();
-    if since.is_some_and(|since| now > since.0.as_second() + PODS_SECS_MAX) {
+    if since.is_some_and(|since| now > since.0.as_second() + PODS_TIMEOUT_SECS) {
         return Ok(true);
     }
     let uid = cluster.uid().unwrap_or_default();
@@ -34,7 +34,7 @@ pub(super) async fn cleanup(
 
 /// Removes the owner reference from a claim that must be retained. The planner does this too, but
 /// the deletion may directly follow the change of policy. An unknown policy counts as `Retain`.
-pub async fn keep_volume(
+pub async fn retain_volume(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
 ) -> Result<(), RequestError> {

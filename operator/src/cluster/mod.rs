@@ -10,7 +10,7 @@
 pub mod apply;
 pub mod build;
 pub mod cleanup;
-pub mod in_force;
+pub mod effective;
 pub mod observe;
 pub mod plan;
 pub mod status;
@@ -35,7 +35,7 @@ use crate::context::Context;
 use crate::crd::conditions::{self, DEGRADED, NO_SPACE, READY};
 use crate::crd::{StoreCluster, StoreClusterStatus};
 use crate::memory::StoreMemory;
-use crate::objects::{Objects, RequestError, is_going};
+use crate::objects::{Objects, RequestError, is_terminating};
 use crate::quantity::human;
 
 /// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
@@ -77,7 +77,7 @@ pub fn error_policy(
     error: &ReconcileError,
     ctx: Arc<Context>,
 ) -> Action {
-    if !error.source.is_overtaken() {
+    if !error.source.is_stale() {
         ctx.metrics.failed(KIND, error.stage);
         tracing::warn!(cluster = %seen.name_any(), stage = error.stage, %error, "pass failed");
     }
@@ -96,16 +96,17 @@ async fn dispatch(
         ctx.forget_store(objects.namespace, name);
         return Ok(Action::await_change());
     };
-    let hold = |wanted| objects.set_finalizer::<StoreCluster>(&live.metadata, FINALIZER, wanted);
-    if is_going(&live) {
+    let set_finalizer =
+        |wanted| objects.set_finalizer::<StoreCluster>(&live.metadata, FINALIZER, wanted);
+    if is_terminating(&live) {
         ctx.forget_store(objects.namespace, name);
         if !cleanup::cleanup(objects, &live, now)
             .await
             .map_err(at("cleanup"))?
         {
-            return Ok(ctx.again(5));
+            return Ok(ctx.requeue(5));
         }
-        if hold(false).await.map_err(at("finalizer"))? {
+        if set_finalizer(false).await.map_err(at("finalizer"))? {
             tracing::info!(
                 cluster = name,
                 namespace = objects.namespace,
@@ -114,11 +115,11 @@ async fn dispatch(
         }
         return Ok(Action::await_change());
     }
-    if hold(true).await.map_err(at("finalizer"))? {
-        return Ok(ctx.again(1));
+    if set_finalizer(true).await.map_err(at("finalizer"))? {
+        return Ok(ctx.requeue(1));
     }
-    let memory = ctx.memory.recall(&live, now);
-    match understand(&live, ctx) {
+    let memory = ctx.memory.begin_pass(&live, now);
+    match parse(&live, ctx) {
         Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
         Err(error) => {
             ctx.metrics
@@ -129,12 +130,12 @@ async fn dispatch(
                 .write_status::<StoreCluster>(&live.metadata, old, new)
                 .await
                 .map_err(at("status"))?;
-            Ok(ctx.again(IDLE_SECS))
+            Ok(ctx.requeue(IDLE_SECS))
         }
     }
 }
 
-fn understand(live: &DynamicObject, ctx: &Context) -> anyhow::Result<(StoreCluster, Desired)> {
+fn parse(live: &DynamicObject, ctx: &Context) -> anyhow::Result<(StoreCluster, Desired)> {
     let cluster = serde_json::from_value(json!(live))?;
     let desired = validate::validate(&cluster, &ctx.settings)?;
     Ok((cluster, desired))
@@ -150,20 +151,23 @@ async fn pass(
     let (store, now) = (&ctx.store, clock::now().0.as_second());
     let observing = observe::observe(objects, store.as_ref(), cluster, &desired, &memory, now);
     let observed = &Box::pin(observing).await.map_err(at("observe"))?;
-    let desired = &in_force::in_force(desired, observed);
+    let desired = &effective::resolve(desired, observed);
     let (namespace, name) = (&desired.namespace, &desired.name);
 
     let decision = plan::plan(desired, observed);
     ctx.metrics.step(decision.step.name());
-    memory.attempts.retain(|a| decision.open.contains(&a.step));
+    memory
+        .attempts
+        .retain(|a| decision.pending.contains(&a.step));
     let applier = Applier {
         objects,
         store,
         desired,
         observed,
     };
-    let done = decision.step.acts() && take(&applier, &decision.step, &mut memory, ctx).await;
-    ctx.memory.keep(namespace, name, memory.clone());
+    let done =
+        decision.step.is_action() && apply_step(&applier, &decision.step, &mut memory, ctx).await;
+    ctx.memory.save(namespace, name, memory.clone());
 
     let new = status::compute(desired, observed, &decision, done, &memory.attempts);
     let ready = conditions::is_true(&new.conditions, READY);
@@ -174,22 +178,27 @@ async fn pass(
         .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
         .await
         .map_err(at("status"))?;
-    tell_changes(&desired.reference, &observed.history, &new, ctx).await;
+    publish_condition_changes(&desired.reference, &observed.last_status, &new, ctx).await;
     // Drop the defragmentation's result only after the status has recorded it.
     if let Some(run) = observed
         .defragmentation
         .as_ref()
         .filter(|run| **run != Defragmentation::Running)
     {
-        tell_defragmentation(&desired.reference, run, ctx).await;
+        publish_defragmentation(&desired.reference, run, ctx).await;
         memory.defragmentation = None;
-        ctx.memory.keep(namespace, name, memory);
+        ctx.memory.save(namespace, name, memory);
     }
-    Ok(ctx.again(decision.again_secs))
+    Ok(ctx.requeue(decision.requeue_secs))
 }
 
 /// Applies the step, records the attempt and publishes an event. Returns whether it succeeded.
-async fn take(applier: &Applier<'_>, step: &Step, memory: &mut StoreMemory, ctx: &Context) -> bool {
+async fn apply_step(
+    applier: &Applier<'_>,
+    step: &Step,
+    memory: &mut StoreMemory,
+    ctx: &Context,
+) -> bool {
     let Desired {
         name: cluster,
         namespace,
@@ -201,12 +210,12 @@ async fn take(applier: &Applier<'_>, step: &Step, memory: &mut StoreMemory, ctx:
         Err(ApplyError::Request(error)) if error.is_refusal() => Some(error.to_string()),
         _ => None,
     };
-    memory.tried(step, result.is_err(), refusal, applier.observed.now);
+    memory.record_attempt(step, result.is_err(), refusal, applier.observed.now);
     let step = step.name();
     match &result {
         Ok(note) => {
             tracing::info!(cluster, namespace, step, note, "applied step");
-            ctx.events.result(reference, step, step, note).await;
+            ctx.events.normal(reference, step, step, note).await;
         }
         Err(error) => {
             ctx.metrics.failed(KIND, "apply");
@@ -224,14 +233,14 @@ async fn take(applier: &Applier<'_>, step: &Step, memory: &mut StoreMemory, ctx:
     result.is_ok()
 }
 
-async fn tell_defragmentation(about: &ObjectReference, run: &Defragmentation, ctx: &Context) {
+async fn publish_defragmentation(about: &ObjectReference, run: &Defragmentation, ctx: &Context) {
     match run {
         Defragmentation::Running => {}
         Defragmentation::Ended(run) => {
             let (before, after) = (human(run.before_bytes), human(run.after_bytes));
             let note = format!("database shrank from {before} to {after}");
             ctx.events
-                .result(about, "Defragment", "Defragmented", &note)
+                .normal(about, "Defragment", "Defragmented", &note)
                 .await;
         }
         Defragmentation::Failed(error) => {
@@ -243,13 +252,13 @@ async fn tell_defragmentation(about: &ObjectReference, run: &Defragmentation, ct
     }
 }
 
-async fn tell_changes(
+async fn publish_condition_changes(
     about: &ObjectReference,
     old: &StoreClusterStatus,
     new: &StoreClusterStatus,
     ctx: &Context,
 ) {
-    for (type_, bad) in [(READY, false), (NO_SPACE, true), (DEGRADED, true)] {
+    for (type_, warn_when) in [(READY, false), (NO_SPACE, true), (DEGRADED, true)] {
         let was = conditions::is_true(&old.conditions, type_);
         let Some(condition) = conditions::get(&new.conditions, type_) else {
             continue;
@@ -259,13 +268,13 @@ async fn tell_changes(
             continue;
         }
         let reason = &condition.reason;
-        if is == bad {
+        if is == warn_when {
             ctx.events
                 .warning(about, type_, reason, &condition.message)
                 .await;
         } else {
             ctx.events
-                .result(about, type_, reason, &condition.message)
+                .normal(about, type_, reason, &condition.message)
                 .await;
         }
     }

@@ -15,7 +15,7 @@ use super::plan::{Attempt, expired_backups};
 use super::validate::Desired;
 use crate::crd::{LastDefragmentation, StoreBackup, StoreCluster, StoreClusterStatus};
 use crate::memory::StoreMemory;
-use crate::objects::{MANAGER, Objects, RequestError, has_label, is_going, is_owned_by};
+use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, is_terminating};
 use crate::store_client::{StoreClient, StoreReport};
 
 /// The progress of the defragmentation that this process started.
@@ -31,7 +31,7 @@ pub enum Defragmentation {
 pub enum StoreView {
     /// There is no running pod with an address.
     #[default]
-    NotAsked,
+    NoAddress,
     Unreachable(String),
     Up(StoreReport),
 }
@@ -41,7 +41,7 @@ impl StoreView {
     pub fn report(&self) -> Option<&StoreReport> {
         match self {
             Self::Up(report) => Some(report),
-            Self::NotAsked | Self::Unreachable(_) => None,
+            Self::NoAddress | Self::Unreachable(_) => None,
         }
     }
 }
@@ -66,15 +66,15 @@ pub struct Observed {
     /// Backups that stores in the namespace are restoring. Read only when a backup has expired.
     pub backups_in_use: Vec<String>,
     /// The status that the previous pass wrote.
-    pub history: StoreClusterStatus,
+    pub last_status: StoreClusterStatus,
     pub attempts: Vec<Attempt>,
     pub defragmentation: Option<Defragmentation>,
 }
 
 impl Observed {
     /// Whether the store has ever answered.
-    pub fn has_lived(&self) -> bool {
-        self.history.cluster_id.is_some()
+    pub fn has_answered(&self) -> bool {
+        self.last_status.cluster_id.is_some()
     }
 
     pub fn helper(&self, helper: Helper) -> Option<&Pod> {
@@ -110,14 +110,20 @@ pub async fn observe(
             Some(Ok(figures)) => Defragmentation::Ended(figures.clone()),
             Some(Err(error)) => Defragmentation::Failed(error.clone()),
         }),
-        store: ask(store, pod.as_ref().filter(|pod| is_ours(desired, *pod))).await,
+        store: query_store(store, pod.as_ref().filter(|pod| is_ours(desired, *pod))).await,
         pod,
-        history: cluster.status.clone().unwrap_or_default(),
+        last_status: cluster.status.clone().unwrap_or_default(),
         attempts: memory.attempts.clone(),
         ..Observed::default()
     };
-    observed.backups.retain(|backup| is_of(backup, desired));
-    if let Some(backup) = desired.backup.as_ref().filter(|b| b.make.is_some()) {
+    observed
+        .backups
+        .retain(|backup| is_backup_of(backup, desired));
+    if let Some(backup) = desired
+        .backup
+        .as_ref()
+        .filter(|b| b.claim_to_create.is_some())
+    {
         observed.backup_volume = objects.get(&backup.claim).await?;
     }
     if let Some(name) = awaited_backup(cluster) {
@@ -138,12 +144,12 @@ pub async fn observe(
 
 /// The backup from which the store is restored, until the store has first answered.
 pub fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
-    let lived = cluster
+    let answered = cluster
         .status
         .as_ref()
         .is_some_and(|s| s.cluster_id.is_some());
     let restore = &cluster.spec.bootstrap.as_ref()?.restore;
-    (!lived).then_some(&restore.backup_ref.name)
+    (!answered).then_some(&restore.backup_ref.name)
 }
 
 /// Whether an object belongs to this store. The owner reference decides. An object without a
@@ -162,14 +168,14 @@ pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> 
 }
 
 /// Matches by UID, because names are reused. A backup that has not started has only the name.
-fn is_of(backup: &StoreBackup, desired: &Desired) -> bool {
+fn is_backup_of(backup: &StoreBackup, desired: &Desired) -> bool {
     let uid = backup.status.as_ref().and_then(|s| s.cluster_uid.as_ref());
     backup.spec.cluster_ref.name == desired.name && uid.is_none_or(|uid| *uid == desired.uid)
 }
 
-async fn ask(store: &dyn StoreClient, pod: Option<&Pod>) -> StoreView {
+async fn query_store(store: &dyn StoreClient, pod: Option<&Pod>) -> StoreView {
     let Some(endpoint) = pod.and_then(pod_endpoint) else {
-        return StoreView::NotAsked;
+        return StoreView::NoAddress;
     };
     match store.report(&endpoint).await {
         Ok(report) => StoreView::Up(report),
@@ -180,7 +186,7 @@ async fn ask(store: &dyn StoreClient, pod: Option<&Pod>) -> StoreView {
 /// The client URL at the pod's own IP address.
 pub fn pod_endpoint(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
-    if is_going(pod) || status.phase.as_deref() != Some("Running") {
+    if is_terminating(pod) || status.phase.as_deref() != Some("Running") {
         return None;
     }
     let ip = status.pod_ip.as_deref()?;

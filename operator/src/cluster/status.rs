@@ -15,11 +15,11 @@ use super::build::pod::STORE_CONTAINER;
 use super::build::store_selector;
 use super::observe::{Defragmentation, Observed, StoreView, is_ours};
 use super::plan::{
-    Attempt, Decision, Step, Wait, active_backup, distrust, is_outdated, next_backup,
+    Attempt, Decision, Step, Wait, active_backup, integrity_problem, is_outdated, next_backup,
 };
 use super::validate::Desired;
 use crate::clock;
-use crate::crd::conditions::{self, Status, Verdict, reason};
+use crate::crd::conditions::{self, ConditionState, Status, reason};
 use crate::crd::{Columns, LastBackup, RestoreStatus, StoreBackup, StoreClusterStatus, StoreSizes};
 use crate::pod_state::{self, is_ready};
 use crate::quantity::human;
@@ -28,7 +28,7 @@ use crate::store_client::StoreReport;
 /// Number of consecutive failed defragmentations that makes the store Degraded.
 const DEFRAGMENTATION_FAILURES_DEGRADED: i32 = 3;
 /// A size is refreshed when it has changed by at least this much, and by at least 5%.
-const SIZE_NOTICE_BYTES: i64 = 1 << 20;
+const SIZE_CHANGE_BYTES_MIN: i64 = 1 << 20;
 
 /// The status of an object that this release cannot parse. Unrelated fields are preserved.
 pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -> Value {
@@ -39,8 +39,8 @@ pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -
         (conditions::PROGRESSING, Status::False),
         (conditions::DEGRADED, Status::True),
     ] {
-        let verdict = Verdict::new(value, reason::INVALID_SPEC, &message);
-        conditions::set(&mut all, type_, verdict, generation, &clock::at(now));
+        let state = ConditionState::new(value, reason::INVALID_SPEC, &message);
+        conditions::set(&mut all, type_, state, generation, &clock::at(now));
     }
     let mut status = old.clone();
     status["conditions"] = json!(all);
@@ -58,13 +58,13 @@ pub fn compute(
     attempts: &[Attempt],
 ) -> StoreClusterStatus {
     let now = clock::at(observed.now);
-    let mut status = observed.history.clone();
+    let mut status = observed.last_status.clone();
     status.observed_generation = desired.generation;
     status.endpoint = Some(desired.endpoint());
     if let StoreView::Up(report) = &observed.store {
-        facts(&mut status, desired, observed, report, &now);
+        record_report(&mut status, desired, observed, report, &now);
     }
-    history(&mut status, observed, done.then_some(&decision.step), &now);
+    record_history(&mut status, observed, done.then_some(&decision.step), &now);
     status.next_backup_time = next_backup(desired, observed).map(clock::at);
 
     let pod = observed.pod.as_ref().filter(|pod| is_ours(desired, *pod));
@@ -101,17 +101,17 @@ pub fn compute(
         generation,
         &now,
     );
-    let verdicts = [
+    let states = [
         (conditions::PROGRESSING, progressing),
         (conditions::BACKUP_READY, backup_ready(desired, observed)),
         (conditions::NO_SPACE, no_space),
         (conditions::DEGRADED, degraded),
     ];
-    for (type_, verdict) in verdicts {
+    for (type_, state) in states {
         conditions::set(
             &mut status.conditions,
             type_,
-            verdict,
+            state,
             desired.generation,
             &now,
         );
@@ -132,7 +132,7 @@ fn columns(status: &StoreClusterStatus, desired: &Desired) -> Columns {
     }
 }
 
-fn facts(
+fn record_report(
     status: &mut StoreClusterStatus,
     desired: &Desired,
     observed: &Observed,
@@ -182,13 +182,18 @@ fn facts(
 }
 
 fn differs(old: &StoreSizes, new: &StoreSizes) -> bool {
-    let far = |a: i64, b: i64| (a - b).abs() >= SIZE_NOTICE_BYTES.max(a.abs() / 20);
+    let far = |a: i64, b: i64| (a - b).abs() >= SIZE_CHANGE_BYTES_MIN.max(a.abs() / 20);
     old.quota != new.quota
         || far(old.db_size, new.db_size)
         || far(old.db_size_in_use, new.db_size_in_use)
 }
 
-fn history(status: &mut StoreClusterStatus, observed: &Observed, done: Option<&Step>, now: &Time) {
+fn record_history(
+    status: &mut StoreClusterStatus,
+    observed: &Observed,
+    done: Option<&Step>,
+    now: &Time,
+) {
     match done {
         Some(Step::Defragment(_)) => status.last_defragmentation_attempt_time = Some(now.clone()),
         Some(Step::CreateBackup { due, .. }) => status.last_schedule_time = Some(clock::at(*due)),
@@ -229,12 +234,17 @@ fn newest_success(backups: &[StoreBackup]) -> Option<LastBackup> {
 }
 
 /// The Ready condition: the expected store serves a linearizable read, and the Service has its pod.
-fn ready(desired: &Desired, observed: &Observed, decision: &Decision, done: bool) -> Verdict {
+fn ready(
+    desired: &Desired,
+    observed: &Observed,
+    decision: &Decision,
+    done: bool,
+) -> ConditionState {
     if done && matches!(decision.step, Step::DeletePod(_)) {
-        return because(Status::False, &decision.step);
+        return from_step(Status::False, &decision.step);
     }
-    if let Some(wait) = distrust(observed) {
-        return because(Status::False, &Step::Wait(wait));
+    if let Some(wait) = integrity_problem(observed) {
+        return from_step(Status::False, &Step::Wait(wait));
     }
     let serving = observed.pod.as_ref().is_some_and(is_ready)
         && observed
@@ -243,68 +253,70 @@ fn ready(desired: &Desired, observed: &Observed, decision: &Decision, done: bool
             .is_some_and(|service| is_ours(desired, service));
     match &observed.store {
         StoreView::Up(_) if serving => {
-            let sentence = format!("{} serves linearizable reads", desired.member_name());
-            Verdict::new(Status::True, reason::STORE_READY, sentence)
+            let message = format!("{} serves linearizable reads", desired.member_name());
+            ConditionState::new(Status::True, reason::STORE_READY, message)
         }
         StoreView::Unreachable(detail) if serving => {
-            let sentence = format!("the store is unreachable: {detail}");
-            Verdict::new(Status::Unknown, reason::STORE_UNREACHABLE, sentence)
+            let message = format!("the store is unreachable: {detail}");
+            ConditionState::new(Status::Unknown, reason::STORE_UNREACHABLE, message)
         }
-        _ => because(
+        _ => from_step(
             Status::False,
-            decision.open.first().unwrap_or(&decision.step),
+            decision.pending.first().unwrap_or(&decision.step),
         ),
     }
 }
 
 /// The Progressing condition: the first part of the spec that is not applied yet.
-fn progressing(decision: &Decision, attempts: &[Attempt]) -> Verdict {
-    let Some(step) = decision.open.iter().find(|step| !step.is_upkeep()) else {
-        return Verdict::new(
+fn progressing(decision: &Decision, attempts: &[Attempt]) -> ConditionState {
+    let Some(step) = decision.pending.iter().find(|step| !step.is_maintenance()) else {
+        return ConditionState::new(
             Status::False,
             reason::UP_TO_DATE,
             "the spec is fully applied",
         );
     };
     match step {
-        Step::Wait(wait) if wait.needs_a_person() || *wait == Wait::Paused => {
-            because(Status::False, step)
+        Step::Wait(wait) if wait.needs_intervention() || *wait == Wait::Paused => {
+            from_step(Status::False, step)
         }
-        _ => refused(Status::False, step, attempts).unwrap_or_else(|| because(Status::True, step)),
+        _ => {
+            refused(Status::False, step, attempts).unwrap_or_else(|| from_step(Status::True, step))
+        }
     }
 }
 
-fn because(status: Status, step: &Step) -> Verdict {
-    let sentence = match step {
-        Step::Wait(wait) => wait.sentence(),
+fn from_step(status: Status, step: &Step) -> ConditionState {
+    let message = match step {
+        Step::Wait(wait) => wait.message(),
         _ => format!("{} in progress", step.name()),
     };
-    Verdict::new(status, step.name(), sentence)
+    ConditionState::new(status, step.name(), message)
 }
 
-fn refused(status: Status, step: &Step, attempts: &[Attempt]) -> Option<Verdict> {
-    let words = attempts
+fn refused(status: Status, step: &Step, attempts: &[Attempt]) -> Option<ConditionState> {
+    let refusal = attempts
         .iter()
         .find(|a| a.step == *step)?
         .refusal
         .as_ref()?;
-    Some(Verdict::new(
+    Some(ConditionState::new(
         status,
         &format!("{}Refused", step.name()),
-        words,
+        refusal,
     ))
 }
 
-fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
+fn backup_ready(desired: &Desired, observed: &Observed) -> ConditionState {
     let Some(backup) = &desired.backup else {
-        return Verdict::new(
+        return ConditionState::new(
             Status::False,
             reason::NOT_CONFIGURED,
             "spec.backup is not set",
         );
     };
     if let Some(error) = &backup.schedule_error {
-        return Verdict::new(Status::False, reason::INVALID_SCHEDULE, error);
+        return ConditionState::new(Status::False, reason::INVALID_SCHEDULE, error);
     }
     let finished = observed
         .backups
@@ -317,16 +329,16 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
         .max_by(|a, b| a.0.cmp(&b.0));
     let Some((time, last, condition)) = finished else {
         let waiting = reason::WAITING_FOR_FIRST_BACKUP;
-        return Verdict::new(Status::Unknown, waiting, "no backup has finished yet");
+        return ConditionState::new(Status::Unknown, waiting, "no backup has finished yet");
     };
     let name = last.name_any();
     if condition.status == "False" {
         let message = format!("{name} failed: {}", condition.message);
-        return Verdict::new(Status::False, reason::LAST_BACKUP_FAILED, message);
+        return ConditionState::new(Status::False, reason::LAST_BACKUP_FAILED, message);
     }
     if backup.suspend {
         let message = format!("scheduled backups are suspended; the last backup is {name}");
-        return Verdict::new(Status::False, reason::SUSPENDED, message);
+        return ConditionState::new(Status::False, reason::SUSPENDED, message);
     }
     let ended = time.map_or(0, |t| t.0.as_second());
     let overdue = backup.schedule.as_ref().and_then(|schedule| {
@@ -336,31 +348,31 @@ fn backup_ready(desired: &Desired, observed: &Observed) -> Verdict {
     });
     if overdue.is_some() {
         let message = format!("at least two scheduled backups were missed since {name}");
-        return Verdict::new(Status::False, reason::BACKUP_OVERDUE, message);
+        return ConditionState::new(Status::False, reason::BACKUP_OVERDUE, message);
     }
-    Verdict::new(
+    ConditionState::new(
         Status::True,
         reason::LAST_BACKUP_SUCCEEDED,
         format!("{name} succeeded"),
     )
 }
 
-fn no_space(observed: &Observed) -> Verdict {
+fn no_space(observed: &Observed) -> ConditionState {
     let Some(report) = observed.store.report() else {
         let message = "the store is not running or is unreachable";
-        return Verdict::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
+        return ConditionState::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
     };
-    let figures = format!("{} of {}", human(report.db_size), human(report.quota));
+    let usage = format!("{} of {}", human(report.db_size), human(report.quota));
     if report.no_space() {
-        let message = format!("the store refuses writes (NOSPACE): {figures} used");
-        return Verdict::new(Status::True, reason::ALARM_RAISED, message);
+        let message = format!("the store refuses writes (NOSPACE): {usage} used");
+        return ConditionState::new(Status::True, reason::ALARM_RAISED, message);
     }
     if report.quota > 0 && report.db_size >= report.quota {
-        let message = format!("the next write raises NOSPACE: {figures} used");
-        return Verdict::new(Status::True, reason::QUOTA_REACHED, message);
+        let message = format!("the next write raises NOSPACE: {usage} used");
+        return ConditionState::new(Status::True, reason::QUOTA_REACHED, message);
     }
     // No sizes in this message: each change of them would rewrite the status.
-    Verdict::new(
+    ConditionState::new(
         Status::False,
         reason::SPACE_AVAILABLE,
         "the database is below its quota",
@@ -368,15 +380,21 @@ fn no_space(observed: &Observed) -> Verdict {
 }
 
 /// The Degraded condition. Its reason is that of the first problem; its message lists them all.
-fn degraded(status: &StoreClusterStatus, decision: &Decision, attempts: &[Attempt]) -> Verdict {
-    let mut troubles = decision.open.iter().filter_map(|step| match step {
-        Step::Wait(wait) => wait.needs_a_person().then(|| because(Status::True, step)),
+fn degraded(
+    status: &StoreClusterStatus,
+    decision: &Decision,
+    attempts: &[Attempt],
+) -> ConditionState {
+    let mut problems = decision.pending.iter().filter_map(|step| match step {
+        Step::Wait(wait) => wait
+            .needs_intervention()
+            .then(|| from_step(Status::True, step)),
         _ => refused(Status::True, step, attempts),
     });
-    if let Some(mut first) = troubles.next() {
+    if let Some(mut first) = problems.next() {
         first
             .message
-            .extend(troubles.map(|next| format!("; {}", next.message)));
+            .extend(problems.map(|next| format!("; {}", next.message)));
         return first;
     }
     if status.defragmentation_failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
@@ -384,9 +402,9 @@ fn degraded(status: &StoreClusterStatus, decision: &Decision, attempts: &[Attemp
             "{} consecutive defragmentations failed: see the DefragmentFailed events",
             status.defragmentation_failures
         );
-        return Verdict::new(Status::True, reason::DEFRAGMENTATION_FAILING, message);
+        return ConditionState::new(Status::True, reason::DEFRAGMENTATION_FAILING, message);
     }
-    Verdict::new(
+    ConditionState::new(
         Status::False,
         reason::AS_EXPECTED,
         "no intervention is needed",
@@ -395,20 +413,20 @@ fn degraded(status: &StoreClusterStatus, decision: &Decision, attempts: &[Attemp
 
 /// The summary that `kubectl get` prints.
 fn message(
-    ready: &Verdict,
-    progressing: &Verdict,
-    degraded: &Verdict,
-    no_space: &Verdict,
+    ready: &ConditionState,
+    progressing: &ConditionState,
+    degraded: &ConditionState,
+    no_space: &ConditionState,
     observed: &Observed,
 ) -> String {
-    let news = [
+    let by_priority = [
         (degraded, degraded.status == Status::True),
         (ready, ready.status != Status::True),
         (no_space, no_space.status == Status::True),
         (progressing, progressing.reason != reason::UP_TO_DATE),
     ];
-    if let Some((verdict, _)) = news.iter().find(|(_, notable)| *notable) {
-        return verdict.message.clone();
+    if let Some((state, _)) = by_priority.iter().find(|(_, notable)| *notable) {
+        return state.message.clone();
     }
     match active_backup(observed) {
         Some(backup) => format!("ready, taking backup {}", backup.name_any()),

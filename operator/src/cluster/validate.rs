@@ -78,7 +78,7 @@ pub struct DesiredBackup {
     /// Name of the claim, given or derived.
     pub claim: String,
     /// The claim to create, unless the spec names an existing one.
-    pub make: Option<PvcTarget>,
+    pub claim_to_create: Option<PvcTarget>,
 }
 
 /// The validated `spec.defragmentation`.
@@ -240,7 +240,7 @@ fn backup(spec: &BackupSpec, name: &str) -> DesiredBackup {
         keep: usize::try_from(spec.retention.count).unwrap_or(1).max(1),
         deadline_secs: i64::from(spec.deadline_seconds),
         claim: backup_claim(name, target),
-        make: target.size.is_some().then(|| target.clone()),
+        claim_to_create: target.size.is_some().then(|| target.clone()),
     }
 }
 

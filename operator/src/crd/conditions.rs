@@ -49,7 +49,7 @@ pub mod backup_reason {
 
 /// A condition without its type, generation and transition time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ConditionState {
     pub status: Status,
     pub reason: String,
     pub message: String,
@@ -73,7 +73,7 @@ impl Status {
     }
 }
 
-impl Verdict {
+impl ConditionState {
     pub fn new(status: Status, reason: &str, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -87,19 +87,19 @@ impl Verdict {
 pub fn set(
     conditions: &mut Vec<Condition>,
     type_: &str,
-    verdict: Verdict,
+    state: ConditionState,
     generation: Option<i64>,
     now: &Time,
 ) {
-    let status = verdict.status.as_str();
+    let status = state.status.as_str();
     let since = get(conditions, type_)
         .filter(|c| c.status == status)
         .map_or_else(|| now.clone(), |c| c.last_transition_time.clone());
     let next = Condition {
         type_: type_.to_owned(),
         status: status.to_owned(),
-        reason: verdict.reason,
-        message: verdict.message,
+        reason: state.reason,
+        message: state.message,
         observed_generation: generation,
         last_transition_time: since,
     };
@@ -134,14 +134,14 @@ mod tests {
         set(
             &mut all,
             READY,
-            Verdict::new(Status::False, "A", "one"),
+            ConditionState::new(Status::False, "A", "one"),
             Some(1),
             &at(10),
         );
         set(
             &mut all,
             READY,
-            Verdict::new(Status::False, "B", "two"),
+            ConditionState::new(Status::False, "B", "two"),
             Some(2),
             &at(20),
         );
@@ -154,7 +154,7 @@ mod tests {
         set(
             &mut all,
             READY,
-            Verdict::new(Status::True, "C", ""),
+            ConditionState::new(Status::True, "C", ""),
             Some(2),
             &at(30),
         );

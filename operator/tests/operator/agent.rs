@@ -12,15 +12,15 @@ use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 /// A temporary directory with a snapshot and a fake `ballast`.
-struct Beside {
+struct Sandbox {
     folder: TempDir,
 }
 
-impl Beside {
+impl Sandbox {
     fn new(script: &str) -> Self {
         let folder = TempDir::new().unwrap();
         let me = Self { folder };
-        me.store_does(script);
+        me.set_script(script);
         fs::write(me.path("snapshot"), snapshot()).unwrap();
         me
     }
@@ -29,7 +29,7 @@ impl Beside {
         self.folder.path().join(name)
     }
 
-    fn store_does(&self, script: &str) {
+    fn set_script(&self, script: &str) {
         let path = self.path("script");
         let here = self.folder.path().display();
         fs::write(
@@ -100,102 +100,105 @@ fn exists(path: &Path) -> bool {
 }
 
 #[test]
-fn a_backup_appears_under_its_name_only_when_it_is_whole_and_is_reported() {
-    let beside = Beside::new(SAVE);
-    let report = beside.backup().unwrap();
+fn a_complete_backup_gets_its_final_name_and_is_reported() {
+    let sandbox = Sandbox::new(SAVE);
+    let report = sandbox.backup().unwrap();
     assert_eq!(
         (report.revision, report.total_keys, report.size_bytes),
         (42, 7, 1056)
     );
     assert_eq!(report.sha256, hash(&snapshot()));
-    assert!(exists(&beside.path("backups/uid/b.db")));
-    assert!(!exists(&beside.path("backups/uid/b.db.part")));
-    assert!(beside.calls().contains("--endpoints=http://store:2379"));
-    assert_eq!(beside.calls().matches("snapshot status").count(), 1);
+    assert!(exists(&sandbox.path("backups/uid/b.db")));
+    assert!(!exists(&sandbox.path("backups/uid/b.db.part")));
+    assert!(sandbox.calls().contains("--endpoints=http://store:2379"));
+    assert_eq!(sandbox.calls().matches("snapshot status").count(), 1);
 }
 
 #[test]
 fn a_second_run_verifies_what_the_first_left_and_fetches_nothing() {
-    let beside = Beside::new(SAVE);
-    beside.backup().unwrap();
-    beside.backup().unwrap();
-    assert_eq!(beside.calls().matches("snapshot save").count(), 1);
+    let sandbox = Sandbox::new(SAVE);
+    sandbox.backup().unwrap();
+    sandbox.backup().unwrap();
+    assert_eq!(sandbox.calls().matches("snapshot save").count(), 1);
 }
 
 #[test]
 fn a_damaged_snapshot_never_gets_its_name() {
-    let beside = Beside::new(SAVE);
+    let sandbox = Sandbox::new(SAVE);
     let mut bytes = snapshot();
     bytes[100] ^= 1;
-    fs::write(beside.path("snapshot"), &bytes).unwrap();
-    assert!(matches!(beside.backup(), Err(AgentError::Trailer { .. })));
-    assert!(!exists(&beside.path("backups/uid/b.db")));
+    fs::write(sandbox.path("snapshot"), &bytes).unwrap();
+    assert!(matches!(sandbox.backup(), Err(AgentError::Trailer { .. })));
+    assert!(!exists(&sandbox.path("backups/uid/b.db")));
 
-    fs::write(beside.path("snapshot"), &bytes[..1024]).unwrap();
-    assert!(matches!(beside.backup(), Err(AgentError::NoTrailer { .. })));
+    fs::write(sandbox.path("snapshot"), &bytes[..1024]).unwrap();
+    assert!(matches!(
+        sandbox.backup(),
+        Err(AgentError::NoTrailer { .. })
+    ));
 }
 
 #[test]
-fn what_the_store_said_is_in_the_error() {
-    let beside = Beside::new("echo 'etcdserver: no leader' >&2; exit 1");
-    let error = beside.backup().unwrap_err().to_string();
+fn the_error_quotes_the_stderr_of_the_command() {
+    let sandbox = Sandbox::new("echo 'etcdserver: no leader' >&2; exit 1");
+    let error = sandbox.backup().unwrap_err().to_string();
     assert!(error.contains("etcdserver: no leader"), "{error}");
-    let last_words = fs::read_to_string(beside.path("report")).unwrap();
-    assert_eq!(last_words, error);
+    let termination_message = fs::read_to_string(sandbox.path("report")).unwrap();
+    assert_eq!(termination_message, error);
 }
 
 #[test]
 fn a_restore_happens_once() {
-    let beside = Beside::new("mkdir \"$5\"; echo restored > \"$5/db\"");
-    beside.restore().unwrap();
-    beside.restore().unwrap();
-    assert_eq!(beside.calls().lines().count(), 1);
-    assert!(beside.calls().contains("--bump-revision=5"));
-    assert!(exists(&beside.path("data/db")));
+    let sandbox = Sandbox::new("mkdir \"$5\"; echo restored > \"$5/db\"");
+    sandbox.restore().unwrap();
+    sandbox.restore().unwrap();
+    assert_eq!(sandbox.calls().lines().count(), 1);
+    assert!(sandbox.calls().contains("--bump-revision=5"));
+    assert!(exists(&sandbox.path("data/db")));
 }
 
 #[test]
 fn data_that_this_restore_did_not_write_is_refused_and_kept() {
     for earlier in [None, Some("another")] {
-        let beside = Beside::new("mkdir \"$5\"; echo old > \"$5/db\"");
-        beside.restore_as(earlier).unwrap();
-        assert!(matches!(beside.restore(), Err(AgentError::NotEmpty(_))));
+        let sandbox = Sandbox::new("mkdir \"$5\"; echo old > \"$5/db\"");
+        sandbox.restore_as(earlier).unwrap();
+        assert!(matches!(sandbox.restore(), Err(AgentError::NotEmpty(_))));
         // Member pods created by release 0.1.0 run the restore without a mark at every start.
-        beside.restore_as(None).unwrap();
-        assert_eq!(beside.calls().lines().count(), 1);
-        assert!(exists(&beside.path("data/db")));
+        sandbox.restore_as(None).unwrap();
+        assert_eq!(sandbox.calls().lines().count(), 1);
+        assert!(exists(&sandbox.path("data/db")));
     }
 }
 
 #[test]
 fn an_interrupted_restore_begins_again() {
-    let beside = Beside::new("mkdir \"$5\"; echo half > \"$5/half\"; exit 1");
-    assert!(beside.restore().is_err());
-    assert!(!exists(&beside.path("data")));
-    beside.store_does("mkdir \"$5\"; echo whole > \"$5/db\"");
-    beside.restore().unwrap();
-    assert!(exists(&beside.path("data/db")) && !exists(&beside.path("data/half")));
+    let sandbox = Sandbox::new("mkdir \"$5\"; echo half > \"$5/half\"; exit 1");
+    assert!(sandbox.restore().is_err());
+    assert!(!exists(&sandbox.path("data")));
+    sandbox.set_script("mkdir \"$5\"; echo whole > \"$5/db\"");
+    sandbox.restore().unwrap();
+    assert!(exists(&sandbox.path("data/db")) && !exists(&sandbox.path("data/half")));
 }
 
 #[test]
-fn another_file_than_the_recorded_one_is_not_restored() {
-    let beside = Beside::new("exit 0");
+fn a_file_with_the_wrong_hash_is_not_restored() {
+    let sandbox = Sandbox::new("exit 0");
     let error = run(AgentCommand::Restore {
-        ballast: beside.path("ballast"),
-        snapshot: beside.path("snapshot"),
+        ballast: sandbox.path("ballast"),
+        snapshot: sandbox.path("snapshot"),
         sha256: "00".to_owned(),
-        data_dir: beside.path("data"),
+        data_dir: sandbox.path("data"),
         mark: None,
         flags: Vec::new(),
     });
-    assert!(matches!(error, Err(AgentError::OtherFile { .. })));
-    assert!(beside.calls().is_empty());
+    assert!(matches!(error, Err(AgentError::HashMismatch { .. })));
+    assert!(sandbox.calls().is_empty());
 }
 
 #[test]
-fn removal_takes_the_parts_and_the_empty_folder_and_nothing_else() {
-    let beside = Beside::new("exit 0");
-    let file = beside.path("backups/uid/b.db");
+fn removal_deletes_only_the_backup_its_temporary_files_and_an_empty_directory() {
+    let sandbox = Sandbox::new("exit 0");
+    let file = sandbox.path("backups/uid/b.db");
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     for name in ["b.db", "b.db.part", "other.db"] {
         fs::write(file.with_file_name(name), "x").unwrap();
@@ -211,7 +214,7 @@ fn removal_takes_the_parts_and_the_empty_folder_and_nothing_else() {
 }
 
 #[test]
-fn the_agent_copies_itself_as_something_that_runs() {
+fn the_installed_agent_is_executable() {
     let folder = TempDir::new().unwrap();
     let to = folder.path().join("agent");
     run(AgentCommand::Install { to: to.clone() }).unwrap();

@@ -19,22 +19,22 @@ fn backup_object(name: &str) -> Value {
 }
 
 /// A running store with the backup `b` in progress.
-async fn begun(change: Value) -> World {
+async fn with_running_backup(change: Value) -> World {
     let world = World::running(change).await;
     world.kube.put(BACKUPS, backup_object("b"));
     world.settle_backup("b").await;
     world
 }
 
-async fn taken(change: Value) -> World {
-    let world = begun(change).await;
+async fn with_completed_backup(change: Value) -> World {
+    let world = with_running_backup(change).await;
     world.container_ends("b-run", 0, REPORT);
     world.settle_backup("b").await;
     world
 }
 
 /// The Succeeded condition of a backup, as text.
-fn verdict(world: &World, name: &str) -> String {
+fn succeeded_condition(world: &World, name: &str) -> String {
     world.kube.get(BACKUPS, name).unwrap()["status"]["conditions"][0].to_string()
 }
 
@@ -119,7 +119,7 @@ async fn a_backup_whose_volume_is_gone_can_be_deleted() {
     let mut object = serde_json::to_value(crate::support::backup("b", "uid", Some(true))).unwrap();
     object["metadata"]["finalizers"] = json!(["ballast.dev/backup"]);
     world.kube.put(BACKUPS, object);
-    world.kube.vanish(CLAIMS, "sample-backup");
+    world.kube.force_delete(CLAIMS, "sample-backup");
     world.kube.delete(BACKUPS, "b");
     world.backup_pass("b").await.unwrap();
     assert!(world.kube.get(BACKUPS, "b").is_none());
@@ -136,10 +136,10 @@ async fn a_pod_of_another_owner_rejects_the_backup_and_is_never_deleted() {
         );
         world.kube.put(BACKUPS, backup_object("b"));
         world.settle_backup("b").await;
-        let said = verdict(&world, "b");
+        let message = succeeded_condition(&world, "b");
         assert!(
-            said.contains("Rejected") && said.contains("NameTaken"),
-            "{said}"
+            message.contains("Rejected") && message.contains("NameTaken"),
+            "{message}"
         );
         world.kube.delete(BACKUPS, "b");
         world.settle_backup("b").await;
@@ -150,7 +150,7 @@ async fn a_pod_of_another_owner_rejects_the_backup_and_is_never_deleted() {
 
 #[tokio::test]
 async fn a_pod_of_another_owner_does_not_count_as_the_removal_of_the_file() {
-    let world = taken(json!({})).await;
+    let world = with_completed_backup(json!({})).await;
     for name in ["b-run", "b-remove"] {
         world.kube.put(
             PODS,
@@ -168,12 +168,12 @@ async fn a_pod_of_another_owner_does_not_count_as_the_removal_of_the_file() {
 
 #[tokio::test]
 async fn a_backup_says_what_keeps_its_pod_from_running() {
-    let world = begun(json!({ "backup": { "schedule": "0 24 * * *" } })).await;
+    let world = with_running_backup(json!({ "backup": { "schedule": "0 24 * * *" } })).await;
     world.image_is_missing("b-run");
     world.settle_backup("b").await;
-    assert!(verdict(&world, "b").contains("no such image"));
+    assert!(succeeded_condition(&world, "b").contains("no such image"));
 
-    world.kube.vanish(PODS, "b-run");
+    world.kube.force_delete(PODS, "b-run");
     world.kube.refuse("/pods", 403);
     assert!(world.backup_pass("b").await.is_err());
     world.kube.change(
@@ -182,31 +182,34 @@ async fn a_backup_says_what_keeps_its_pod_from_running() {
         json!({ "status": { "startTime": "2020-01-01T00:00:00Z" } }),
     );
     world.settle_backup("b").await;
-    let said = verdict(&world, "b");
+    let message = succeeded_condition(&world, "b");
     assert!(
-        said.contains("DeadlineExceeded") && said.contains("the test refuses"),
-        "{said}"
+        message.contains("DeadlineExceeded") && message.contains("the test refuses"),
+        "{message}"
     );
 }
 
 #[tokio::test]
-async fn a_backup_that_only_queued_does_not_blame_the_store() {
-    let world = begun(json!({})).await;
+async fn a_backup_that_times_out_in_the_queue_names_the_backup_ahead() {
+    let world = with_running_backup(json!({})).await;
     let mut late = backup_object("late");
     late["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
     world.kube.put(BACKUPS, late);
     world.settle_backup("late").await;
-    assert!(verdict(&world, "late").contains("within 3600s: waiting for backup b to finish"));
+    assert!(
+        succeeded_condition(&world, "late")
+            .contains("within 3600s: waiting for backup b to finish")
+    );
 }
 
 #[tokio::test]
-async fn a_refused_removal_is_tried_again_and_never_given_up_in_silence() {
-    let world = taken(json!({})).await;
+async fn a_refused_removal_is_retried_and_then_abandoned_with_an_event() {
+    let world = with_completed_backup(json!({})).await;
     world.kube.refuse("/pods", 403);
     world.kube.delete(BACKUPS, "b");
     assert!(world.backup_pass("b").await.is_err());
     assert_eq!(world.kube.names(BACKUPS), ["b"]);
-    world.going(BACKUPS, "b");
+    world.mark_terminating(BACKUPS, "b");
     world.settle_backup("b").await;
     assert!(world.kube.names(BACKUPS).is_empty());
     assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
@@ -215,10 +218,10 @@ async fn a_refused_removal_is_tried_again_and_never_given_up_in_silence() {
 #[tokio::test]
 async fn neither_a_lost_node_nor_an_unreadable_object_holds_a_deletion() {
     for change in [json!({}), json!({ "status": { "revision": "newer" } })] {
-        let world = begun(json!({})).await;
+        let world = with_running_backup(json!({})).await;
         world.kube.change(BACKUPS, "b", change);
-        world.going(PODS, "b-run");
-        world.going(BACKUPS, "b");
+        world.mark_terminating(PODS, "b-run");
+        world.mark_terminating(BACKUPS, "b");
         world.settle_backup("b").await;
         assert!(world.kube.names(BACKUPS).is_empty());
         assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
@@ -226,14 +229,14 @@ async fn neither_a_lost_node_nor_an_unreadable_object_holds_a_deletion() {
 }
 
 #[tokio::test]
-async fn a_file_is_removed_as_it_was_written_when_its_store_is_gone() {
-    let world = taken(json!({
+async fn the_removal_pod_uses_the_recorded_settings_after_the_store_is_deleted() {
+    let world = with_completed_backup(json!({
         "security": { "runAsUser": 2000 },
         "nodeSelector": { "pool": "control" },
         "resources": { "limits": { "cpu": "2" } },
     }))
     .await;
-    world.kube.vanish(CLUSTERS, "sample");
+    world.kube.force_delete(CLUSTERS, "sample");
     world.kube.delete(BACKUPS, "b");
     world.settle_backup("b").await;
     let spec = &world.pod("b-remove")["spec"];
@@ -246,21 +249,24 @@ async fn a_file_is_removed_as_it_was_written_when_its_store_is_gone() {
 }
 
 #[tokio::test]
-async fn an_update_that_waits_for_a_backup_is_not_called_done() {
-    let world = begun(json!({})).await;
+async fn an_update_that_waits_for_a_backup_is_reported_as_progressing() {
+    let world = with_running_backup(json!({})).await;
     world.edit(json!({ "quota": "2Gi" }));
     world.settle().await;
-    assert_eq!(world.says("Progressing"), "True WaitingForBackup");
+    assert_eq!(
+        world.status_and_reason("Progressing"),
+        "True WaitingForBackup"
+    );
     assert_eq!(world.condition("Ready")["observedGeneration"], 1);
     world.container_ends("b-run", 0, REPORT);
     world.settle_backup("b").await;
     world.pass().await.unwrap();
-    assert_eq!(world.says("Ready"), "False ReplacePod");
+    assert_eq!(world.status_and_reason("Ready"), "False ReplacePod");
 }
 
 #[tokio::test]
 async fn a_pod_that_cannot_start_follows_the_spec_but_keeps_the_image_that_runs() {
-    let world = begun(json!({})).await;
+    let world = with_running_backup(json!({})).await;
     world.image_is_missing("b-run");
     world.edit(json!({ "version": "9.9.9", "imagePullSecrets": [{ "name": "key" }] }));
     world.settle_backup("b").await;

@@ -60,7 +60,7 @@ fn restore() -> RestoreSource {
 }
 
 #[test]
-fn services_and_volumes_are_as_written_down() {
+fn services_and_volumes_match_the_golden_files() {
     let d = desired();
     golden("client-service.yaml", &build_client_service(&d));
     golden("peer-service.yaml", &build_peer_service(&d));
@@ -72,7 +72,7 @@ fn services_and_volumes_are_as_written_down() {
 }
 
 #[test]
-fn pods_of_a_store_are_as_written_down() {
+fn store_pods_match_the_golden_files() {
     golden("pod-new.yaml", &build_pod(&desired(), &Start::New));
     golden("pod-placed.yaml", &build_pod(&placed(), &Start::Existing));
     golden(
@@ -86,7 +86,7 @@ fn pods_of_a_store_are_as_written_down() {
 }
 
 #[test]
-fn pods_of_a_backup_are_as_written_down() {
+fn backup_pods_match_the_golden_files() {
     let backup = backup("sample-20260301000100", UID, None);
     let location = backup.status.as_ref().unwrap().location.clone().unwrap();
     golden(
@@ -107,14 +107,14 @@ fn pods_of_a_backup_are_as_written_down() {
 }
 
 #[test]
-fn how_a_pod_began_is_no_reason_to_replace_it() {
+fn the_initial_cluster_state_does_not_change_the_pod_hash() {
     let d = desired();
     let hash = |start: &Start| build_pod(&d, start).metadata.annotations.unwrap();
     assert_eq!(hash(&Start::New), hash(&Start::Existing));
 }
 
 #[test]
-fn what_a_running_pod_cannot_take_over_changes_its_hash() {
+fn only_edits_that_need_a_restart_change_the_pod_hash() {
     let before = pod_hash(&desired());
     for change in [
         json!({ "quota": "1500Mi" }),

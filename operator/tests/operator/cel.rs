@@ -13,7 +13,7 @@ fn compaction(mode: &str, retention: &str) -> Value {
 }
 
 #[test]
-fn the_sample_and_its_like_are_taken() {
+fn valid_specs_are_accepted() {
     for change in [
         json!({}),
         json!({ "version": null, "image": "x" }),
@@ -34,8 +34,8 @@ fn the_sample_and_its_like_are_taken() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_with_a_sentence() {
-    for (change, words) in [
+fn invalid_specs_are_rejected_with_a_clear_message() {
+    for (change, fragment) in [
         (json!({ "version": null }), "must set version or image"),
         (json!({ "replicas": 2 }), "must be odd"),
         (json!({ "version": "latest" }), "such as 0.1.0"),
@@ -63,8 +63,8 @@ fn what_makes_no_sense_is_refused_with_a_sentence() {
             "must come with size",
         ),
     ] {
-        let said = refusal(&cluster_with(change.clone())).unwrap_or_default();
-        assert!(said.contains(words), "{change}: {said:?}");
+        let message = refusal(&cluster_with(change.clone())).unwrap_or_default();
+        assert!(message.contains(fragment), "{change}: {message:?}");
     }
 }
 
@@ -84,7 +84,7 @@ fn names_that_cannot_name_a_service_are_refused() {
 
 /// Each row has the old spec, the new spec and the expected error.
 #[test]
-fn what_cannot_change_is_held() {
+fn changes_to_immutable_fields_are_rejected() {
     let restore = json!({ "bootstrap": { "restore": { "backupRef": { "name": "b" } } } });
     let class = json!({ "storage": { "storageClassName": "fast" } });
     let rows: [(Value, Value, Option<&str>); _] = [
@@ -132,16 +132,16 @@ fn what_cannot_change_is_held() {
         ),
         (json!({}), json!({ "quota": "512Mi" }), None),
     ];
-    for (old, new, words) in rows {
-        let said = cluster_with(new.clone())
+    for (old, new, fragment) in rows {
+        let message = cluster_with(new.clone())
             .validate_cel_update(&cluster_with(old.clone()))
             .err()
             .map(|e| e.to_string());
-        match words {
-            None => assert_eq!(said, None, "{old} -> {new}"),
-            Some(words) => {
-                let said = said.unwrap_or_default();
-                assert!(said.contains(words), "{old} -> {new}: {said:?}");
+        match fragment {
+            None => assert_eq!(message, None, "{old} -> {new}"),
+            Some(fragment) => {
+                let message = message.unwrap_or_default();
+                assert!(message.contains(fragment), "{old} -> {new}: {message:?}");
             }
         }
     }
@@ -157,12 +157,12 @@ fn a_backups_spec_is_fixed_and_its_status_is_not() {
     );
     let mut other = old.clone();
     other.spec.cluster_ref.name = "another".to_owned();
-    let said = other.validate_cel_update(&old).unwrap_err().to_string();
-    assert!(said.contains("must not change"), "{said}");
+    let message = other.validate_cel_update(&old).unwrap_err().to_string();
+    assert!(message.contains("must not change"), "{message}");
 }
 
 #[test]
-fn a_stored_mistake_can_be_kept_or_corrected_but_not_made() {
+fn an_invalid_value_can_be_kept_or_corrected_but_not_introduced() {
     let update = |old: Value, new: Value, ready: i32| {
         let [old, new] = [old, new].map(|change| StoreCluster {
             status: serde_json::from_value(json!({ "readyReplicas": ready })).unwrap(),

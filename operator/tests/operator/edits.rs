@@ -17,14 +17,14 @@ fn requested(world: &World, claim: &str) -> Value {
     world.kube.get(CLAIMS, claim).unwrap()["spec"]["resources"]["requests"]["storage"].clone()
 }
 
-fn volume_holds(world: &World, size: &str) {
+fn set_capacity(world: &World, size: &str) {
     let status = json!({ "status": { "phase": "Bound", "capacity": { "storage": size } } });
     world.kube.change(CLAIMS, DATA, status);
 }
 
 #[tokio::test]
-async fn a_mistake_in_the_spec_is_named_and_the_store_is_still_looked_after() {
-    for (mistake, reason, words) in [
+async fn a_mistake_in_the_spec_is_reported_and_the_store_is_still_managed() {
+    for (mistake, reason, fragment) in [
         (
             json!({ "backup": { "schedule": "0 24 * * *" } }),
             "InvalidSpec",
@@ -56,50 +56,60 @@ async fn a_mistake_in_the_spec_is_named_and_the_store_is_still_looked_after() {
         let pod = world.pod("sample-0");
         world.edit(mistake.clone());
         world.settle().await;
-        assert_eq!(world.says("Degraded"), format!("True {reason}"));
-        assert!(world.message().contains(words), "{}", world.message());
         assert_eq!(
-            world.says("BackupReady") == "False InvalidSchedule",
+            world.status_and_reason("Degraded"),
+            format!("True {reason}")
+        );
+        assert!(world.message().contains(fragment), "{}", world.message());
+        assert_eq!(
+            world.status_and_reason("BackupReady") == "False InvalidSchedule",
             mistake["backup"].is_object()
         );
         assert_eq!(world.pod("sample-0"), pod, "{mistake}");
 
-        world.kube.vanish(PODS, "sample-0");
+        world.kube.force_delete(PODS, "sample-0");
         world.settle().await;
-        assert_eq!(world.says("Ready"), "False PodStarting", "{mistake}");
+        assert_eq!(
+            world.status_and_reason("Ready"),
+            "False PodStarting",
+            "{mistake}"
+        );
         assert_eq!(quota_mib(&world), 1024, "{mistake}");
     }
 }
 
 #[tokio::test]
-async fn the_default_quota_gives_way_to_a_small_volume() {
+async fn the_default_quota_is_lowered_to_fit_a_small_volume() {
     let world = World::running(json!({ "quota": null, "storage": { "size": "2Gi" } })).await;
     assert_eq!(quota_mib(&world), 1228);
-    assert_eq!(world.says("Degraded"), "False AsExpected");
-    assert_eq!(world.says("Progressing"), "False UpToDate");
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+    assert_eq!(world.status_and_reason("Progressing"), "False UpToDate");
 }
 
 #[tokio::test]
 async fn a_full_disk_is_grown_while_the_store_crashes() {
     let world = World::running(json!({})).await;
     world.container_ends("sample-0", 1, "no space left on device");
-    world.store.says(None);
+    world.store.set_report(None);
     world.edit(json!({ "storage": { "size": "8Gi" } }));
     world.settle().await;
-    assert_eq!(world.says("Degraded"), "True PodFailing");
+    assert_eq!(world.status_and_reason("Degraded"), "True PodFailing");
     assert_eq!(requested(&world, DATA), "8Gi");
 }
 
 #[tokio::test]
 async fn the_quota_rises_only_when_the_volume_has_grown() {
     let world = World::running(json!({})).await;
-    volume_holds(&world, "4Gi");
+    set_capacity(&world, "4Gi");
     let pod = world.pod("sample-0");
     world.edit(json!({ "storage": { "size": "20Gi" }, "quota": "16Gi" }));
     world.settle().await;
-    assert_eq!(world.says("Progressing"), "True VolumeResizing");
+    assert_eq!(
+        world.status_and_reason("Progressing"),
+        "True VolumeResizing"
+    );
     assert_eq!(world.pod("sample-0"), pod);
-    volume_holds(&world, "20Gi");
+    set_capacity(&world, "20Gi");
     world.settle().await;
     assert_eq!(quota_mib(&world), 16 << 10);
 }
@@ -124,14 +134,17 @@ async fn a_refusal_stays_in_the_conditions_while_other_work_goes_on() {
     let world = World::running(json!({})).await;
     world.kube.refuse(DATA, 403);
     world.edit(json!({ "storage": { "size": "8Gi" } }));
-    world.store.says(Some(StoreReport {
+    world.store.set_report(Some(StoreReport {
         db_size_in_use: 20 << 20,
         ..report()
     }));
     for _ in 0..5 {
         world.pass().await.unwrap();
-        assert_eq!(world.says("Degraded"), "True UpdateVolumeRefused");
-        assert_eq!(world.says("Ready"), "True StoreReady");
+        assert_eq!(
+            world.status_and_reason("Degraded"),
+            "True UpdateVolumeRefused"
+        );
+        assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
     }
     assert_eq!(world.store.calls(), ["defragment"]);
 
@@ -139,7 +152,7 @@ async fn a_refusal_stays_in_the_conditions_while_other_work_goes_on() {
     world.edit(json!({ "storage": { "size": "9Gi" } }));
     world.pass().await.unwrap();
     assert_eq!(
-        world.says("Degraded"),
+        world.status_and_reason("Degraded"),
         "False AsExpected",
         "an edit resets the backoff"
     );
@@ -153,12 +166,18 @@ async fn the_pod_stays_until_the_new_image_has_run() {
     world.settle().await;
     world.image_is_missing("sample-check");
     world.settle().await;
-    assert_eq!(world.says("Degraded"), "True UpdateCheckFailed");
+    assert_eq!(
+        world.status_and_reason("Degraded"),
+        "True UpdateCheckFailed"
+    );
     assert!(world.message().contains("no such image"));
 
     world.edit(json!({ "version": "0.2.0" }));
     world.settle().await;
-    assert_eq!(world.says("Progressing"), "True CheckingUpdate");
+    assert_eq!(
+        world.status_and_reason("Progressing"),
+        "True CheckingUpdate"
+    );
     assert_eq!(world.pod("sample-0"), pod);
     world.container_ends("sample-check", 0, "");
     world.settle().await;
@@ -176,7 +195,10 @@ async fn the_pod_stays_if_kubernetes_would_refuse_its_successor() {
     world.kube.refuse("/pods", 403);
     world.edit(json!({ "priorityClassName": "missing" }));
     world.settle().await;
-    assert_eq!(world.says("Degraded"), "True CheckUpdateRefused");
+    assert_eq!(
+        world.status_and_reason("Degraded"),
+        "True CheckUpdateRefused"
+    );
     assert_eq!(world.pod("sample-0"), pod);
 }
 
@@ -187,7 +209,7 @@ async fn a_pull_secret_replaces_only_a_pod_that_cannot_get_its_image() {
     world.edit(json!({ "imagePullSecrets": [{ "name": "key" }], "tolerations": [] }));
     world.settle().await;
     assert_eq!(world.pod("sample-0"), pod);
-    assert_eq!(world.says("Progressing"), "False UpToDate");
+    assert_eq!(world.status_and_reason("Progressing"), "False UpToDate");
     world.image_is_missing("sample-0");
     world.settle().await;
     assert_eq!(

@@ -17,7 +17,7 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn crds_on_paper_are_the_ones_in_the_types() {
+fn the_crd_files_match_the_rust_types() {
     if std::env::var_os("UPDATE").is_some() {
         crdgen::write(&root()).unwrap();
     }
@@ -25,9 +25,9 @@ fn crds_on_paper_are_the_ones_in_the_types() {
         let folder = root().join(folder);
         let all = crdgen::all();
         for (name, yaml) in &all {
-            let paper = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+            let on_disk = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
             assert_eq!(
-                &paper,
+                &on_disk,
                 yaml,
                 "{}/{name} is stale; UPDATE=1 rewrites it",
                 folder.display()

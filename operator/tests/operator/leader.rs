@@ -9,7 +9,7 @@ use crate::support::fake_kube::FakeKube;
 
 const LEASES: &str = "apis/coordination.k8s.io/v1/namespaces/default/leases";
 /// Long enough for two attempts. Tokio's clock is paused, so machine load has no effect.
-const A_WHILE: Duration = Duration::from_secs(4);
+const TWO_ATTEMPTS: Duration = Duration::from_secs(4);
 
 fn candidate(kube: &FakeKube, identity: &str) -> Candidate {
     Candidate::new(kube.client(), "default", "lease", identity)
@@ -20,7 +20,7 @@ fn holder(kube: &FakeKube) -> serde_json::Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_is_given_up_is_taken_at_once_and_not_before() {
+async fn a_lease_is_acquired_as_soon_as_it_is_released() {
     let kube = FakeKube::default();
     let (mut first, mut second) = (candidate(&kube, "a"), candidate(&kube, "b"));
     first.acquire().await;
@@ -29,7 +29,7 @@ async fn a_lease_that_is_given_up_is_taken_at_once_and_not_before() {
     assert!(waited.is_err(), "two operators lead");
     first.release().await.unwrap();
     assert!(holder(&kube).is_null());
-    tokio::time::timeout(A_WHILE, second.acquire())
+    tokio::time::timeout(TWO_ATTEMPTS, second.acquire())
         .await
         .unwrap();
     assert_eq!(holder(&kube), "b");
@@ -46,7 +46,7 @@ async fn a_leader_whose_lease_another_holds_stops_and_does_not_release_it() {
     leader.acquire().await;
     let other = json!({ "spec": { "holderIdentity": "b", "leaseDurationSeconds": 15 } });
     kube.change(LEASES, "lease", other);
-    tokio::time::timeout(A_WHILE, leader.keep())
+    tokio::time::timeout(TWO_ATTEMPTS, leader.keep_renewing())
         .await
         .expect("the leader steps down");
     leader.release().await.unwrap();
@@ -59,7 +59,7 @@ async fn a_leader_renews() {
     let mut leader = candidate(&kube, "a");
     leader.acquire().await;
     kube.writes();
-    let kept = tokio::time::timeout(A_WHILE, leader.keep()).await;
+    let kept = tokio::time::timeout(TWO_ATTEMPTS, leader.keep_renewing()).await;
     assert!(kept.is_err(), "the leader stepped down");
     assert!(kube.writes().iter().any(|w| w.starts_with("PUT")));
 }
@@ -70,7 +70,7 @@ async fn a_leader_that_cannot_renew_stops_before_its_lease_ends() {
     let mut leader = candidate(&kube, "a");
     leader.acquire().await;
     kube.refuse("/lease", 500);
-    tokio::time::timeout(Duration::from_secs(11), leader.keep())
+    tokio::time::timeout(Duration::from_secs(11), leader.keep_renewing())
         .await
         .expect("the leader steps down");
 }

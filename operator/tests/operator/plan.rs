@@ -6,7 +6,7 @@ use ballast_operator::cluster::build::helper::RestoreSource;
 use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::observe::{Observed, StoreView};
 use ballast_operator::cluster::plan::{
-    Attempt, DefragCause, PodFault, ServiceKind, Step, Wait, plan,
+    Attempt, DefragCause, ReplaceCause, ServiceKind, Step, Wait, plan,
 };
 use ballast_operator::cluster::validate::Desired;
 use ballast_operator::crd::LastDefragmentation;
@@ -20,7 +20,7 @@ fn step(desired: &Desired, change: impl FnOnce(&mut Observed)) -> Step {
     plan(desired, &observed).step
 }
 
-fn waits(step: &Step) -> &'static str {
+fn wait_reason(step: &Step) -> &'static str {
     match step {
         Step::Wait(wait) => wait.name(),
         other => panic!("{other:?} is not a wait"),
@@ -34,7 +34,7 @@ fn fresh(observed: &mut Observed) {
     };
 }
 
-fn gone() -> Time {
+fn deletion_time() -> Time {
     clock::at(NOW)
 }
 
@@ -42,11 +42,11 @@ fn gone() -> Time {
 fn a_healthy_store_is_left_alone_until_its_next_backup() {
     let decision = plan(&desired(), &healthy(&desired()));
     assert_eq!(decision.step, Step::Idle);
-    assert_eq!(decision.again_secs, 30);
+    assert_eq!(decision.requeue_secs, 30);
 }
 
 #[test]
-fn objects_come_into_being_one_at_a_time_and_in_order() {
+fn objects_are_created_one_at_a_time_and_in_order() {
     let d = desired();
     let whole = healthy(&d);
     let mut now = Observed {
@@ -67,40 +67,39 @@ fn objects_come_into_being_one_at_a_time_and_in_order() {
 #[test]
 fn a_paused_store_is_only_watched() {
     let d = desired_with(json!({ "paused": true }));
-    assert_eq!(waits(&step(&d, fresh)), "Paused");
-    assert_eq!(waits(&step(&d, |o| o.pod = None)), "Paused");
+    assert_eq!(wait_reason(&step(&d, fresh)), "Paused");
+    assert_eq!(wait_reason(&step(&d, |o| o.pod = None)), "Paused");
 }
 
 #[test]
-fn more_than_one_replica_is_answered_with_a_sentence_and_nothing_else() {
+fn a_new_store_with_several_replicas_is_not_created() {
     let d = desired_with(json!({ "replicas": 3 }));
     let step = step(&d, fresh);
     let Step::Wait(wait) = &step else {
         panic!("{step:?}")
     };
     assert_eq!(wait.name(), "ReplicasNotSupported");
-    assert!(wait.needs_a_person());
-    assert!(
-        wait.sentence().contains("replicas 3"),
-        "{}",
-        wait.sentence()
-    );
+    assert!(wait.needs_intervention());
+    assert!(wait.message().contains("replicas 3"), "{}", wait.message());
 }
 
 #[test]
 fn an_object_that_is_being_deleted_is_waited_for_and_never_acted_on() {
     let d = desired_with(json!({ "backup": null }));
-    let deleted = |change: fn(&mut Observed)| waits(&step(&d, change));
+    let deleted = |change: fn(&mut Observed)| wait_reason(&step(&d, change));
     assert_eq!(
-        deleted(|o| o.pod.as_mut().unwrap().metadata.deletion_timestamp = Some(gone())),
+        deleted(|o| o.pod.as_mut().unwrap().metadata.deletion_timestamp = Some(deletion_time())),
         "ObjectTerminating"
     );
     assert_eq!(
-        deleted(|o| o.volume.as_mut().unwrap().metadata.deletion_timestamp = Some(gone())),
+        deleted(|o| o.volume.as_mut().unwrap().metadata.deletion_timestamp = Some(deletion_time())),
         "VolumeTerminating"
     );
     assert_eq!(
-        deleted(|o| o.peer_service.as_mut().unwrap().metadata.deletion_timestamp = Some(gone())),
+        deleted(
+            |o| o.peer_service.as_mut().unwrap().metadata.deletion_timestamp =
+                Some(deletion_time())
+        ),
         "ObjectTerminating"
     );
 }
@@ -116,7 +115,7 @@ fn an_object_of_another_owner_is_never_taken_over() {
     let step = step(&d, |o| {
         o.volume.as_mut().unwrap().metadata.owner_references = Some(vec![other]);
     });
-    assert_eq!(waits(&step), "NameTaken");
+    assert_eq!(wait_reason(&step), "NameTaken");
 }
 
 #[test]
@@ -126,17 +125,17 @@ fn a_service_that_only_happens_to_have_the_name_is_left_alone() {
         service.metadata.labels = None;
         service.metadata.owner_references = None;
     });
-    assert_eq!(waits(&step), "NameTaken");
+    assert_eq!(wait_reason(&step), "NameTaken");
 }
 
 /// An empty volume would start a new, empty store under the same name.
 #[test]
 fn a_lost_volume_of_a_store_that_ran_is_never_replaced_by_an_empty_one() {
     let d = desired();
-    assert_eq!(waits(&step(&d, |o| o.volume = None)), "VolumeLost");
+    assert_eq!(wait_reason(&step(&d, |o| o.volume = None)), "VolumeLost");
     let never_ran = step(&d, |o| {
         o.volume = None;
-        o.history.cluster_id = None;
+        o.last_status.cluster_id = None;
     });
     assert_eq!(never_ran, Step::CreateVolume);
 }
@@ -156,7 +155,7 @@ fn a_pod_that_ended_is_replaced() {
         let step = step(&desired(), |o| {
             o.pod.as_mut().unwrap().status.as_mut().unwrap().phase = Some(phase.to_owned());
         });
-        assert_eq!(step, Step::DeletePod(PodFault::Terminated), "{phase}");
+        assert_eq!(step, Step::DeletePod(ReplaceCause::Terminated), "{phase}");
     }
 }
 
@@ -167,10 +166,13 @@ fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
     let mut observed = healthy(&d);
     assert_eq!(
         plan(&newer, &observed).step,
-        Step::DeletePod(PodFault::OutOfDate)
+        Step::DeletePod(ReplaceCause::OutOfDate)
     );
     observed.backups = vec![backup("sample-1", UID, None)];
-    assert_eq!(waits(&plan(&newer, &observed).step), "WaitingForBackup");
+    assert_eq!(
+        wait_reason(&plan(&newer, &observed).step),
+        "WaitingForBackup"
+    );
     observed
         .pod
         .as_mut()
@@ -181,13 +183,13 @@ fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
         .conditions = None;
     assert_eq!(
         plan(&newer, &observed).step,
-        Step::DeletePod(PodFault::OutOfDate),
+        Step::DeletePod(ReplaceCause::OutOfDate),
         "a pod that never became ready would block its own repair"
     );
 }
 
 #[test]
-fn a_pod_that_is_not_ready_is_waited_for_in_the_kubelets_words() {
+fn the_wait_for_a_failing_pod_quotes_the_kubelet() {
     let step = step(&desired(), |o| {
         let status = json!({
             "phase": "Pending",
@@ -198,7 +200,7 @@ fn a_pod_that_is_not_ready_is_waited_for_in_the_kubelets_words() {
             }],
         });
         o.pod.as_mut().unwrap().status = Some(serde_json::from_value(status).unwrap());
-        o.store = StoreView::NotAsked;
+        o.store = StoreView::NoAddress;
     });
     let Step::Wait(Wait::PodFailing { detail }) = step else {
         panic!("{step:?}")
@@ -214,18 +216,18 @@ fn a_store_that_does_not_answer_is_waited_for() {
     let step = step(&desired(), |o| {
         o.store = StoreView::Unreachable("refused".to_owned());
     });
-    assert_eq!(waits(&step), "StoreUnreachable");
+    assert_eq!(wait_reason(&step), "StoreUnreachable");
 }
 
 #[test]
-fn a_stranger_behind_the_address_and_a_corrupt_store_stop_everything() {
-    let stranger = step(&desired(), |o| {
+fn a_wrong_cluster_id_and_a_corrupt_alarm_are_reported() {
+    let wrong_cluster = step(&desired(), |o| {
         o.store = StoreView::Up(ballast_operator::store_client::StoreReport {
             cluster_id: 0xdef,
             ..report()
         });
     });
-    assert_eq!(waits(&stranger), "WrongCluster");
+    assert_eq!(wait_reason(&wrong_cluster), "WrongCluster");
     let corrupt = step(&desired(), |o| {
         let report = ballast_operator::store_client::StoreReport {
             corrupt: true,
@@ -233,7 +235,7 @@ fn a_stranger_behind_the_address_and_a_corrupt_store_stop_everything() {
         };
         o.store = StoreView::Up(report);
     });
-    assert_eq!(waits(&corrupt), "Corrupt");
+    assert_eq!(wait_reason(&corrupt), "Corrupt");
 }
 
 /// Size, live bytes, NOSPACE, seconds since the last defragmentation, failures; and the step.
@@ -318,14 +320,14 @@ fn defragmentation_follows_its_rule() {
                 no_space_members: Vec::from_iter(no_space.then_some(1)),
                 ..report()
             });
-            o.history.last_defragmentation = ended.map(|ago| LastDefragmentation {
+            o.last_status.last_defragmentation = ended.map(|ago| LastDefragmentation {
                 time: clock::at(NOW - ago),
                 before_bytes: 0,
                 after_bytes: 0,
                 in_use_bytes: None,
             });
-            o.history.defragmentation_failures = failures;
-            o.history.last_defragmentation_attempt_time =
+            o.last_status.defragmentation_failures = failures;
+            o.last_status.last_defragmentation_attempt_time =
                 (failures > 0).then(|| clock::at(NOW - 59));
         });
         assert_eq!(got, want, "{name}");
@@ -352,7 +354,7 @@ fn defragmentation_can_be_switched_off_and_waits_for_a_backup() {
 }
 
 #[test]
-fn a_due_backup_is_created_once_and_named_after_its_moment() {
+fn a_due_backup_is_created_once_and_named_after_its_scheduled_time() {
     let d = desired();
     let at = |now, change: fn(&mut Observed)| {
         step(&d, |o| {
@@ -383,7 +385,7 @@ fn a_due_backup_is_created_once_and_named_after_its_moment() {
         "the step is repeated until the status records it"
     );
     assert_eq!(
-        at(CREATED + 61, |o| o.history.last_schedule_time = None),
+        at(CREATED + 61, |o| o.last_status.last_schedule_time = None),
         due(1)
     );
 }
@@ -449,12 +451,12 @@ fn retention_counts_successes_of_this_very_store_and_deletes_the_oldest() {
 }
 
 #[test]
-fn a_backup_that_is_going_already_is_not_deleted_again() {
+fn a_terminating_backup_is_not_deleted_again() {
     let step = step(&desired(), |o| {
         o.backups = ["s-1", "s-2", "s-3"]
             .map(|n| backup(n, UID, Some(true)))
             .into();
-        o.backups[0].metadata.deletion_timestamp = Some(gone());
+        o.backups[0].metadata.deletion_timestamp = Some(deletion_time());
     });
     assert_eq!(step, Step::Idle);
 }
@@ -467,18 +469,18 @@ fn a_new_store_waits_for_the_backup_it_is_restored_from() {
     let new = |change: fn(&mut Observed)| {
         step(&d, |o| {
             o.pod = None;
-            o.history.cluster_id = None;
+            o.last_status.cluster_id = None;
             change(o);
         })
     };
-    assert_eq!(waits(&new(|_| {})), "RestoreSourceNotReady");
+    assert_eq!(wait_reason(&new(|_| {})), "RestoreSourceNotReady");
     for outcome in [None, Some(false)] {
         let step = step(&d, |o| {
             o.pod = None;
-            o.history.cluster_id = None;
+            o.last_status.cluster_id = None;
             o.restore_backup = Some(backup("b", UID, outcome));
         });
-        assert_eq!(waits(&step), "RestoreSourceNotReady", "{outcome:?}");
+        assert_eq!(wait_reason(&step), "RestoreSourceNotReady", "{outcome:?}");
     }
     let source = RestoreSource {
         claim: "sample-backup".to_owned(),
@@ -499,7 +501,7 @@ fn a_new_store_waits_for_the_backup_it_is_restored_from() {
 }
 
 #[test]
-fn a_service_that_somebody_changed_is_put_right() {
+fn a_changed_service_is_applied_again() {
     let step = step(&desired(), |o| {
         let spec = o.client_service.as_mut().unwrap().spec.as_mut().unwrap();
         spec.selector = Some([("app".to_owned(), "other".to_owned())].into());
@@ -508,7 +510,7 @@ fn a_service_that_somebody_changed_is_put_right() {
 }
 
 #[test]
-fn a_refused_step_waits_out_its_pause_and_lets_others_pass() {
+fn a_step_in_backoff_does_not_block_other_steps() {
     let larger = desired_with(json!({ "storage": { "size": "8Gi" } }));
     let mut observed = healthy(&desired());
     observed.attempts = vec![Attempt {
@@ -524,10 +526,10 @@ fn a_refused_step_waits_out_its_pause_and_lets_others_pass() {
 }
 
 #[test]
-fn what_only_a_person_can_end_is_not_polled() {
+fn a_wait_for_the_user_requeues_at_the_idle_interval() {
     for change in [json!({ "paused": true }), json!({ "replicas": 3 })] {
         let d = desired_with(change);
-        assert_eq!(plan(&d, &healthy(&d)).again_secs, 30);
+        assert_eq!(plan(&d, &healthy(&d)).requeue_secs, 30);
     }
 }
 
@@ -545,8 +547,8 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
                 db_size_in_use: live_mib << 20,
                 ..report()
             });
-            o.history.last_defragmentation_attempt_time = Some(clock::at(NOW - attempted));
-            o.history.last_defragmentation = Some(LastDefragmentation {
+            o.last_status.last_defragmentation_attempt_time = Some(clock::at(NOW - attempted));
+            o.last_status.last_defragmentation = Some(LastDefragmentation {
                 time: clock::at(NOW - 4000),
                 before_bytes: 500 << 20,
                 after_bytes: 200 << 20,

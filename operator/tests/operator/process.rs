@@ -30,7 +30,7 @@ async fn the_operator_is_unhealthy_when_its_passes_have_stopped() {
     world
         .ctx
         .memory
-        .recall(&cluster(), clock::now().0.as_second() - 3600);
+        .begin_pass(&cluster(), clock::now().0.as_second() - 3600);
     assert_eq!(probe(&world, "/healthz").await, 503);
 }
 
@@ -48,8 +48,8 @@ async fn a_leader_that_wakes_up_late_cannot_write_its_old_status() {
     };
     let late =
         objects.write_status::<StoreCluster>(&read.metadata, json!(null), json!(read.status));
-    assert!(late.await.unwrap_err().is_overtaken());
-    assert_eq!(world.says("Ready"), "True StoreReady");
+    assert!(late.await.unwrap_err().is_stale());
+    assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
 }
 
 #[tokio::test]
@@ -58,14 +58,14 @@ async fn status_fields_of_a_newer_release_are_kept() {
     world
         .kube
         .change(CLUSTERS, "sample", json!({ "status": { "epoch": 2 } }));
-    world.store.says(None);
+    world.store.set_report(None);
     world.settle().await;
-    assert_eq!(world.says("Ready"), "Unknown StoreUnreachable");
+    assert_eq!(world.status_and_reason("Ready"), "Unknown StoreUnreachable");
     assert_eq!(world.cluster()["status"]["epoch"], 2);
 }
 
 #[tokio::test]
-async fn after_a_release_deletions_need_no_operator() {
+async fn deletions_need_no_operator_after_the_uninstall_hook() {
     let world = World::running(json!({})).await;
     world.kube.put(BACKUPS, json!(backup("b", UID, Some(true))));
     world.settle_backup("b").await;

@@ -72,7 +72,7 @@ async fn more_replicas_than_one_are_answered_with_a_condition() {
 }
 
 #[tokio::test]
-async fn a_spec_that_cannot_be_followed_is_answered_with_a_condition() {
+async fn an_invalid_spec_makes_the_store_degraded() {
     let world = World::new();
     world.apply(json!({ "quota": "8Gi" }));
     world.settle().await;
@@ -87,7 +87,7 @@ async fn a_spec_that_cannot_be_followed_is_answered_with_a_condition() {
 }
 
 #[tokio::test]
-async fn deletion_waits_for_the_pods_and_then_lets_go() {
+async fn the_finalizer_is_removed_after_the_pods_are_gone() {
     let world = World::running(json!({})).await;
     world.kube.change(
         PODS,
@@ -106,13 +106,13 @@ async fn deletion_waits_for_the_pods_and_then_lets_go() {
         .count();
     assert_eq!(deletes, 1, "a terminating pod is not deleted again");
     assert!(world.kube.get(CLUSTERS, "sample").is_some());
-    world.kube.vanish(PODS, "sample-0");
+    world.kube.force_delete(PODS, "sample-0");
     world.pass().await.unwrap();
     assert!(world.kube.get(CLUSTERS, "sample").is_none());
 }
 
 #[tokio::test]
-async fn retain_holds_whatever_else_the_last_edit_said() {
+async fn retain_applies_even_if_the_spec_is_invalid_or_paused() {
     for also in [
         json!({}),
         json!({ "quota": "8Gi" }),
@@ -133,15 +133,15 @@ async fn retain_holds_whatever_else_the_last_edit_said() {
 #[tokio::test]
 async fn a_pod_on_a_lost_node_does_not_hold_a_deletion_for_ever() {
     let world = World::running(json!({})).await;
-    world.going(PODS, "sample-0");
-    world.going(CLUSTERS, "sample");
+    world.mark_terminating(PODS, "sample-0");
+    world.mark_terminating(CLUSTERS, "sample");
     world.settle().await;
     assert!(world.kube.get(CLUSTERS, "sample").is_none());
 }
 
 /// The replacement has the same name, so it must wait until the terminating pod is gone.
 #[tokio::test]
-async fn a_pod_that_is_going_is_waited_for() {
+async fn a_terminating_pod_is_waited_for() {
     let world = World::running(json!({})).await;
     world.kube.change(
         PODS,
@@ -162,8 +162,8 @@ async fn a_pod_that_is_going_is_waited_for() {
 async fn a_lost_pod_comes_back_on_the_same_volume_as_an_existing_member() {
     let world = World::running(json!({})).await;
     let claim = world.kube.get(CLAIMS, "data-sample-0").unwrap();
-    world.kube.vanish(PODS, "sample-0");
-    world.store.says(None);
+    world.kube.force_delete(PODS, "sample-0");
+    world.store.set_report(None);
     world.settle().await;
     let pod = world.kube.get(PODS, "sample-0").expect("a new pod");
     let args = pod["spec"]["containers"][0]["args"].to_string();
@@ -178,17 +178,17 @@ async fn a_lost_pod_comes_back_on_the_same_volume_as_an_existing_member() {
 #[tokio::test]
 async fn a_lost_volume_is_reported_and_never_replaced() {
     let world = World::running(json!({})).await;
-    world.kube.vanish(CLAIMS, "data-sample-0");
-    world.kube.vanish(PODS, "sample-0");
+    world.kube.force_delete(CLAIMS, "data-sample-0");
+    world.kube.force_delete(PODS, "sample-0");
     world.settle().await;
     assert_eq!(world.condition("Degraded")["reason"], "VolumeLost");
     assert!(world.kube.get(CLAIMS, "data-sample-0").is_none());
 }
 
 #[tokio::test]
-async fn a_store_that_falls_silent_is_not_called_ready() {
+async fn an_unreachable_store_is_not_ready() {
     let world = World::running(json!({})).await;
-    world.store.says(None);
+    world.store.set_report(None);
     world.settle().await;
     assert_eq!(world.condition("Ready")["status"], "Unknown");
     assert_eq!(world.condition("Ready")["reason"], "StoreUnreachable");
@@ -216,7 +216,7 @@ async fn a_changed_quota_replaces_the_pod() {
 #[tokio::test]
 async fn an_empty_database_is_defragmented_once_and_the_figures_are_kept() {
     let world = World::running(json!({})).await;
-    world.store.says(Some(StoreReport {
+    world.store.set_report(Some(StoreReport {
         db_size_in_use: 20 << 20,
         ..report()
     }));
@@ -233,7 +233,7 @@ async fn an_empty_database_is_defragmented_once_and_the_figures_are_kept() {
 async fn an_old_copy_of_the_object_does_not_undo_what_was_written_since() {
     let world = World::running(json!({})).await;
     let old = world.cluster();
-    world.store.says(Some(StoreReport {
+    world.store.set_report(Some(StoreReport {
         db_size_in_use: 20 << 20,
         ..report()
     }));
@@ -254,7 +254,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
         no_space_members: vec![1],
         ..report()
     };
-    world.store.says(Some(full));
+    world.store.set_report(Some(full));
     world.settle().await;
     let condition = world.condition("NoSpace");
     assert_eq!(
@@ -272,7 +272,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
         "neither defragmenting nor disarming would help"
     );
 
-    world.store.says(Some(StoreReport {
+    world.store.set_report(Some(StoreReport {
         no_space_members: vec![1],
         ..report()
     }));
@@ -284,20 +284,20 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
 #[tokio::test]
 async fn an_alarm_that_a_former_member_raised_is_lifted_too() {
     let world = World::running(json!({})).await;
-    world.store.says(Some(StoreReport {
+    world.store.set_report(Some(StoreReport {
         no_space_members: vec![0x99, 1],
         ..report()
     }));
     world.settle().await;
     assert_eq!(world.store.calls(), ["disarm", "disarm"]);
-    assert_eq!(world.says("NoSpace"), "False SpaceAvailable");
+    assert_eq!(world.status_and_reason("NoSpace"), "False SpaceAvailable");
 }
 
 #[tokio::test]
 async fn passes_go_on_while_a_defragmentation_runs() {
     let world = World::running(json!({})).await;
     let slow = world.store.busy.lock().await;
-    world.store.says(Some(StoreReport {
+    world.store.set_report(Some(StoreReport {
         db_size_in_use: 20 << 20,
         ..report()
     }));
@@ -313,11 +313,14 @@ async fn passes_go_on_while_a_defragmentation_runs() {
 async fn a_volume_that_is_being_deleted_keeps_its_pod_and_is_backed_up_at_once() {
     let world = World::running(json!({})).await;
     let pod = world.pod("sample-0");
-    world.going(CLAIMS, "data-sample-0");
+    world.mark_terminating(CLAIMS, "data-sample-0");
     world.edit(json!({ "quota": "2Gi" }));
     world.settle().await;
-    assert_eq!(world.says("Degraded"), "True VolumeTerminating");
-    assert_eq!(world.says("Ready"), "True StoreReady");
+    assert_eq!(
+        world.status_and_reason("Degraded"),
+        "True VolumeTerminating"
+    );
+    assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
     assert_eq!(world.pod("sample-0"), pod);
     assert_eq!(world.kube.names(BACKUPS), ["sample-last-uid-0-sa"]);
 }
@@ -361,7 +364,7 @@ async fn a_store_in_a_pod_of_another_owner_is_not_taken_for_ours() {
     world.kubelet_starts();
     world.apply(json!({}));
     world.settle().await;
-    assert_eq!(world.says("Ready"), "False NameTaken");
+    assert_eq!(world.status_and_reason("Ready"), "False NameTaken");
     assert!(world.cluster()["status"]["clusterID"].is_null());
 }
 
@@ -371,14 +374,14 @@ async fn an_object_that_cannot_be_read_says_so_and_keeps_its_store() {
     let pod = world.pod("sample-0");
     world.edit(json!({ "imagePullPolicy": "OfANewerRelease" }));
     world.settle().await;
-    assert_eq!(world.says("Ready"), "Unknown InvalidSpec");
+    assert_eq!(world.status_and_reason("Ready"), "Unknown InvalidSpec");
     assert!(world.message().contains("OfANewerRelease"));
     assert_eq!(world.cluster()["status"]["clusterID"], "abc");
     assert_eq!(world.pod("sample-0"), pod);
 }
 
 #[tokio::test]
-async fn kubectl_is_given_figures_that_people_read() {
+async fn the_kubectl_columns_are_human_readable() {
     let world = World::running(json!({ "version": "v0.1.0" })).await;
     let status = &world.cluster()["status"];
     assert_eq!(status["image"], "ballast:0.1.0");

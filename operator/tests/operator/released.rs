@@ -22,7 +22,7 @@ fn released(kind: &str) -> Vec<Value> {
 }
 
 #[test]
-fn released_objects_are_read_whole_and_can_be_updated_and_made_again() {
+fn released_objects_round_trip_and_pass_validation() {
     for object in released("StoreCluster") {
         let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(cluster), object);
@@ -58,7 +58,7 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
     }
     for before in released("StoreCluster") {
         let id = before["status"]["clusterID"].as_str();
-        world.store.says(id.map(|id| StoreReport {
+        world.store.set_report(id.map(|id| StoreReport {
             cluster_id: u64::from_str_radix(id, 16).unwrap(),
             ..report()
         }));
@@ -71,7 +71,7 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
         let name = before["metadata"]["name"].as_str().unwrap();
         let after = world.kube.get(CLUSTERS, name).unwrap();
         // BackupReady depends on today's date, and messages are not API.
-        let timeless = |object: &Value| {
+        let comparable = |object: &Value| {
             let mut all = object["status"]["conditions"].as_array().unwrap().clone();
             all.retain(|condition| condition["type"] != "BackupReady");
             for condition in &mut all {
@@ -79,7 +79,7 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
             }
             all
         };
-        assert_eq!(timeless(&after), timeless(&before), "{name}");
+        assert_eq!(comparable(&after), comparable(&before), "{name}");
         for field in ["clusterID", "restore", "lastBackup"] {
             assert_eq!(after["status"][field], before["status"][field], "{name}");
         }

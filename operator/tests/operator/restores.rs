@@ -26,7 +26,7 @@ async fn a_restored_store_remembers_its_backup_and_does_not_hold_the_backup_volu
     let world = World::new();
     begin_restore(&world).await;
     world.container_ends(POD, 0, "");
-    world.kube.vanish(BACKUPS, "before");
+    world.kube.force_delete(BACKUPS, "before");
     world.settle().await;
     assert_eq!(world.kube.names(PODS), ["sample-0"]);
     assert!(!world.pod("sample-0").to_string().contains("backup"));
@@ -38,28 +38,28 @@ async fn a_restored_store_remembers_its_backup_and_does_not_hold_the_backup_volu
 }
 
 #[tokio::test]
-async fn a_retained_volume_is_neither_passed_off_as_the_backup_nor_taken_over() {
+async fn a_restore_neither_uses_nor_adopts_a_retained_volume() {
     let world = World::running(json!({ "storage": { "whenDeleted": "Retain" } })).await;
     world.kube.delete(CLUSTERS, "sample");
     world.settle().await;
     for service in world.kube.names(SERVICES) {
-        world.kube.vanish(SERVICES, &service);
+        world.kube.force_delete(SERVICES, &service);
     }
     begin_restore(&world).await;
     world.container_ends(POD, EXIT_NOT_EMPTY.into(), "");
     world.settle().await;
-    assert_eq!(world.says("Degraded"), "True VolumeNotEmpty");
+    assert_eq!(world.status_and_reason("Degraded"), "True VolumeNotEmpty");
     assert_eq!(world.kube.names(PODS), [POD]);
     assert!(world.cluster()["status"]["restore"].is_null());
     assert!(!world.volume_is_owned());
 
     // The user deletes the claim, as the message suggests.
-    world.going(CLAIMS, "data-sample-0");
+    world.mark_terminating(CLAIMS, "data-sample-0");
     world.settle().await;
     assert!(world.kube.names(PODS).is_empty());
-    world.kube.vanish(CLAIMS, "data-sample-0");
+    world.kube.force_delete(CLAIMS, "data-sample-0");
     world.settle().await;
-    assert_eq!(world.says("Progressing"), "True Restoring");
+    assert_eq!(world.status_and_reason("Progressing"), "True Restoring");
 }
 
 #[tokio::test]

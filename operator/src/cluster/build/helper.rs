@@ -11,10 +11,10 @@ use kube::ResourceExt;
 
 use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, cluster_args,
-    container_security, mount, needs_hash,
+    container_security, mount, requirements_hash,
 };
-use super::settings::{PodSettings, increase};
-use super::{COMPONENT_LABEL, hash, owned, stamp};
+use super::settings::{PodSettings, extra_resources};
+use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::cluster::validate::{Desired, Settings};
 use crate::pod_state;
 
@@ -114,7 +114,7 @@ pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
     let new = desired.pod.resources.as_ref();
     let mut settings = desired
         .pod
-        .for_helper(new.map(|new| increase(&old.unwrap_or_default(), new)));
+        .for_helper(new.map(|new| extra_resources(&old.unwrap_or_default(), new)));
     // With a higher priority it could preempt the member.
     settings.priority_class_name = running.priority_class_name.unwrap_or_default();
     if let Some(node) = running.node_name {
@@ -133,7 +133,7 @@ pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
         volumes: Some(vec![claim_volume("data", &desired.volume_name(), false)]),
         ..settings.spec("OnFailure", GRACE_SECS)
     };
-    helper_pod(desired, Helper::Check, needs_hash(desired), spec)
+    helper_pod(desired, Helper::Check, requirements_hash(desired), spec)
 }
 
 fn prefer_node(node: String) -> PreferredSchedulingTerm {
@@ -157,7 +157,7 @@ fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) ->
     // Keeps the pod out of the Services and of anti-affinity rules among the members.
     labels.insert(COMPONENT_LABEL.to_owned(), helper.name().to_owned());
     labels.remove("app.kubernetes.io/instance");
-    stamp(&mut metadata, hash);
+    set_hash(&mut metadata, hash);
     Pod {
         metadata,
         spec: Some(spec),

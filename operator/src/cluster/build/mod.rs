@@ -79,7 +79,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Sets the object's `HASH_ANNOTATION`.
-pub fn stamp(meta: &mut ObjectMeta, hash: String) {
+pub fn set_hash(meta: &mut ObjectMeta, hash: String) {
     meta.annotations
         .get_or_insert_default()
         .insert(HASH_ANNOTATION.to_owned(), hash);

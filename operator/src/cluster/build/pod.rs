@@ -12,15 +12,15 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
 use super::service::{CLIENT_PORT, PEER_PORT};
-use super::{hash, owned, stamp};
+use super::{hash, owned, set_hash};
 use crate::cluster::validate::Desired;
 
 /// Path of the binary in the store's image.
 pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
 /// The container that runs the store.
 pub const STORE_CONTAINER: &str = "store";
-/// Holds `needs_hash` on a member's pod.
-pub const NEEDS_ANNOTATION: &str = "ballast.dev/needs-hash";
+/// Holds `requirements_hash` on a member's pod.
+pub const REQUIREMENTS_ANNOTATION: &str = "ballast.dev/needs-hash";
 pub(super) const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
 
@@ -35,27 +35,29 @@ pub enum Start {
 
 /// The hash a running pod must carry to be up to date.
 pub fn pod_hash(desired: &Desired) -> String {
-    let mut pod = unstamped(desired, &Start::Existing);
+    let mut pod = pod_without_hashes(desired, &Start::Existing);
     pod.spec.get_or_insert_default().image_pull_secrets = None;
     hash(&pod)
 }
 
 /// The hash of the image, resources and placement. When it changes, a check pod must succeed before
 /// the running pod is deleted.
-pub fn needs_hash(desired: &Desired) -> String {
+pub fn requirements_hash(desired: &Desired) -> String {
     hash(&(&desired.image, desired.pull_policy, &desired.pod))
 }
 
 /// The pod of the single member.
 pub fn build_pod(desired: &Desired, start: &Start) -> Pod {
-    let mut pod = unstamped(desired, start);
-    stamp(&mut pod.metadata, pod_hash(desired));
-    pod.annotations_mut()
-        .insert(NEEDS_ANNOTATION.to_owned(), needs_hash(desired));
+    let mut pod = pod_without_hashes(desired, start);
+    set_hash(&mut pod.metadata, pod_hash(desired));
+    pod.annotations_mut().insert(
+        REQUIREMENTS_ANNOTATION.to_owned(),
+        requirements_hash(desired),
+    );
     pod
 }
 
-fn unstamped(desired: &Desired, start: &Start) -> Pod {
+fn pod_without_hashes(desired: &Desired, start: &Start) -> Pod {
     Pod {
         metadata: owned(desired, desired.member_name()),
         spec: Some(PodSpec {

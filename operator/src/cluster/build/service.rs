@@ -6,7 +6,7 @@
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::{hash, owned, stamp, store_selector};
+use super::{hash, owned, set_hash, store_selector};
 use crate::cluster::validate::Desired;
 
 /// Port of etcd's client API.
@@ -16,7 +16,7 @@ pub const PEER_PORT: i32 = 2380;
 
 /// The Service for clients.
 pub fn build_client_service(desired: &Desired) -> Service {
-    stamped(Service {
+    with_hash(Service {
         metadata: owned(desired, desired.client_service()),
         spec: Some(ServiceSpec {
             type_: Some("ClusterIP".to_owned()),
@@ -30,7 +30,7 @@ pub fn build_client_service(desired: &Desired) -> Service {
 
 /// The headless Service that gives members their DNS names.
 pub fn build_peer_service(desired: &Desired) -> Service {
-    stamped(Service {
+    with_hash(Service {
         metadata: owned(desired, desired.peer_service()),
         spec: Some(ServiceSpec {
             type_: Some("ClusterIP".to_owned()),
@@ -54,8 +54,8 @@ fn port(name: &str, number: i32) -> ServicePort {
     }
 }
 
-fn stamped(mut service: Service) -> Service {
+fn with_hash(mut service: Service) -> Service {
     let hash = hash(&service);
-    stamp(&mut service.metadata, hash);
+    set_hash(&mut service.metadata, hash);
     service
 }

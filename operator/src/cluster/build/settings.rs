@@ -14,7 +14,7 @@ use crate::quantity;
 
 /// The amount of each resource that a helper pod needs, in thousandths. A helper sets a resource
 /// whenever its store does, because a ResourceQuota may require it.
-const ENOUGH: [(&str, i64); 3] = [
+const HELPER_RESOURCES: [(&str, i64); 3] = [
     ("cpu", 100),
     ("memory", (128 << 20) * 1000),
     ("ephemeral-storage", (128 << 20) * 1000),
@@ -98,7 +98,10 @@ impl PodSettings {
 
 /// The resources that `new` needs beyond `old`, and at least enough for a helper. If these do not
 /// fit next to the old pod, the new pod will not fit in its place.
-pub fn increase(old: &ResourceRequirements, new: &ResourceRequirements) -> ResourceRequirements {
+pub fn extra_resources(
+    old: &ResourceRequirements,
+    new: &ResourceRequirements,
+) -> ResourceRequirements {
     requirements(|name, enough| {
         let more = |old: Option<i64>, new: i64| (new - old.unwrap_or(0)).max(new.min(enough));
         let requested = request(new, name).map(|new| more(request(old, name), new));
@@ -107,10 +110,10 @@ pub fn increase(old: &ResourceRequirements, new: &ResourceRequirements) -> Resou
     })
 }
 
-/// Calls `amounts` for the request and the limit of each resource in `ENOUGH`.
+/// Calls `amounts` for the request and the limit of each resource in `HELPER_RESOURCES`.
 fn requirements(amounts: impl Fn(&str, i64) -> (Option<i64>, Option<i64>)) -> ResourceRequirements {
     let mut all = ResourceRequirements::default();
-    for (name, enough) in ENOUGH {
+    for (name, enough) in HELPER_RESOURCES {
         let (request, limit) = amounts(name, enough);
         for (list, millis) in [(&mut all.requests, request), (&mut all.limits, limit)] {
             let text = match millis {

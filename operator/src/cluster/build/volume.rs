@@ -35,7 +35,7 @@ pub fn build_backup_volume(
     desired: &Desired,
     backup: &DesiredBackup,
 ) -> Option<PersistentVolumeClaim> {
-    let target = backup.make.as_ref()?;
+    let target = backup.claim_to_create.as_ref()?;
     let mut metadata = owned(desired, backup.claim.clone());
     metadata.owner_references = None;
     let labels = metadata.labels.get_or_insert_default();

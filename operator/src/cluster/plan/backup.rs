@@ -13,7 +13,7 @@ use crate::cluster::build::backup::SCHEDULED_LABEL;
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::crd::{StoreBackup, conditions};
-use crate::objects::is_going;
+use crate::objects::is_terminating;
 
 /// Number of failed scheduled backups that are kept for diagnosis.
 const FAILED_KEPT_MAX: usize = 3;
@@ -21,7 +21,10 @@ const FAILED_KEPT_MAX: usize = 3;
 /// Backs up a store immediately when its data claim is being deleted, regardless of the schedule.
 pub(super) fn last(desired: &Desired, observed: &Observed) -> Option<Step> {
     serving(observed).and(desired.backup.as_ref())?;
-    observed.volume.as_ref().filter(|claim| is_going(*claim))?;
+    observed
+        .volume
+        .as_ref()
+        .filter(|claim| is_terminating(*claim))?;
     let name = format!("{}-last-{:.8}", desired.name, desired.uid);
     let taken = observed.backups.iter().any(|b| b.name_any() == name);
     (!taken).then_some(Step::CreateLastBackup { name })
@@ -41,7 +44,7 @@ pub fn active_backup(observed: &Observed) -> Option<&StoreBackup> {
     observed
         .backups
         .iter()
-        .find(|b| !is_going(*b) && outcome(b).is_none())
+        .find(|b| !is_terminating(*b) && outcome(b).is_none())
 }
 
 pub(super) fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
@@ -49,18 +52,19 @@ pub(super) fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
     let backup = desired.backup.as_ref().filter(|b| !b.suspend)?;
     let schedule = backup.schedule.as_ref()?;
     let last = observed
-        .history
+        .last_status
         .last_schedule_time
         .as_ref()
         .map(|t| t.0.as_second());
     let since = last.unwrap_or(desired.created).max(desired.created);
-    let moment = schedule.last_due(since, observed.now, desired.created)?;
-    let name = format!("{}-{}", desired.name, compact_time(moment));
+    let scheduled = schedule.last_due(since, observed.now, desired.created)?;
+    let name = format!("{}-{}", desired.name, name_suffix(scheduled));
     // If a pass created this backup and then crashed, repeat the step to record it in the status.
     let running = active_backup(observed).filter(|b| b.name_any() != name);
-    running
-        .is_none()
-        .then_some(Step::CreateBackup { name, due: moment })
+    running.is_none().then_some(Step::CreateBackup {
+        name,
+        due: scheduled,
+    })
 }
 
 pub(super) fn prune(desired: &Desired, observed: &Observed) -> Option<Step> {
@@ -81,7 +85,7 @@ pub fn expired_backups<'a>(desired: &Desired, observed: &'a Observed) -> Vec<&'a
         let mut all: Vec<&StoreBackup> = observed
             .backups
             .iter()
-            .filter(|b| !is_going(*b) && is_scheduled_for(b, &desired.uid))
+            .filter(|b| !is_terminating(*b) && is_scheduled_for(b, &desired.uid))
             .filter(|b| outcome(b) == Some(succeeded))
             .collect();
         // Names end in the scheduled time, so they sort by age.
@@ -114,8 +118,8 @@ pub(super) fn outcome(backup: &StoreBackup) -> Option<bool> {
 }
 
 /// `YYYYMMDDhhmmss` in UTC.
-fn compact_time(moment: i64) -> String {
-    Timestamp::from_second(moment)
+fn name_suffix(scheduled: i64) -> String {
+    Timestamp::from_second(scheduled)
         .unwrap_or(Timestamp::UNIX_EPOCH)
         .strftime("%Y%m%d%H%M%S")
         .to_string()

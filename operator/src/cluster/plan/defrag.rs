@@ -10,9 +10,9 @@ const BACKOFF_SECS_MAX: i64 = 3600;
 /// Backoff after the first failure; it doubles with each further one.
 const BACKOFF_SECS: i64 = 60;
 /// Time allowed for a run whose result was lost in a restart of the operator.
-const UNSEEN_RUN_SECS: i64 = 600;
+const LOST_RUN_SECS: i64 = 600;
 /// With less live data, the measured overhead does not predict that of a larger database.
-const TELLING_BYTES: i64 = 1 << 20;
+const OVERHEAD_SAMPLE_BYTES_MIN: i64 = 1 << 20;
 /// Cap on the ratio of size to live data after a run. A higher one is due to concurrent writes.
 const OVERHEAD_FACTOR_MAX: i64 = 3;
 
@@ -28,9 +28,11 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
 /// The expected size after a run: the live data, scaled by the overhead that the last run left.
 pub(super) fn expected_size(observed: &Observed, report: &StoreReport) -> i64 {
     let live = report.db_size_in_use;
-    let last = observed.history.last_defragmentation.as_ref();
+    let last = observed.last_status.last_defragmentation.as_ref();
     let scaled = last.and_then(|last| {
-        let then = last.in_use_bytes.filter(|bytes| *bytes >= TELLING_BYTES)?;
+        let then = last
+            .in_use_bytes
+            .filter(|bytes| *bytes >= OVERHEAD_SAMPLE_BYTES_MIN)?;
         i64::try_from(i128::from(live) * i128::from(last.after_bytes) / i128::from(then)).ok()
     });
     scaled.map_or(live, |size| {
@@ -45,21 +47,21 @@ pub(super) fn may_run(desired: &Desired, observed: &Observed) -> bool {
     if !rule.automatic || observed.defragmentation.is_some() || active_backup(observed).is_some() {
         return false;
     }
-    let history = &observed.history;
-    let quiet_since = |time: i64, pause: i64| observed.now >= time + pause;
-    let ended = history
+    let last_status = &observed.last_status;
+    let has_elapsed = |time: i64, secs: i64| observed.now >= time + secs;
+    let ended = last_status
         .last_defragmentation
         .as_ref()
         .map(|d| d.time.0.as_second());
-    let begun = history
+    let attempted = last_status
         .last_defragmentation_attempt_time
         .as_ref()
         .map(|t| t.0.as_second());
-    let pause_after_attempt = match history.defragmentation_failures {
+    let backoff = match last_status.defragmentation_failures {
         failures if failures > 0 => (BACKOFF_SECS << (failures - 1).min(10)).min(BACKOFF_SECS_MAX),
-        _ if begun > ended => UNSEEN_RUN_SECS,
+        _ if attempted > ended => LOST_RUN_SECS,
         _ => 0,
     };
-    ended.is_none_or(|time| quiet_since(time, rule.min_interval_secs))
-        && begun.is_none_or(|time| quiet_since(time, pause_after_attempt))
+    ended.is_none_or(|time| has_elapsed(time, rule.min_interval_secs))
+        && attempted.is_none_or(|time| has_elapsed(time, backoff))
 }

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{PodFault, Step, Wait, has_store_labels, may_begin, obstacle, restore, usable};
+use super::{ReplaceCause, Step, Wait, blocker, has_store_labels, may_create, restore, usable};
 use crate::cluster::build::pod::Start;
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
@@ -14,11 +14,11 @@ pub(super) fn pod(desired: &Desired, observed: &Observed) -> Option<Step> {
     let Some(pod) = &observed.pod else {
         return start(desired, observed).map(Step::CreatePod);
     };
-    if let Some(wait) = obstacle(desired, pod) {
+    if let Some(wait) = blocker(desired, pod) {
         return Some(wait);
     }
-    if pod_state::has_ended(pod) {
-        return Some(Step::DeletePod(PodFault::Terminated));
+    if pod_state::has_terminated(pod) {
+        return Some(Step::DeletePod(ReplaceCause::Terminated));
     }
     (!pod_state::is_ready(pod)).then(|| Step::Wait(not_ready(pod)))
 }
@@ -29,12 +29,12 @@ pub(super) fn labels(desired: &Desired, observed: &Observed) -> Option<Step> {
 }
 
 fn start(desired: &Desired, observed: &Observed) -> Option<Start> {
-    if observed.has_lived() {
+    if observed.has_answered() {
         Some(Start::Existing)
     } else if desired.restore.is_some() {
         restore::is_done(desired, observed).then_some(Start::Existing)
     } else {
-        may_begin(desired, observed).then_some(Start::New)
+        may_create(desired, observed).then_some(Start::New)
     }
 }
 

@@ -15,7 +15,7 @@ mod update;
 mod volume;
 
 pub use backup::{active_backup, expired_backups, next_backup};
-pub use step::{DefragCause, PodFault, ServiceKind, Step, Wait};
+pub use step::{DefragCause, ReplaceCause, ServiceKind, Step, Wait};
 pub use update::is_outdated;
 
 use kube::{Resource, ResourceExt};
@@ -23,7 +23,7 @@ use kube::{Resource, ResourceExt};
 use super::build::store_labels;
 use super::observe::{Observed, StoreView, is_ours};
 use super::validate::Desired;
-use crate::objects::{has_label, is_going};
+use crate::objects::{has_label, is_terminating};
 use crate::pod_state::is_ready;
 use crate::store_client::StoreReport;
 
@@ -47,7 +47,7 @@ const RULES: &[Rule] = &[
     member::labels,
     store,
     volume::growth,
-    update::tidy,
+    update::delete_check_pod,
     backup::last,
     quota::plan,
     defrag::plan,
@@ -71,26 +71,26 @@ pub struct Attempt {
 pub struct Decision {
     pub step: Step,
     /// All pending steps and waits, including `step`.
-    pub open: Vec<Step>,
-    pub again_secs: i64,
+    pub pending: Vec<Step>,
+    pub requeue_secs: i64,
 }
 
 /// Chooses the next step.
 pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
-    let open = open(desired, observed);
+    let pending = pending(desired, observed);
     let due_in = |step: &Step| match step {
-        Step::Wait(wait) if wait.needs_a_person() || *wait == Wait::Paused => IDLE_SECS,
+        Step::Wait(wait) if wait.needs_intervention() || *wait == Wait::Paused => IDLE_SECS,
         Step::Wait(_) => WAIT_SECS,
         _ => {
             let attempt = observed.attempts.iter().find(|a| a.step == *step);
             attempt.map_or(0, |a| a.not_before - observed.now)
         }
     };
-    let step = open
+    let step = pending
         .iter()
         .find(|step| due_in(step) <= 0)
-        .or_else(|| open.iter().find(|step| !step.acts()));
-    let again_secs = open
+        .or_else(|| pending.iter().find(|step| !step.is_action()));
+    let requeue_secs = pending
         .iter()
         .map(due_in)
         .chain(next_backup(desired, observed).map(|next| next - observed.now))
@@ -99,46 +99,46 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
         .max(1);
     Decision {
         step: step.cloned().unwrap_or(Step::Idle),
-        open,
-        again_secs,
+        pending,
+        requeue_secs,
     }
 }
 
-fn open(desired: &Desired, observed: &Observed) -> Vec<Step> {
-    let mut open = Vec::new();
+fn pending(desired: &Desired, observed: &Observed) -> Vec<Step> {
+    let mut pending = Vec::new();
     let wanted = desired.replicas;
     // With more than one replica, an existing store keeps its member but a new one is not created.
-    if wanted == 1 || observed.has_lived() || observed.pod.is_some() {
-        open.extend(RULES.iter().filter_map(|rule| rule(desired, observed)));
+    if wanted == 1 || observed.has_answered() || observed.pod.is_some() {
+        pending.extend(RULES.iter().filter_map(|rule| rule(desired, observed)));
     }
     if wanted != 1 {
-        open.push(Step::Wait(Wait::ReplicasNotSupported { wanted }));
+        pending.push(Step::Wait(Wait::ReplicasNotSupported { wanted }));
     }
-    open.extend(desired.findings.iter().cloned().map(Step::Wait));
+    pending.extend(desired.findings.iter().cloned().map(Step::Wait));
     if desired.paused {
-        open.retain(|step| !step.acts());
-        open.insert(0, Step::Wait(Wait::Paused));
+        pending.retain(|step| !step.is_action());
+        pending.insert(0, Step::Wait(Wait::Paused));
     }
-    open
+    pending
 }
 
 fn store(desired: &Desired, observed: &Observed) -> Option<Step> {
     usable(desired, observed.pod.as_ref()).filter(|pod| is_ready(pod))?;
     Some(Step::Wait(match &observed.store {
-        StoreView::NotAsked => Wait::PodStarting {
+        StoreView::NoAddress => Wait::PodStarting {
             detail: "waiting for the pod's address".to_owned(),
         },
         StoreView::Unreachable(detail) => Wait::StoreUnreachable {
             detail: detail.clone(),
         },
-        StoreView::Up(_) => distrust(observed)?,
+        StoreView::Up(_) => integrity_problem(observed)?,
     }))
 }
 
 /// The reason, if any, why a store that answers must not be trusted.
-pub fn distrust(observed: &Observed) -> Option<Wait> {
+pub fn integrity_problem(observed: &Observed) -> Option<Wait> {
     let report = observed.store.report()?;
-    match &observed.history.cluster_id {
+    match &observed.last_status.cluster_id {
         Some(recorded) if *recorded != format!("{:x}", report.cluster_id) => {
             Some(Wait::WrongCluster {
                 seen: report.cluster_id,
@@ -151,7 +151,7 @@ pub fn distrust(observed: &Observed) -> Option<Wait> {
 
 /// The store's report, if maintenance is safe: it is ready, the recorded cluster, and not corrupt.
 fn serving(observed: &Observed) -> Option<&StoreReport> {
-    let fit = observed.pod.as_ref().is_some_and(is_ready) && distrust(observed).is_none();
+    let fit = observed.pod.as_ref().is_some_and(is_ready) && integrity_problem(observed).is_none();
     observed.store.report().filter(|_| fit)
 }
 
@@ -160,23 +160,23 @@ fn usable<'a, K: Resource<DynamicType = ()>>(
     desired: &Desired,
     live: Option<&'a K>,
 ) -> Option<&'a K> {
-    live.filter(|live| is_ours(desired, *live) && !is_going(*live))
+    live.filter(|live| is_ours(desired, *live) && !is_terminating(*live))
 }
 
 /// The wait for an object that must not be changed because it is terminating or has another owner.
-fn obstacle<K>(desired: &Desired, live: &K) -> Option<Step>
+fn blocker<K>(desired: &Desired, live: &K) -> Option<Step>
 where
     K: Resource<DynamicType = ()> + k8s_openapi::Resource,
 {
     let (kind, name) = (K::KIND, live.name_any());
-    if is_going(live) {
+    if is_terminating(live) {
         return Some(Step::Wait(Wait::ObjectTerminating { kind, name }));
     }
     (!is_ours(desired, live)).then_some(Step::Wait(Wait::NameTaken { kind, name }))
 }
 
 /// A new store is created only after it owns both of its Services.
-fn may_begin(desired: &Desired, observed: &Observed) -> bool {
+fn may_create(desired: &Desired, observed: &Observed) -> bool {
     [&observed.peer_service, &observed.client_service]
         .iter()
         .all(|service| usable(desired, service.as_ref()).is_some())

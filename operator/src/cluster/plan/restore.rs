@@ -7,7 +7,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::{Step, Wait, may_begin, obstacle, usable};
+use super::{Step, Wait, blocker, may_create, usable};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::build::helper::{
@@ -16,46 +16,46 @@ use crate::cluster::build::helper::{
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::crd::{RestoreSpec, StoreBackup, conditions};
-use crate::objects::{is_going, is_owned_by};
+use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
 const DELETE_POD: Step = Step::DeleteHelper(Helper::Restore);
 
 pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
     let spec = desired.restore.as_ref()?;
-    if observed.has_lived() || observed.pod.is_some() {
+    if observed.has_answered() || observed.pod.is_some() {
         return None;
     }
-    let to_fill =
-        usable(desired, observed.volume.as_ref()).is_some() && !is_filled(desired, observed);
+    let needs_restore =
+        usable(desired, observed.volume.as_ref()).is_some() && !is_restored(desired, observed);
     let source = resolve(spec, observed.restore_backup.as_ref());
     let Some(pod) = &observed.restore_pod else {
-        return (to_fill && may_begin(desired, observed)).then_some(match source {
+        return (needs_restore && may_create(desired, observed)).then_some(match source {
             Ok(source) => Step::RestorePod(source),
             Err(detail) => Step::Wait(Wait::RestoreSource { detail }),
         });
     };
-    if let Some(wait) = obstacle(desired, pod) {
+    if let Some(wait) = blocker(desired, pod) {
         return Some(wait);
     }
     // The pod would block the deletion of a terminating claim.
-    if !to_fill || !is_owned_by(pod, &desired.uid) {
+    if !needs_restore || !is_owned_by(pod, &desired.uid) {
         return Some(DELETE_POD);
     }
-    Some(follow(desired, pod, source.ok().as_ref()))
+    Some(track_pod(desired, pod, source.ok().as_ref()))
 }
 
 /// Whether the member may start on the volume.
 pub(super) fn is_done(desired: &Desired, observed: &Observed) -> bool {
-    is_filled(desired, observed) && observed.restore_pod.is_none()
+    is_restored(desired, observed) && observed.restore_pod.is_none()
 }
 
-fn is_filled(desired: &Desired, observed: &Observed) -> bool {
+fn is_restored(desired: &Desired, observed: &Observed) -> bool {
     let claim = observed.volume.as_ref();
     claim.and_then(|c| c.annotations().get(RESTORED_FOR_ANNOTATION)) == Some(&desired.uid)
 }
 
-fn follow(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step {
+fn track_pod(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step {
     let exit_code = pod_state::exit(pod, Helper::Restore.name()).map(|exit| exit.exit_code);
     if exit_code == Some(0) {
         return Step::RecordRestore;
@@ -63,8 +63,8 @@ fn follow(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step 
     let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
     let current = source.is_some_and(|s| hash(&build_restore_pod(desired, s)) == hash(pod));
     // A running restore may finish, even if its backup was deleted meanwhile.
-    let at_work = pod_state::phase(pod) == "Running" && exit_code.is_none();
-    if pod_state::has_ended(pod) || !(current || at_work) {
+    let running = pod_state::phase(pod) == "Running" && exit_code.is_none();
+    if pod_state::has_terminated(pod) || !(current || running) {
         return DELETE_POD;
     }
     Step::Wait(if exit_code == Some(EXIT_NOT_EMPTY.into()) {
@@ -87,7 +87,7 @@ fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSo
     let Some(backup) = backup else {
         return Err(format!("StoreBackup {name} does not exist"));
     };
-    if is_going(backup) {
+    if is_terminating(backup) {
         return Err(format!("StoreBackup {name} is being deleted"));
     }
     let status = backup.status.clone().unwrap_or_default();

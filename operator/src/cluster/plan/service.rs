@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
 
-use super::{ServiceKind, Step, obstacle};
+use super::{ServiceKind, Step, blocker};
 use crate::cluster::build::service::{build_client_service, build_peer_service};
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
@@ -34,7 +34,7 @@ fn plan(
     built: &Service,
     live: Option<&Service>,
 ) -> Option<Step> {
-    if let Some(wait) = live.and_then(|live| obstacle(desired, live)) {
+    if let Some(wait) = live.and_then(|live| blocker(desired, live)) {
         return Some(wait);
     }
     let (built, live) = (json!(built), json!(live));

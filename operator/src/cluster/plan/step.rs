@@ -13,7 +13,7 @@ pub enum ServiceKind {
 
 /// Why the member's pod is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PodFault {
+pub enum ReplaceCause {
     /// The pod has terminated and will not restart, for example after a node shutdown.
     Terminated,
     /// The pod was built from an older spec.
@@ -115,7 +115,7 @@ pub enum Step {
     /// Restores the labels by which the Services select the pod.
     LabelPod,
     CreatePod(Start),
-    DeletePod(PodFault),
+    DeletePod(ReplaceCause),
     Defragment(DefragCause),
     DisarmNoSpace,
     CreateBackup {
@@ -158,7 +158,7 @@ impl Step {
     }
 
     /// Whether the step is routine maintenance, as opposed to applying the spec.
-    pub fn is_upkeep(&self) -> bool {
+    pub fn is_maintenance(&self) -> bool {
         matches!(
             self,
             Self::Defragment(_)
@@ -170,7 +170,7 @@ impl Step {
     }
 
     /// Whether the step changes anything.
-    pub fn acts(&self) -> bool {
+    pub fn is_action(&self) -> bool {
         !matches!(self, Self::Idle | Self::Wait(_))
     }
 }
@@ -202,7 +202,7 @@ impl Wait {
     }
 
     /// Whether the wait ends only through manual intervention.
-    pub fn needs_a_person(&self) -> bool {
+    pub fn needs_intervention(&self) -> bool {
         match self {
             Self::ReplicasNotSupported { .. }
             | Self::NameTaken { .. }
@@ -227,7 +227,7 @@ impl Wait {
     }
 
     /// The message that the conditions show.
-    pub fn sentence(&self) -> String {
+    pub fn message(&self) -> String {
         match self {
             Self::Paused => "paused: the operator changes nothing while spec.paused is true".into(),
             Self::ReplicasNotSupported { wanted } => {

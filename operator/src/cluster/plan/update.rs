@@ -9,10 +9,10 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::{PodFault, Step, Wait, active_backup, obstacle, usable};
+use super::{ReplaceCause, Step, Wait, active_backup, blocker, usable};
 use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::build::helper::Helper;
-use crate::cluster::build::pod::{NEEDS_ANNOTATION, needs_hash, pod_hash};
+use crate::cluster::build::pod::{REQUIREMENTS_ANNOTATION, pod_hash, requirements_hash};
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::pod_state;
@@ -20,9 +20,10 @@ use crate::pod_state;
 pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
     let pod = to_replace(desired, observed)?;
     let works = pod_state::phase(pod) == "Running" && pod_state::failure(pod).is_none();
-    let same_needs = pod.annotations().get(NEEDS_ANNOTATION) == Some(&needs_hash(desired));
+    let same_requirements =
+        pod.annotations().get(REQUIREMENTS_ANNOTATION) == Some(&requirements_hash(desired));
     if works
-        && !same_needs
+        && !same_requirements
         && let Some(step) = check(desired, observed)
     {
         return Some(step);
@@ -32,12 +33,12 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
         Some(backup) if pod_state::is_ready(pod) => Step::Wait(Wait::Backup {
             name: backup.name_any(),
         }),
-        _ => Step::DeletePod(PodFault::OutOfDate),
+        _ => Step::DeletePod(ReplaceCause::OutOfDate),
     })
 }
 
 /// Deletes the check pod after the member was replaced or the spec was reverted.
-pub(super) fn tidy(desired: &Desired, observed: &Observed) -> Option<Step> {
+pub(super) fn delete_check_pod(desired: &Desired, observed: &Observed) -> Option<Step> {
     usable(desired, observed.check_pod.as_ref())?;
     to_replace(desired, observed)
         .is_none()
@@ -70,17 +71,17 @@ fn check(desired: &Desired, observed: &Observed) -> Option<Step> {
     let Some(pod) = &observed.check_pod else {
         return Some(Step::CheckUpdate);
     };
-    if let Some(wait) = obstacle(desired, pod) {
+    if let Some(wait) = blocker(desired, pod) {
         return Some(wait);
     }
-    let current = pod.annotations().get(HASH_ANNOTATION) == Some(&needs_hash(desired));
+    let current = pod.annotations().get(HASH_ANNOTATION) == Some(&requirements_hash(desired));
     if current && pod_state::has_succeeded(pod, Helper::Check.name()) {
         return None;
     }
-    if !current || pod_state::has_ended(pod) {
+    if !current || pod_state::has_terminated(pod) {
         return Some(Step::DeleteHelper(Helper::Check));
     }
-    Some(Step::Wait(match pod_state::trouble(pod) {
+    Some(Step::Wait(match pod_state::problem(pod) {
         Some(detail) => Wait::UpdateCheckFailed { detail },
         None => Wait::CheckingUpdate,
     }))

@@ -7,23 +7,23 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::{Step, Wait, has_store_labels, may_begin, obstacle, usable};
+use super::{Step, Wait, blocker, has_store_labels, may_create, usable};
 use crate::cluster::build::volume::{capacity_bytes, requested_bytes};
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
 use crate::crd::WhenDeleted;
-use crate::objects::{is_going, is_owned_by};
+use crate::objects::{is_owned_by, is_terminating};
 use crate::quantity::{self, human};
 
 pub(super) fn data(desired: &Desired, observed: &Observed) -> Option<Step> {
     let volume = desired.volume_name();
     match &observed.volume {
-        None if observed.has_lived() => Some(Step::Wait(Wait::VolumeLost { volume })),
-        None => may_begin(desired, observed).then_some(Step::CreateVolume),
-        Some(live) if is_going(live) && observed.has_lived() => {
+        None if observed.has_answered() => Some(Step::Wait(Wait::VolumeLost { volume })),
+        None => may_create(desired, observed).then_some(Step::CreateVolume),
+        Some(live) if is_terminating(live) && observed.has_answered() => {
             Some(Step::Wait(Wait::VolumeTerminating { volume }))
         }
-        Some(live) => obstacle(desired, live),
+        Some(live) => blocker(desired, live),
     }
 }
 
@@ -34,7 +34,7 @@ pub(super) fn owner(desired: &Desired, observed: &Observed) -> Option<Step> {
     let owned = is_owned_by(live, &desired.uid);
     let to_be_owned = desired.storage.when_deleted == WhenDeleted::Delete;
     let wrong = owned != to_be_owned || !has_store_labels(desired, live);
-    (wrong && (owned || observed.has_lived())).then_some(Step::SetVolumeOwner)
+    (wrong && (owned || observed.has_answered())).then_some(Step::SetVolumeOwner)
 }
 
 pub(super) fn growth(desired: &Desired, observed: &Observed) -> Option<Step> {
@@ -44,9 +44,9 @@ pub(super) fn growth(desired: &Desired, observed: &Observed) -> Option<Step> {
 
 /// Does not wait for an expansion: the file system is resized when the next backup mounts it.
 pub(super) fn backups(desired: &Desired, observed: &Observed) -> Option<Step> {
-    let target = desired.backup.as_ref()?.make.as_ref()?;
+    let target = desired.backup.as_ref()?.claim_to_create.as_ref()?;
     if observed.backup_volume.is_none() {
-        return may_begin(desired, observed).then_some(Step::CreateBackupVolume);
+        return may_create(desired, observed).then_some(Step::CreateBackupVolume);
     }
     let live = usable(desired, observed.backup_volume.as_ref())?;
     let class = &target.storage_class_name;
@@ -75,12 +75,13 @@ fn resizing(live: &PersistentVolumeClaim) -> Option<Step> {
         return None;
     }
     let mut conditions = live.status.as_ref()?.conditions.iter().flatten();
-    let said = conditions.find_map(|c| c.message.as_deref().filter(|_| c.type_.contains("Resiz")));
+    let message =
+        conditions.find_map(|c| c.message.as_deref().filter(|_| c.type_.contains("Resiz")));
     Some(Step::Wait(Wait::VolumeResizing(format!(
         "resizing volume {} from {} to {}: {}",
         live.name_any(),
         human(has),
         human(wanted),
-        said.unwrap_or("waiting for its storage driver")
+        message.unwrap_or("waiting for its storage driver")
     ))))
 }

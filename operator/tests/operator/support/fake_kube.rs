@@ -86,7 +86,7 @@ impl FakeKube {
     }
 
     /// Removes an object regardless of its finalizers.
-    pub(crate) fn vanish(&self, collection: &str, name: &str) {
+    pub(crate) fn force_delete(&self, collection: &str, name: &str) {
         let key = (collection.to_owned(), name.to_owned());
         self.state.lock().unwrap().objects.remove(&key);
     }

@@ -132,7 +132,7 @@ pub(crate) fn healthy(desired: &Desired) -> Observed {
         backup_volume: backup.and_then(|b| build_backup_volume(desired, b)),
         pod: Some(ready_pod(desired)),
         store: StoreView::Up(report()),
-        history: StoreClusterStatus {
+        last_status: StoreClusterStatus {
             cluster_id: Some("abc".to_owned()),
             last_schedule_time: Some(ballast_operator::clock::at(CREATED + 60)),
             ..StoreClusterStatus::default()

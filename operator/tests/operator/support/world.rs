@@ -33,7 +33,7 @@ pub(crate) struct FakeStore {
 }
 
 impl FakeStore {
-    pub(crate) fn says(&self, report: Option<StoreReport>) {
+    pub(crate) fn set_report(&self, report: Option<StoreReport>) {
         *self.report.lock().unwrap() = report;
     }
 
@@ -163,7 +163,7 @@ impl World {
                 "conditions": [{ "type": "Ready", "status": "True" }],
             } }),
         );
-        self.store.says(Some(report()));
+        self.store.set_report(Some(report()));
     }
 
     pub(crate) async fn running(change: Value) -> Self {
@@ -194,13 +194,13 @@ impl World {
     }
 
     /// Marks the object as terminating since long ago, so that all deletion timeouts have passed.
-    pub(crate) fn going(&self, collection: &str, name: &str) {
+    pub(crate) fn mark_terminating(&self, collection: &str, name: &str) {
         let change = json!({ "metadata": { "deletionTimestamp": "2020-01-01T00:00:00Z" } });
         self.kube.change(collection, name, change);
     }
 
     /// Status and reason of a condition: `True StoreReady`.
-    pub(crate) fn says(&self, type_: &str) -> String {
+    pub(crate) fn status_and_reason(&self, type_: &str) -> String {
         let condition = self.condition(type_);
         ["status", "reason"]
             .map(|key| condition[key].as_str().unwrap())

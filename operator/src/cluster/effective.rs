@@ -19,7 +19,7 @@ const QUOTA_MIN_BYTES: i64 = 1 << 20;
 const QUOTA_SHARE_PERCENT: i64 = 60;
 
 /// Returns `desired` with a quota and compaction settings that are safe to apply now.
-pub fn in_force(mut desired: Desired, observed: &Observed) -> Desired {
+pub fn resolve(mut desired: Desired, observed: &Observed) -> Desired {
     quota(&mut desired, observed);
     compaction(&mut desired, observed);
     desired
@@ -35,59 +35,59 @@ fn quota(desired: &mut Desired, observed: &Observed) {
         .and_then(capacity_bytes)
         .map_or(requested, |bytes| bytes.min(requested));
     let fits = |quota: &i64| (QUOTA_MIN_BYTES..volume).contains(quota);
-    let wish = desired.quota_bytes;
-    if fits(&wish) {
+    let wanted = desired.quota_bytes;
+    if fits(&wanted) {
         return;
     }
     let share = (volume / 100 * QUOTA_SHARE_PERCENT).max(QUOTA_MIN_BYTES);
-    let kept = running(observed, "--quota-backend-bytes")
+    let kept = running_flag(observed, "--quota-backend-bytes")
         .and_then(|bytes| bytes.parse().ok())
-        .or(observed.history.sizes.as_ref().map(|sizes| sizes.quota))
+        .or(observed.last_status.sizes.as_ref().map(|sizes| sizes.quota))
         .filter(fits)
         .unwrap_or(share);
     let grown = requested.max(desired.storage_bytes);
-    if desired.quota_is_default && wish >= grown {
+    if desired.quota_is_default && wanted >= grown {
         desired.quota_bytes = kept.max(share);
         return;
     }
     desired.quota_bytes = kept;
-    let sentence = |why: &str| format!("quota {} {why}; using {}", human(wish), human(kept));
-    desired.findings.push(if wish < QUOTA_MIN_BYTES {
-        Wait::InvalidSpec(sentence("must be at least 1 MiB"))
-    } else if wish >= grown {
-        Wait::InvalidSpec(sentence(&format!(
+    let message = |why: &str| format!("quota {} {why}; using {}", human(wanted), human(kept));
+    desired.findings.push(if wanted < QUOTA_MIN_BYTES {
+        Wait::InvalidSpec(message("must be at least 1 MiB"))
+    } else if wanted >= grown {
+        Wait::InvalidSpec(message(&format!(
             "must be smaller than the volume of {}",
             human(grown)
         )))
     } else {
-        Wait::VolumeResizing(sentence("does not fit until the volume is resized"))
+        Wait::VolumeResizing(message("does not fit until the volume is resized"))
     });
 }
 
 fn compaction(desired: &mut Desired, observed: &Observed) {
-    let Some(wish) = desired.compaction.take_if(|wish| !makes_sense(wish)) else {
+    let Some(wanted) = desired.compaction.take_if(|wanted| !is_valid(wanted)) else {
         return;
     };
     desired.findings.push(Wait::InvalidSpec(format!(
         "compaction.retention {:?} is invalid in mode {:?} and is ignored",
-        wish.retention, wish.mode
+        wanted.retention, wanted.mode
     )));
     let mode = [CompactionMode::Periodic, CompactionMode::Revision]
         .into_iter()
-        .find(|mode| running(observed, "--auto-compaction-mode") == Some(mode.as_flag()));
-    let retention = running(observed, "--auto-compaction-retention").map(str::to_owned);
+        .find(|mode| running_flag(observed, "--auto-compaction-mode") == Some(mode.as_flag()));
+    let retention = running_flag(observed, "--auto-compaction-retention").map(str::to_owned);
     desired.compaction = mode
         .zip(retention)
         .map(|(mode, retention)| CompactionSpec { mode, retention })
-        .filter(makes_sense);
+        .filter(is_valid);
 }
 
-fn makes_sense(compaction: &CompactionSpec) -> bool {
+fn is_valid(compaction: &CompactionSpec) -> bool {
     let retention = &compaction.retention;
     retention.parse::<u64>().is_ok()
         || (compaction.mode == CompactionMode::Periodic && quantity::seconds(retention).is_some())
 }
 
-fn running<'a>(observed: &'a Observed, flag: &str) -> Option<&'a str> {
+fn running_flag<'a>(observed: &'a Observed, flag: &str) -> Option<&'a str> {
     pod_state::argument(observed.pod.as_ref()?, STORE_CONTAINER, flag)
 }
