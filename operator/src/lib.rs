@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod objects;
 pub mod pod_state;
 pub mod quantity;
+pub mod reconcile;
 pub mod release;
 pub mod run;
 pub mod schedule;

@@ -27,8 +27,9 @@ use crate::leader::Candidate;
 use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::objects::Kind;
+use crate::reconcile::{error_policy, reconcile};
 use crate::store_client::GrpcStoreClient;
-use crate::{backup, cluster, http};
+use crate::{cluster, http};
 
 /// Number of objects that a controller reconciles concurrently.
 const CONCURRENCY: u16 = 16;
@@ -234,7 +235,7 @@ fn clusters(
         .owns(scope.api::<Service>(), labelled())
         .watches(scope.api(), labelled(), of_volume)
         .watches(scope.api(), watcher::Config::default(), of_backup)
-        .run(cluster::reconcile, cluster::error_policy, ctx.clone())
+        .run(reconcile, error_policy, ctx.clone())
         .for_each(move |result| {
             // Every pass requeues, so a store deleted without its finalizer is noticed here.
             if let Err(controller::Error::ObjectNotFound(gone)) = &result {
@@ -260,7 +261,7 @@ fn backups(
     let ctx = ctx.clone();
     scope
         .controller::<StoreBackup>(stop)
-        .run(backup::reconcile, backup::error_policy, ctx.clone())
+        .run(reconcile, error_policy, ctx.clone())
         .for_each(move |result| {
             record_result(&ctx, result);
             future::ready(())

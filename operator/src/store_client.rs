@@ -46,7 +46,6 @@ pub struct StoreReport {
     pub leader_id: u64,
     /// API version.
     pub version: String,
-    pub revision: i64,
     pub db_size: i64,
     pub db_size_in_use: i64,
     pub quota: i64,
@@ -61,7 +60,6 @@ pub struct StoreReport {
 pub struct MemberReport {
     pub id: u64,
     pub name: String,
-    pub learner: bool,
 }
 
 impl StoreReport {
@@ -130,7 +128,6 @@ impl StoreClient for GrpcStoreClient {
             member_id: header.member_id,
             leader_id: status.leader,
             version: status.version,
-            revision: header.revision,
             db_size: status.db_size,
             db_size_in_use: status.db_size_in_use,
             quota: status.db_size_quota,
@@ -140,7 +137,6 @@ impl StoreClient for GrpcStoreClient {
                 .map(|m| MemberReport {
                     id: m.id,
                     name: m.name,
-                    learner: m.is_learner,
                 })
                 .collect(),
             no_space_members: raised(AlarmType::Nospace).map(|a| a.member_id).collect(),

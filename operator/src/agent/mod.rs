@@ -17,8 +17,6 @@ use std::process::Command;
 use clap::Subcommand;
 use sha2::{Digest, Sha256};
 
-use crate::cluster::build::hex;
-
 /// Exit status of a restore that found other data on the volume.
 pub const EXIT_NOT_EMPTY: u8 = 3;
 /// The file from which the kubelet reads a container's termination message.
@@ -248,8 +246,8 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
         .map_err(io_error("read", path))?;
     let mut whole = content.clone();
     whole.update(trailer);
-    let found = hex(&content.finalize());
-    let wanted = hex(&trailer);
+    let found = hex::encode(content.finalize());
+    let wanted = hex::encode(trailer);
     if found != wanted {
         return Err(AgentError::Trailer {
             path: path.to_owned(),
@@ -257,7 +255,7 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
             wanted,
         });
     }
-    Ok((hex(&whole.finalize()), length))
+    Ok((hex::encode(whole.finalize()), length))
 }
 
 /// Makes a rename or a removal in the directory durable.

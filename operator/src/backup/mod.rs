@@ -12,12 +12,9 @@ mod cleanup;
 pub mod plan;
 pub mod status;
 
-use std::sync::Arc;
-
 use kube::api::{ApiResource, DynamicObject};
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
-use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
 
@@ -31,42 +28,26 @@ use crate::context::Context;
 use crate::crd::conditions::{self, READY};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Objects, RequestError, has_label, is_terminating};
+use crate::reconcile::{Reconcile, ReconcileError, in_stage};
 
 /// Blocks the deletion of a StoreBackup until its file is removed.
 pub const FINALIZER: &str = "ballast.dev/backup";
-const KIND: &str = "StoreBackup";
 
-/// One pass over one StoreBackup.
-pub async fn reconcile(
-    seen: Arc<DeserializeGuard<StoreBackup>>,
-    ctx: Arc<Context>,
-) -> Result<Action, RequestError> {
-    let started = clock::monotonic();
-    let objects = Objects {
-        client: &ctx.client,
-        namespace: &seen.namespace().unwrap_or_default(),
-    };
-    let result = Box::pin(dispatch(&objects, &seen.name_any(), &ctx)).await;
-    ctx.metrics
-        .reconciled(KIND, started.elapsed().as_secs_f64());
-    result
-}
-
-/// What follows a failed pass: a pause that grows, then another.
-#[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
-pub fn error_policy(
-    seen: Arc<DeserializeGuard<StoreBackup>>,
-    error: &RequestError,
-    ctx: Arc<Context>,
-) -> Action {
-    if !error.is_stale() {
-        ctx.metrics.failed(KIND, "pass");
-        tracing::warn!(backup = %seen.name_any(), %error, "pass failed");
+impl Reconcile for StoreBackup {
+    async fn reconcile(
+        objects: &Objects<'_>,
+        name: &str,
+        ctx: &Context,
+    ) -> Result<Action, ReconcileError> {
+        dispatch(objects, name, ctx).await.map_err(in_stage("pass"))
     }
-    Action::requeue(ctx.memory.pass_failed(ObjectRef::from_obj(&*seen).erase()))
+
+    fn log_failure(name: &str, error: &ReconcileError) {
+        tracing::warn!(backup = name, %error, "reconcile failed; retrying with backoff");
+    }
 }
 
-/// Works on the live object: the controller's copy may be older than the status written last.
+/// Reads the object, then finalizes it, adds its finalizer, or takes its next step.
 async fn dispatch(
     objects: &Objects<'_>,
     name: &str,
@@ -193,12 +174,8 @@ async fn read(
     ctx: &Context,
 ) -> Result<View, RequestError> {
     let cluster = read_cluster(objects, backup, ctx).await?;
-    let started = backup
-        .status
-        .as_ref()
-        .is_some_and(|s| s.start_time.is_some());
     let mut others: Vec<StoreBackup> = Vec::new();
-    if cluster.is_ok() && !started && !plan::is_finished(backup) {
+    if cluster.is_ok() && !backup.has_started() && !backup.is_finished() {
         let selector = format!("{CLUSTER_LABEL}={}", backup.spec.cluster_ref.name);
         others = objects.list(&selector).await?;
         others.retain(|other| other.spec == backup.spec && other.uid() != backup.uid());

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::build::{BACKUP_CONTAINER, build_backup_pod};
 use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::validate::Desired;
-use crate::crd::conditions::{self, SUCCEEDED, backup_reason};
+use crate::crd::conditions::backup_reason;
 use crate::crd::{BackupLocation, StoreBackup, StoreBackupStatus};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
@@ -76,7 +76,7 @@ pub enum BackupStep {
 pub fn plan(view: &View) -> BackupStep {
     let uid = view.backup.uid().unwrap_or_default();
     let pod = view.pod.as_ref().filter(|pod| !is_terminating(*pod));
-    if is_finished(&view.backup) {
+    if view.backup.is_finished() {
         return match pod {
             Some(pod) if is_owned_by(pod, &uid) => BackupStep::DeletePod,
             _ => BackupStep::Done,
@@ -96,16 +96,6 @@ pub fn plan(view: &View) -> BackupStep {
 
 fn fail(reason: &'static str, message: String) -> BackupStep {
     BackupStep::Fail { reason, message }
-}
-
-/// Whether the backup has its verdict.
-pub(super) fn is_finished(backup: &StoreBackup) -> bool {
-    let conditions = backup
-        .status
-        .as_ref()
-        .map(|s| s.conditions.as_slice())
-        .unwrap_or_default();
-    conditions::get(conditions, SUCCEEDED).is_some_and(|c| c.status != "Unknown")
 }
 
 fn begin(view: &View) -> BackupStep {
@@ -159,15 +149,11 @@ fn begin(view: &View) -> BackupStep {
 
 /// Whether `other` is ahead in the queue: it has started, or was created earlier.
 fn is_ahead_of(other: &StoreBackup, this: &StoreBackup) -> bool {
-    if is_finished(other) || is_terminating(other) {
+    if other.is_finished() || is_terminating(other) {
         return false;
     }
-    let started = other
-        .status
-        .as_ref()
-        .is_some_and(|s| s.start_time.is_some());
     let key = |b: &StoreBackup| (b.creation_timestamp(), b.name_any());
-    started || key(other) < key(this)
+    other.has_started() || key(other) < key(this)
 }
 
 fn run(

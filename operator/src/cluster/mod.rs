@@ -16,14 +16,9 @@ pub mod plan;
 pub mod status;
 pub mod validate;
 
-use std::sync::Arc;
-
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::ResourceExt;
 use kube::api::DynamicObject;
-use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
-use kube::runtime::reflector::ObjectRef;
 use serde_json::json;
 
 use self::apply::{Applier, ApplyError};
@@ -35,56 +30,30 @@ use crate::context::Context;
 use crate::crd::conditions::{self, DEGRADED, NO_SPACE, READY};
 use crate::crd::{StoreCluster, StoreClusterStatus};
 use crate::memory::StoreMemory;
-use crate::objects::{Objects, RequestError, is_terminating};
+use crate::objects::{Objects, is_terminating};
 use crate::quantity::human;
+use crate::reconcile::{Reconcile, ReconcileError, in_stage};
 
 /// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
 pub const FINALIZER: &str = "ballast.dev/cluster";
 const KIND: &str = "StoreCluster";
 
-/// A pass that failed, and at which stage.
-#[derive(Debug, thiserror::Error)]
-#[error("{source}")]
-pub struct ReconcileError {
-    stage: &'static str,
-    source: RequestError,
-}
-
-fn at(stage: &'static str) -> impl Fn(RequestError) -> ReconcileError {
-    move |source| ReconcileError { stage, source }
-}
-
-/// One pass over one StoreCluster.
-pub async fn reconcile(
-    seen: Arc<DeserializeGuard<StoreCluster>>,
-    ctx: Arc<Context>,
-) -> Result<Action, ReconcileError> {
-    let started = clock::monotonic();
-    let objects = Objects {
-        client: &ctx.client,
-        namespace: &seen.namespace().unwrap_or_default(),
-    };
-    let result = Box::pin(dispatch(&objects, &seen.name_any(), &ctx)).await;
-    ctx.metrics
-        .reconciled(KIND, started.elapsed().as_secs_f64());
-    result
-}
-
-/// What follows a failed pass: a pause that grows, then another.
-#[expect(clippy::needless_pass_by_value, reason = "the controller's signature")]
-pub fn error_policy(
-    seen: Arc<DeserializeGuard<StoreCluster>>,
-    error: &ReconcileError,
-    ctx: Arc<Context>,
-) -> Action {
-    if !error.source.is_stale() {
-        ctx.metrics.failed(KIND, error.stage);
-        tracing::warn!(cluster = %seen.name_any(), stage = error.stage, %error, "pass failed");
+impl Reconcile for StoreCluster {
+    async fn reconcile(
+        objects: &Objects<'_>,
+        name: &str,
+        ctx: &Context,
+    ) -> Result<Action, ReconcileError> {
+        dispatch(objects, name, ctx).await
     }
-    Action::requeue(ctx.memory.pass_failed(ObjectRef::from_obj(&*seen).erase()))
+
+    fn log_failure(name: &str, error: &ReconcileError) {
+        let stage = error.stage;
+        tracing::warn!(cluster = name, stage, %error, "reconcile failed; retrying with backoff");
+    }
 }
 
-/// Works on the live object: the controller's copy may be older than the status written last.
+/// Reads the object, then finalizes it, adds its finalizer, or takes its next step.
 async fn dispatch(
     objects: &Objects<'_>,
     name: &str,
@@ -92,7 +61,7 @@ async fn dispatch(
 ) -> Result<Action, ReconcileError> {
     let now = clock::now().0.as_second();
     let live = objects.get_untyped::<StoreCluster>(name).await;
-    let Some(live) = live.map_err(at("observe"))? else {
+    let Some(live) = live.map_err(in_stage("observe"))? else {
         ctx.forget_store(objects.namespace, name);
         return Ok(Action::await_change());
     };
@@ -102,11 +71,11 @@ async fn dispatch(
         ctx.forget_store(objects.namespace, name);
         if !cleanup::cleanup(objects, &live, now)
             .await
-            .map_err(at("cleanup"))?
+            .map_err(in_stage("cleanup"))?
         {
             return Ok(ctx.requeue(5));
         }
-        if set_finalizer(false).await.map_err(at("finalizer"))? {
+        if set_finalizer(false).await.map_err(in_stage("finalizer"))? {
             tracing::info!(
                 cluster = name,
                 namespace = objects.namespace,
@@ -115,7 +84,7 @@ async fn dispatch(
         }
         return Ok(Action::await_change());
     }
-    if set_finalizer(true).await.map_err(at("finalizer"))? {
+    if set_finalizer(true).await.map_err(in_stage("finalizer"))? {
         return Ok(ctx.requeue(1));
     }
     let memory = ctx.memory.begin_pass(&live, now);
@@ -129,7 +98,7 @@ async fn dispatch(
             objects
                 .write_status::<StoreCluster>(&live.metadata, old, new)
                 .await
-                .map_err(at("status"))?;
+                .map_err(in_stage("status"))?;
             Ok(ctx.requeue(IDLE_SECS))
         }
     }
@@ -150,7 +119,7 @@ async fn pass(
 ) -> Result<Action, ReconcileError> {
     let (store, now) = (&ctx.store, clock::now().0.as_second());
     let observing = observe::observe(objects, store.as_ref(), cluster, &desired, &memory, now);
-    let observed = &Box::pin(observing).await.map_err(at("observe"))?;
+    let observed = &Box::pin(observing).await.map_err(in_stage("observe"))?;
     let desired = &effective::resolve(desired, observed);
     let (namespace, name) = (&desired.namespace, &desired.name);
 
@@ -177,7 +146,7 @@ async fn pass(
     objects
         .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
         .await
-        .map_err(at("status"))?;
+        .map_err(in_stage("status"))?;
     publish_condition_changes(&desired.reference, &observed.last_status, &new, ctx).await;
     // Drop the defragmentation's result only after the status has recorded it.
     if let Some(run) = observed

@@ -21,8 +21,13 @@ pub use store_cluster_status::{
     Columns, LastBackup, LastDefragmentation, RestoreStatus, StoreClusterStatus, StoreSizes,
 };
 
-/// The API group of every kind here.
-pub const GROUP: &str = "ballast.dev";
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn is_zero(n: &i32) -> bool {
+    *n == 0
+}
 
 /// The schema of a map of quantities, without Kubernetes' long description of the type.
 pub(crate) fn quantities_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {

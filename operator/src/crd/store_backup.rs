@@ -12,6 +12,8 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::conditions;
+
 /// The store to back up. Immutable.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
@@ -42,6 +44,22 @@ use serde::{Deserialize, Serialize};
 pub struct StoreBackupSpec {
     /// The StoreCluster to back up, in the same namespace. Its `spec.backup` sets the destination.
     pub cluster_ref: ClusterRef,
+}
+
+impl StoreBackup {
+    /// Whether the backup succeeded, or None while it is pending or running.
+    pub fn outcome(&self) -> Option<bool> {
+        let succeeded = conditions::get(&self.status.as_ref()?.conditions, conditions::SUCCEEDED)?;
+        (succeeded.status != "Unknown").then(|| succeeded.status == "True")
+    }
+
+    pub fn has_started(&self) -> bool {
+        self.status.as_ref().is_some_and(|s| s.start_time.is_some())
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.outcome().is_some()
+    }
 }
 
 /// A StoreCluster in the same namespace.
@@ -75,7 +93,7 @@ pub struct StoreBackupStatus {
     pub cluster_uid: Option<String>,
 
     /// Number of backup pods that failed and were retried.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "super::is_zero")]
     pub failed_attempts: i32,
 
     /// Time at which the backup started.
@@ -119,14 +137,6 @@ pub struct StoreBackupStatus {
     /// Human-readable summary of the backup's progress or failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-fn is_zero(n: &i32) -> bool {
-    *n == 0
 }
 
 /// A file on a claim.

@@ -78,7 +78,7 @@ pub struct StoreClusterStatus {
     pub last_defragmentation: Option<LastDefragmentation>,
 
     /// Number of consecutive failed defragmentations.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "super::is_zero")]
     pub defragmentation_failures: i32,
 
     /// Time at which a defragmentation last started or failed.
@@ -100,14 +100,6 @@ pub struct StoreClusterStatus {
     /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-fn is_zero(n: &i32) -> bool {
-    *n == 0
 }
 
 /// Human-readable values for `kubectl get`.

@@ -7,7 +7,6 @@ use std::process::Command;
 
 use ballast_operator::agent::{AgentCommand, AgentError, run};
 use ballast_operator::backup::plan::BackupReport;
-use ballast_operator::cluster::build::hex;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
@@ -92,7 +91,7 @@ fn snapshot() -> Vec<u8> {
 }
 
 fn hash(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn exists(path: &Path) -> bool {

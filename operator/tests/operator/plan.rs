@@ -10,6 +10,7 @@ use ballast_operator::cluster::plan::{
 };
 use ballast_operator::cluster::validate::Desired;
 use ballast_operator::crd::LastDefragmentation;
+use ballast_operator::store_client::StoreReport;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use serde_json::json;
 
@@ -222,14 +223,14 @@ fn a_store_that_does_not_answer_is_waited_for() {
 #[test]
 fn a_wrong_cluster_id_and_a_corrupt_alarm_are_reported() {
     let wrong_cluster = step(&desired(), |o| {
-        o.store = StoreView::Up(ballast_operator::store_client::StoreReport {
+        o.store = StoreView::Up(StoreReport {
             cluster_id: 0xdef,
             ..report()
         });
     });
     assert_eq!(wait_reason(&wrong_cluster), "WrongCluster");
     let corrupt = step(&desired(), |o| {
-        let report = ballast_operator::store_client::StoreReport {
+        let report = StoreReport {
             corrupt: true,
             ..report()
         };
@@ -238,89 +239,30 @@ fn a_wrong_cluster_id_and_a_corrupt_alarm_are_reported() {
     assert_eq!(wait_reason(&corrupt), "Corrupt");
 }
 
-/// Size, live bytes, NOSPACE, seconds since the last defragmentation, failures; and the step.
+/// Sets the sizes that the store reports, in MiB. Its quota is 1024 MiB.
+fn set_sizes(observed: &mut Observed, size: i64, in_use: i64, no_space: bool) {
+    observed.store = StoreView::Up(StoreReport {
+        db_size: size << 20,
+        db_size_in_use: in_use << 20,
+        no_space_members: Vec::from_iter(no_space.then_some(1)),
+        ..report()
+    });
+}
+
 #[test]
 fn defragmentation_follows_its_rule() {
-    const MIB: i64 = 1 << 20;
-    let d = desired();
-    let by_rule = Step::Defragment(DefragCause::Rule);
-    let for_space = Step::Defragment(DefragCause::NoSpace);
-    let rows = [
-        (
-            "just large and empty enough",
-            100 * MIB,
-            55 * MIB,
-            false,
-            None,
-            0,
-            by_rule.clone(),
-        ),
-        ("too small", 99 * MIB, MIB, false, None, 0, Step::Idle),
-        ("too full", 500 * MIB, 400 * MIB, false, None, 0, Step::Idle),
-        (
-            "too soon",
-            500 * MIB,
-            10 * MIB,
-            false,
-            Some(599),
-            0,
-            Step::Idle,
-        ),
-        (
-            "late enough",
-            500 * MIB,
-            10 * MIB,
-            false,
-            Some(600),
-            0,
-            by_rule.clone(),
-        ),
-        (
-            "failed a moment ago",
-            500 * MIB,
-            10 * MIB,
-            false,
-            None,
-            1,
-            Step::Idle,
-        ),
-        (
-            "no space, live data would fit",
-            1024 * MIB,
-            700 * MIB,
-            true,
-            None,
-            0,
-            for_space,
-        ),
-        (
-            "no space, live data fills it",
-            1024 * MIB,
-            950 * MIB,
-            true,
-            None,
-            0,
-            Step::Idle,
-        ),
-        (
-            "no space any more",
-            900 * MIB,
-            890 * MIB,
-            true,
-            None,
-            0,
-            Step::DisarmNoSpace,
-        ),
-    ];
-    for (name, size, in_use, no_space, ended, failures, want) in rows {
-        let got = step(&d, |o| {
-            o.store = StoreView::Up(ballast_operator::store_client::StoreReport {
-                db_size: size,
-                db_size_in_use: in_use,
-                no_space_members: Vec::from_iter(no_space.then_some(1)),
-                ..report()
-            });
-            o.last_status.last_defragmentation = ended.map(|ago| LastDefragmentation {
+    const RUN: Step = Step::Defragment(DefragCause::Rule);
+    for (name, size, in_use, secs_since_last, failures, want) in [
+        ("at both thresholds", 100, 55, None, 0, RUN),
+        ("too small", 99, 1, None, 0, Step::Idle),
+        ("too full", 500, 400, None, 0, Step::Idle),
+        ("too soon", 500, 10, Some(599), 0, Step::Idle),
+        ("late enough", 500, 10, Some(600), 0, RUN),
+        ("in backoff", 500, 10, None, 1, Step::Idle),
+    ] {
+        let got = step(&desired(), |o| {
+            set_sizes(o, size, in_use, false);
+            o.last_status.last_defragmentation = secs_since_last.map(|ago| LastDefragmentation {
                 time: clock::at(NOW - ago),
                 before_bytes: 0,
                 after_bytes: 0,
@@ -335,9 +277,21 @@ fn defragmentation_follows_its_rule() {
 }
 
 #[test]
+fn a_full_store_is_defragmented_or_disarmed_only_if_that_leaves_headroom() {
+    for (size, in_use, want) in [
+        (1024, 700, Step::Defragment(DefragCause::NoSpace)),
+        (1024, 950, Step::Idle),
+        (900, 890, Step::DisarmNoSpace),
+    ] {
+        let got = step(&desired(), |o| set_sizes(o, size, in_use, true));
+        assert_eq!(got, want, "{in_use} of {size} MiB in use");
+    }
+}
+
+#[test]
 fn defragmentation_can_be_switched_off_and_waits_for_a_backup() {
     let empty = |o: &mut Observed| {
-        let report = ballast_operator::store_client::StoreReport {
+        let report = StoreReport {
             db_size_in_use: 1 << 20,
             ..report()
         };
@@ -543,7 +497,7 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
         (60, 30, "Idle"),
     ] {
         let got = step(&d, |o| {
-            o.store = StoreView::Up(ballast_operator::store_client::StoreReport {
+            o.store = StoreView::Up(StoreReport {
                 db_size_in_use: live_mib << 20,
                 ..report()
             });

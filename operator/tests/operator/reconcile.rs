@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ballast_operator::cluster;
 use ballast_operator::crd::StoreCluster;
+use ballast_operator::reconcile::reconcile;
 use ballast_operator::store_client::StoreReport;
 use kube::core::DeserializeGuard;
 use serde_json::json;
@@ -239,9 +239,7 @@ async fn an_old_copy_of_the_object_does_not_undo_what_was_written_since() {
     }));
     world.settle().await;
     let guard: DeserializeGuard<StoreCluster> = serde_json::from_value(old).unwrap();
-    cluster::reconcile(Arc::new(guard), world.ctx.clone())
-        .await
-        .unwrap();
+    reconcile(Arc::new(guard), world.ctx.clone()).await.unwrap();
     assert!(world.cluster()["status"]["lastDefragmentation"].is_object());
 }
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use ballast_operator::cluster;
 use ballast_operator::crd::{StoreBackup, StoreCluster};
+use ballast_operator::reconcile::reconcile;
 use ballast_operator::store_client::StoreReport;
 use serde_json::{Value, json};
 
@@ -64,7 +64,7 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
         }));
         let seen = Arc::new(serde_json::from_value(before.clone()).unwrap());
         for _ in 0..4 {
-            cluster::reconcile(Arc::clone(&seen), world.ctx.clone())
+            reconcile::<StoreCluster>(Arc::clone(&seen), world.ctx.clone())
                 .await
                 .unwrap();
         }

@@ -64,18 +64,7 @@ fn owned(desired: &Desired, name: String) -> ObjectMeta {
 /// A short hash of a built object, stable across processes and releases.
 pub fn hash(object: &impl Serialize) -> String {
     let json = serde_json::to_vec(object).expect("a built object is plain data");
-    hex(&Sha256::digest(json)[..8])
-}
-
-/// Lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes
-        .iter()
-        .fold(String::with_capacity(bytes.len() * 2), |mut out, byte| {
-            let _ = write!(out, "{byte:02x}");
-            out
-        })
+    hex::encode(&Sha256::digest(json)[..8])
 }
 
 /// Sets the object's `HASH_ANNOTATION`.

@@ -12,7 +12,7 @@ use crate::cluster::build::CLUSTER_UID_LABEL;
 use crate::cluster::build::backup::SCHEDULED_LABEL;
 use crate::cluster::observe::Observed;
 use crate::cluster::validate::Desired;
-use crate::crd::{StoreBackup, conditions};
+use crate::crd::StoreBackup;
 use crate::objects::is_terminating;
 
 /// Number of failed scheduled backups that are kept for diagnosis.
@@ -44,7 +44,7 @@ pub fn active_backup(observed: &Observed) -> Option<&StoreBackup> {
     observed
         .backups
         .iter()
-        .find(|b| !is_terminating(*b) && outcome(b).is_none())
+        .find(|b| !is_terminating(*b) && !b.is_finished())
 }
 
 pub(super) fn due(desired: &Desired, observed: &Observed) -> Option<Step> {
@@ -86,7 +86,7 @@ pub fn expired_backups<'a>(desired: &Desired, observed: &'a Observed) -> Vec<&'a
             .backups
             .iter()
             .filter(|b| !is_terminating(*b) && is_scheduled_for(b, &desired.uid))
-            .filter(|b| outcome(b) == Some(succeeded))
+            .filter(|b| b.outcome() == Some(succeeded))
             .collect();
         // Names end in the scheduled time, so they sort by age.
         all.sort_by_key(|b| b.name_any());
@@ -102,19 +102,6 @@ fn is_scheduled_for(backup: &StoreBackup, uid: &str) -> bool {
         && labels
             .get(CLUSTER_UID_LABEL)
             .is_some_and(|label| label == uid)
-}
-
-/// Some(true) when it succeeded, Some(false) when it failed, None while it is under way.
-pub(super) fn outcome(backup: &StoreBackup) -> Option<bool> {
-    let status = backup.status.as_ref()?;
-    match conditions::get(&status.conditions, conditions::SUCCEEDED)?
-        .status
-        .as_str()
-    {
-        "True" => Some(true),
-        "False" => Some(false),
-        _ => None,
-    }
 }
 
 /// `YYYYMMDDhhmmss` in UTC.

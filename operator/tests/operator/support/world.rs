@@ -11,8 +11,8 @@ use ballast_operator::crd::{StoreBackup, StoreCluster};
 use ballast_operator::events::Events;
 use ballast_operator::memory::Memory;
 use ballast_operator::metrics::Metrics;
+use ballast_operator::reconcile::{Reconcile, reconcile};
 use ballast_operator::store_client::{StoreClient, StoreError, StoreReport};
-use ballast_operator::{backup, cluster};
 use kube::core::DeserializeGuard;
 use serde_json::{Value, json};
 
@@ -123,20 +123,19 @@ impl World {
 
     /// Runs one pass over the StoreCluster.
     pub(crate) async fn pass(&self) -> Result<(), String> {
-        let Some(object) = self.kube.get(CLUSTERS, "sample") else {
-            return Ok(());
-        };
-        let guard: DeserializeGuard<StoreCluster> = serde_json::from_value(object).unwrap();
-        let result = cluster::reconcile(Arc::new(guard), self.ctx.clone()).await;
-        result.map(|_| ()).map_err(|e| e.to_string())
+        self.reconcile::<StoreCluster>(CLUSTERS, "sample").await
     }
 
     pub(crate) async fn backup_pass(&self, name: &str) -> Result<(), String> {
-        let Some(object) = self.kube.get(BACKUPS, name) else {
+        self.reconcile::<StoreBackup>(BACKUPS, name).await
+    }
+
+    async fn reconcile<K: Reconcile>(&self, collection: &str, name: &str) -> Result<(), String> {
+        let Some(object) = self.kube.get(collection, name) else {
             return Ok(());
         };
-        let guard: DeserializeGuard<StoreBackup> = serde_json::from_value(object).unwrap();
-        let result = backup::reconcile(Arc::new(guard), self.ctx.clone()).await;
+        let guard: DeserializeGuard<K> = serde_json::from_value(object).unwrap();
+        let result = reconcile(Arc::new(guard), self.ctx.clone()).await;
         result.map(|_| ()).map_err(|e| e.to_string())
     }
 
