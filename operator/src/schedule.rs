@@ -6,15 +6,21 @@
 //!
 //! A local time that a clock change skips runs later by the length of the gap (02:30 becomes
 //! 03:30). A local time that occurs twice runs once, unless the hour field has a `*`.
+//!
+//! `croner` searches the calendar. Field syntax and time zones stay here, because croner (5.1)
+//! takes `*/1` as a restricted day field and weekday `1/2` to include Sunday, unlike CronJob, and
+//! drops a skipped local time or moves it to the end of the gap.
 
-use jiff::civil::{Date, DateTime, Time, Weekday};
+use std::collections::BTreeSet;
+
+use croner::parser::CronParser;
 use jiff::tz::{Disambiguation, TimeZone};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::quantity;
 
-/// Longest look ahead: 29 February of a weekday recurs within it.
-const YEARS_AHEAD_MAX: i16 = 40;
+/// An upper bound on the size of a daylight saving time change.
+const CLOCK_CHANGE_MAX: SignedDuration = SignedDuration::from_hours(3);
 
 /// A little more than a day: most schedules are due at least once in that time.
 const RECENT_SECS: i64 = 25 * 3600;
@@ -47,16 +53,10 @@ pub enum Schedule {
     Cron(Box<Cron>),
 }
 
-/// The five fields as bit sets, and the zone they are read in.
+/// A cron expression and its time zone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cron {
-    minutes: u64,
-    hours: u64,
-    days: u64,
-    months: u64,
-    weekdays: u64,
-    /// Both day fields are restricted, so that either may match.
-    either_day: bool,
+    calendar: croner::Cron,
     /// Whether the schedule also runs in the second occurrence of a repeated hour.
     in_repeated_hour: bool,
     zone: TimeZone,
@@ -141,80 +141,35 @@ impl Cron {
         let [minutes, hours, days, months, weekdays] = fields[..] else {
             return Err(ScheduleError::Fields(text.to_owned()));
         };
-        let mut weekday_bits = parse_field(weekdays, 0, 7, &WEEKDAYS, 0)?;
-        if weekday_bits & (1 << 7) != 0 {
-            weekday_bits |= 1;
-        }
+        let expanded = [
+            expand_field(minutes, 0, 59, &[])?,
+            expand_field(hours, 0, 23, &[])?,
+            expand_field(days, 1, 31, &[])?,
+            expand_field(months, 1, 12, &MONTHS)?,
+            expand_field(weekdays, 0, 7, &WEEKDAYS)?,
+        ];
+        let either_day = is_restricted(days) && is_restricted(weekdays);
+        let parser = CronParser::builder().dom_and_dow(!either_day).build();
         Ok(Self {
-            minutes: parse_field(minutes, 0, 59, &[], 0)?,
-            hours: parse_field(hours, 0, 23, &[], 0)?,
-            days: parse_field(days, 1, 31, &[], 0)?,
-            months: parse_field(months, 1, 12, &MONTHS, 1)?,
-            weekdays: weekday_bits,
-            either_day: is_restricted(days) && is_restricted(weekdays),
+            calendar: parser
+                .parse(&expanded.join(" "))
+                .expect("five lists of numbers within range are a valid pattern"),
             in_repeated_hour: hours.contains(['*', '?']) || hours == "0-23",
             zone,
         })
     }
 
-    /// `reading` chooses between the two moments of a local time that occurs twice.
-    fn next_after(&self, after: Timestamp, reading: Disambiguation) -> Option<Timestamp> {
-        let local = self.zone.to_datetime(after);
-        let start_year = local.year();
-        let mut date = local.date();
-        // A clock set back repeats local times, so candidates begin a little before `after` and
-        // those that are not later are passed over.
-        let floor = local
-            .checked_sub(SignedDuration::from_hours(3))
-            .unwrap_or(local);
-        while date.year() - start_year <= YEARS_AHEAD_MAX {
-            if self.matches_day(date) {
-                for minute_of_day in 0..1440_u32 {
-                    let (hour, minute) = (minute_of_day / 60, minute_of_day % 60);
-                    if self.hours & (1 << hour) == 0 || self.minutes & (1 << minute) == 0 {
-                        continue;
-                    }
-                    let time = Time::new(hour as i8, minute as i8, 0, 0).ok()?;
-                    let candidate = DateTime::from_parts(date, time);
-                    if candidate >= floor
-                        && let Ok(at) = self
-                            .zone
-                            .to_ambiguous_timestamp(candidate)
-                            .disambiguate(reading)
-                        && at > after
-                    {
-                        return Some(at);
-                    }
-                }
-            }
-            date = self.next_candidate(date)?;
-        }
-        None
-    }
-
-    /// The day after `date`, or the first of the next month that can match.
-    fn next_candidate(&self, date: Date) -> Option<Date> {
-        let next = date.tomorrow().ok()?;
-        if self.months & (1 << next.month()) != 0 {
-            return Some(next);
-        }
-        let mut first = next.first_of_month();
-        while self.months & (1 << first.month()) == 0 {
-            first = first.last_of_month().tomorrow().ok()?;
-        }
-        Some(first)
-    }
-
-    fn matches_day(&self, date: Date) -> bool {
-        let in_month = self.months & (1 << date.month()) != 0;
-        let day = self.days & (1 << date.day()) != 0;
-        let weekday = self.weekdays & (1 << weekday_number(date.weekday())) != 0;
-        in_month
-            && if self.either_day {
-                day || weekday
-            } else {
-                day && weekday
-            }
+    /// `occurrence` chooses between the two instants of a local time that occurs twice.
+    fn next_after(&self, after: Timestamp, occurrence: Disambiguation) -> Option<Timestamp> {
+        // Around a clock change, an earlier local time can be a later instant, so the search
+        // starts from the lower of the two UTC offsets.
+        let offset_at = |shift| Some(self.zone.to_offset(after.checked_add(shift).ok()?));
+        let offset = offset_at(-CLOCK_CHANGE_MAX)?.min(offset_at(CLOCK_CHANGE_MAX)?);
+        self.calendar
+            .iter_after(offset.to_datetime(after))
+            .map(|local| self.zone.to_ambiguous_timestamp(local))
+            .filter_map(|ambiguous| ambiguous.disambiguate(occurrence).ok())
+            .find(|at| *at > after)
     }
 }
 
@@ -278,23 +233,14 @@ fn similar_zones(typed: &str) -> String {
     similar.join(" or ")
 }
 
-fn weekday_number(day: Weekday) -> i8 {
-    day.to_sunday_zero_offset()
-}
-
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 
-/// Expands one field: a list of `*`, `?`, `a` or `a-b`, each with an optional `/step`.
-fn parse_field(
-    field: &str,
-    min: u8,
-    max: u8,
-    names: &[&str],
-    first: u8,
-) -> Result<u64, ScheduleError> {
+/// Expands a list of `*`, `?`, `a` or `a-b`, each with an optional `/step`, into a comma-separated
+/// list of numbers. `names` stand for the numbers from `min` on.
+fn expand_field(field: &str, min: u8, max: u8, names: &[&str]) -> Result<String, ScheduleError> {
     let fail = || ScheduleError::Field {
         field: field.to_owned(),
         min,
@@ -303,14 +249,14 @@ fn parse_field(
     let value = |text: &str| -> Result<u8, ScheduleError> {
         let lower = text.to_ascii_lowercase();
         if let Some(at) = names.iter().position(|name| *name == lower) {
-            return Ok(first + u8::try_from(at).expect("names are few"));
+            return Ok(min + u8::try_from(at).expect("names are few"));
         }
         text.parse()
             .ok()
             .filter(|n| (min..=max).contains(n))
             .ok_or_else(fail)
     };
-    let mut bits = 0_u64;
+    let mut values = BTreeSet::new();
     // An open range of weekdays ends on Saturday: 7 is only a second name for Sunday.
     let end = if names == WEEKDAYS { 6 } else { max };
     for part in field.split(',').filter(|part| !part.is_empty()) {
@@ -330,11 +276,13 @@ fn parse_field(
         if low > high {
             return Err(fail());
         }
-        for n in (low..=high).step_by(step) {
-            bits |= 1 << n;
-        }
+        values.extend((low..=high).step_by(step));
     }
-    if bits == 0 { Err(fail()) } else { Ok(bits) }
+    if values.is_empty() {
+        return Err(fail());
+    }
+    let numbers: Vec<String> = values.iter().map(u8::to_string).collect();
+    Ok(numbers.join(","))
 }
 
 fn parse_interval(text: &str) -> Result<i64, ScheduleError> {
@@ -421,6 +369,13 @@ mod tests {
             next("30 2 * * *", zone, "2026-10-25T00:30:00Z"),
             "2026-10-26T01:30:00Z"
         );
+    }
+
+    #[test]
+    fn a_time_skipped_just_before_midnight_runs_on_the_next_day() {
+        // At 01:00 UTC, clocks in Nuuk jump from 23:00 to midnight.
+        let got = next("30 23 * * *", Some("America/Nuuk"), "2026-03-29T01:10:00Z");
+        assert_eq!(got, "2026-03-29T01:30:00Z");
     }
 
     #[test]
