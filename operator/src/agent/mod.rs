@@ -165,7 +165,12 @@ fn install(to: &Path) -> Result<(), AgentError> {
 }
 
 fn remove(file: &Path) -> Result<(), AgentError> {
-    for path in [file.to_owned(), part_path(file)] {
+    // `snapshot save` writes to a temporary name of its own, which remains if it is killed.
+    for path in [
+        file.to_owned(),
+        part_path(file),
+        part_path(&part_path(file)),
+    ] {
         match fs::remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(io_error("remove", &path))?,

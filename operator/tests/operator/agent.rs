@@ -199,7 +199,7 @@ fn removal_deletes_only_the_backup_its_temporary_files_and_an_empty_directory() 
     let sandbox = Sandbox::new("exit 0");
     let file = sandbox.path("backups/uid/b.db");
     fs::create_dir_all(file.parent().unwrap()).unwrap();
-    for name in ["b.db", "b.db.part", "other.db"] {
+    for name in ["b.db", "b.db.part", "b.db.part.part", "other.db"] {
         fs::write(file.with_file_name(name), "x").unwrap();
     }
     run(AgentCommand::Remove { file: file.clone() }).unwrap();
