@@ -15,7 +15,8 @@ use super::build::pod::STORE_CONTAINER;
 use super::build::store_selector;
 use super::observe::{Defragmentation, Observed, StoreView, is_ours};
 use super::plan::{
-    Attempt, Decision, Step, Wait, active_backup, integrity_problem, is_outdated, next_backup,
+    Attempt, Decision, Step, Wait, active_backup, integrity_problem, is_outdated,
+    may_retry_defragmentation, next_backup,
 };
 use super::validate::Desired;
 use crate::clock;
@@ -65,6 +66,10 @@ pub fn compute(
         record_report(&mut status, desired, observed, report, &now);
     }
     record_history(&mut status, observed, done.then_some(&decision.step), &now);
+    if !may_retry_defragmentation(desired, observed) {
+        // No successful run will come to reset the count and end `DefragmentationFailing`.
+        status.defragmentation_failures = 0;
+    }
     status.next_backup_time = next_backup(desired, observed).map(clock::at);
 
     let pod = observed.pod.as_ref().filter(|pod| is_ours(desired, *pod));

@@ -228,6 +228,31 @@ async fn an_empty_database_is_defragmented_once_and_the_figures_are_kept() {
     assert!(world.event_reasons().contains(&"Defragmented".to_owned()));
 }
 
+#[tokio::test]
+async fn failed_defragmentations_degrade_a_store_only_while_another_is_needed() {
+    let fragmented = StoreReport {
+        db_size_in_use: 20 << 20,
+        ..report()
+    };
+    for (mode, later, want) in [
+        ("Automatic", Some(fragmented.clone()), "True"),
+        ("Automatic", None, "True"),
+        ("Automatic", Some(report()), "False"),
+        ("Disabled", Some(fragmented), "False"),
+    ] {
+        let world = World::running(json!({ "defragmentation": { "mode": mode } })).await;
+        let in_backoff = json!({ "status": {
+            "defragmentationFailures": 3,
+            "lastDefragmentationAttemptTime": ballast_operator::clock::now(),
+        } });
+        world.kube.change(CLUSTERS, "sample", in_backoff);
+        world.store.set_report(later.clone());
+        world.settle().await;
+        let degraded = world.condition("Degraded");
+        assert_eq!(degraded["status"], want, "{mode}, {later:?}");
+    }
+}
+
 /// The controller's cache lags behind what the last pass wrote.
 #[tokio::test]
 async fn an_old_copy_of_the_object_does_not_undo_what_was_written_since() {

@@ -17,12 +17,22 @@ const OVERHEAD_SAMPLE_BYTES_MIN: i64 = 1 << 20;
 const OVERHEAD_FACTOR_MAX: i64 = 3;
 
 pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
-    let report = serving(observed)?;
+    let due = reaches_thresholds(desired, observed, serving(observed)?);
+    (due && may_run(desired, observed)).then_some(Step::Defragment(DefragCause::Rule))
+}
+
+/// Whether a failed run may still be retried. That is assumed while the store does not answer.
+pub fn may_retry_defragmentation(desired: &Desired, observed: &Observed) -> bool {
+    let needed =
+        |report: &StoreReport| report.no_space() || reaches_thresholds(desired, observed, report);
+    desired.defragmentation.automatic && observed.store.report().is_none_or(needed)
+}
+
+fn reaches_thresholds(desired: &Desired, observed: &Observed, report: &StoreReport) -> bool {
     let rule = &desired.defragmentation;
     let gain = report.db_size - expected_size(observed, report);
-    let worth_it = report.db_size >= rule.min_bytes
-        && gain.saturating_mul(100) >= report.db_size.saturating_mul(rule.min_free_percent);
-    (worth_it && may_run(desired, observed)).then_some(Step::Defragment(DefragCause::Rule))
+    report.db_size >= rule.min_bytes
+        && gain.saturating_mul(100) >= report.db_size.saturating_mul(rule.min_free_percent)
 }
 
 /// The expected size after a run: the live data, scaled by the overhead that the last run left.

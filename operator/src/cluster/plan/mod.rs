@@ -15,6 +15,7 @@ mod update;
 mod volume;
 
 pub use backup::{active_backup, expired_backups, next_backup};
+pub use defrag::may_retry_defragmentation;
 pub use step::{DefragCause, ReplaceCause, ServiceKind, Step, Wait};
 pub use update::is_outdated;
 
