@@ -3,10 +3,11 @@
 //! The planners take the time as an argument, so tests can choose it.
 #![expect(clippy::disallowed_methods, reason = "this is the clock module")]
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use tokio::time::Instant;
 
 /// The current time in whole seconds, the precision of Kubernetes timestamps.
 pub fn now() -> Time {

@@ -12,12 +12,13 @@
 //! wall clock, evicts a holder without a `resourceVersion` check, and has no renew deadline, each
 //! of which allows two leaders.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
+use tokio::time::Instant;
 
 use crate::clock;
 
@@ -25,6 +26,8 @@ use crate::clock;
 const LEASE_SECS: i32 = 15;
 /// How long a leader may fail to renew before it stops.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+/// How long a write of the Lease lets its sender lead: a second less than other candidates wait.
+const LEADERSHIP_MAX: Duration = Duration::from_secs(LEASE_SECS as u64 - 1);
 /// Interval between attempts to acquire or renew the Lease.
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
 
@@ -41,7 +44,10 @@ pub struct Candidate {
     api: Api<Lease>,
     name: String,
     identity: String,
+    /// Another holder's record, and when it was first seen.
     seen: Option<(LeaseSpec, Instant)>,
+    /// When the latest write of the Lease was sent.
+    write_sent: Instant,
 }
 
 impl Candidate {
@@ -52,6 +58,7 @@ impl Candidate {
             name: name.to_owned(),
             identity: identity.to_owned(),
             seen: None,
+            write_sent: clock::monotonic(),
         }
     }
 
@@ -61,7 +68,7 @@ impl Candidate {
             match tokio::time::timeout(RENEW_DEADLINE, self.try_acquire_or_renew()).await {
                 Ok(Ok(true)) => return,
                 Ok(Ok(false)) => {
-                    tracing::debug!(lease = %self.name, "lease is held by another operator")
+                    tracing::debug!(lease = %self.name, "lease is held by another operator");
                 }
                 Ok(Err(error)) => tracing::warn!(%error, "failed to acquire lease; retrying"),
                 Err(_) => tracing::warn!(lease = %self.name, "lease request timed out; retrying"),
@@ -72,8 +79,15 @@ impl Candidate {
 
     /// Keeps renewing the Lease. Returns when leadership is lost.
     pub async fn keep_renewing(&mut self) {
-        // One deadline for all tries: a request that hangs must not outlast the lease.
-        while tokio::time::timeout(RENEW_DEADLINE, self.renew()).await == Ok(true) {}
+        loop {
+            // One deadline covers all retries, so a hung request cannot outlast the Lease. The
+            // Lease has been running since the last write arrived, however late its response was.
+            let expiry = self.write_sent + LEADERSHIP_MAX;
+            let deadline = expiry.min(clock::monotonic() + RENEW_DEADLINE);
+            if tokio::time::timeout_at(deadline, self.renew()).await != Ok(true) {
+                return;
+            }
+        }
     }
 
     /// Retries until the Lease is renewed (true) or has another holder (false).
@@ -107,6 +121,7 @@ impl Candidate {
     async fn try_acquire_or_renew(&mut self) -> Result<bool, LeaseError> {
         let now = MicroTime(clock::now_micros());
         let Some(mut lease) = self.get().await? else {
+            self.write_sent = clock::monotonic();
             return self.create(now).await;
         };
         let spec = lease.spec.get_or_insert_default();
@@ -121,6 +136,7 @@ impl Candidate {
         }
         spec.lease_duration_seconds = Some(LEASE_SECS);
         spec.renew_time = Some(now);
+        self.write_sent = clock::monotonic();
         self.replace(&lease).await
     }
 

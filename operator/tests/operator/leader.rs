@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use ballast_operator::clock;
 use ballast_operator::leader::Candidate;
 use serde_json::json;
 
 use crate::support::fake_kube::FakeKube;
 
 const LEASES: &str = "apis/coordination.k8s.io/v1/namespaces/default/leases";
+const LEASE: Duration = Duration::from_secs(15);
 /// Long enough for two attempts. Tokio's clock is paused, so machine load has no effect.
 const TWO_ATTEMPTS: Duration = Duration::from_secs(4);
 
@@ -73,4 +75,48 @@ async fn a_leader_that_cannot_renew_stops_before_its_lease_ends() {
     tokio::time::timeout(Duration::from_secs(11), leader.keep_renewing())
         .await
         .expect("the leader steps down");
+}
+
+/// A client whose writes take effect immediately but are answered after `delay`.
+fn slow_client(kube: &FakeKube, delay: Duration) -> kube::Client {
+    let client = kube.client();
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let client = client.clone();
+        async move {
+            let is_write = request.method() != http::Method::GET;
+            let response = client.send(request).await;
+            if is_write {
+                tokio::time::sleep(delay).await;
+            }
+            response
+        }
+    });
+    kube::Client::new(service, "default")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_response_does_not_extend_leadership_beyond_the_lease() {
+    let kube = FakeKube::default();
+    let client = slow_client(&kube, Duration::from_secs(9));
+    let mut leader = Candidate::new(client, "default", "lease", "a");
+    let written = clock::monotonic();
+    leader.acquire().await;
+    kube.refuse("/lease", 500);
+    leader.keep_renewing().await;
+    assert!(written.elapsed() < LEASE, "{:?}", written.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_expires_by_the_candidates_clock_whatever_the_holders_clock_says() {
+    for renewed in ["2000-01-01T00:00:00.000000Z", "2999-01-01T00:00:00.000000Z"] {
+        let kube = FakeKube::default();
+        candidate(&kube, "a").acquire().await;
+        kube.change(LEASES, "lease", json!({ "spec": { "renewTime": renewed } }));
+        let started = clock::monotonic();
+        tokio::time::timeout(LEASE + TWO_ATTEMPTS, candidate(&kube, "b").acquire())
+            .await
+            .expect("the lease expires");
+        assert!(started.elapsed() >= LEASE, "{renewed}");
+        assert_eq!(holder(&kube), "b");
+    }
 }
