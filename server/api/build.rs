@@ -33,7 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .build_client(grpc)
         .build_server(grpc)
-        // Values travel from the frame to the log and the cache without a copy.
+        // With `Bytes` fields, decoding and cloning a message do not copy its values.
         .bytes(".")
         .compile_fds(set)?;
     if grpc {
@@ -44,7 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The builder of services built from a descriptor set cannot be told of another codec.
+/// Replaces the codec in generated code: `compile_fds` has no working option for that.
 fn use_own_codec(file: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let generated = std::fs::read_to_string(file)?;
     let ours = generated.replace(
@@ -52,7 +52,7 @@ fn use_own_codec(file: &Path) -> Result<(), Box<dyn std::error::Error>> {
         "crate::codec::Codec::default()",
     );
     if ours == generated {
-        return Err("no service names its codec any more".into());
+        return Err("generated code does not name ProstCodec; update use_own_codec".into());
     }
     Ok(std::fs::write(file, ours)?)
 }

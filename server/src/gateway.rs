@@ -1,10 +1,11 @@
-//! The JSON gateway: `POST /v3/...` becomes a gRPC call, and its answer becomes JSON.
+//! Serves the JSON gateway: turns `POST /v3/...` into a gRPC call and its response into JSON.
 //!
-//!     routes.rs   path -> method          objects.rs    cuts a body into JSON objects
+//!     routes.rs   path -> method          objects.rs    splits a body into JSON objects
 //!     json.rs     JSON <-> protobuf       websocket.rs  the same calls over a WebSocket
 //!
-//! Promises: a call enters by [`Mux::answer`] like any other, so every check, limit and metric of gRPC applies to it.
-//! Not here: on which connections the gateway is served (`serve/route.rs`).
+//! Promises: a call goes through [`Mux::answer`] like any other, so every gRPC check, limit and
+//! metric applies to it.
+//! Not here: which connections serve the gateway (`serve/route.rs`).
 //!
 //! etcd: grpc-gateway, as registerGateway in server/embed/serve.go sets it up.
 
@@ -33,7 +34,8 @@ use crate::rpc::mux::{Mux, Remote, RequestBody};
 use objects::Objects;
 pub use routes::covers;
 
-/// A request in JSON may be this many times the largest message: room for base64, names and indentation.
+/// A JSON request may be this many times the gRPC size limit, to allow for base64, field names and
+/// indentation.
 const JSON_EXPANSION_MAX: usize = 4;
 
 /// The gateway to a member's services. Cheap to clone.
@@ -52,7 +54,7 @@ impl Gateway {
         }
     }
 
-    /// Answers a request whose path the gateway [`covers`].
+    /// Handles a request whose path the gateway [`covers`].
     pub async fn answer(&self, request: Request<Body>, remote: Remote) -> Response<Body> {
         let answered = self.call(request, remote).await;
         answered.unwrap_or_else(|status| refusal(&status))
@@ -78,7 +80,7 @@ impl Gateway {
             reader: Reader::new(body, usize::MAX),
             method,
         };
-        // The first message decides the HTTP status, of a stream too.
+        // The first message decides the HTTP status, even for a stream.
         let first = match outcome(&head.headers) {
             Ok(()) => answers.next().await,
             Err(status) => Err(status),
@@ -87,14 +89,14 @@ impl Gateway {
             return Ok(answers.into_stream(first));
         }
         let json =
-            first?.ok_or_else(|| Status::internal("ballast: the call ended without an answer"))?;
+            first?.ok_or_else(|| Status::internal("ballast: the call ended without a response"))?;
         let mut response = whole(Code::Ok, json);
         *response.extensions_mut() = head.extensions;
         Ok(within_budget(response))
     }
 }
 
-/// The body of the gRPC call. A stream's requests are read as the service asks for them.
+/// Builds the body of the gRPC call. A stream's requests are read only as the service polls them.
 async fn requests(mut objects: Objects, method: &'static MethodDescriptor) -> Result<Body, Status> {
     let encode = move |object| {
         recode(object, move |object| {
@@ -115,7 +117,8 @@ async fn requests(mut objects: Objects, method: &'static MethodDescriptor) -> Re
     Ok(Body::new(StreamBody::new(frames)))
 }
 
-/// The call's metadata: `Authorization`, `Grpc-Timeout`, and each `Grpc-Metadata-<name>` but for the names that gRPC reserves.
+/// Builds the call's metadata from `Authorization`, `Grpc-Timeout` and each `Grpc-Metadata-<name>`,
+/// except for the names that gRPC reserves.
 fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     let passed = headers.iter().filter_map(|(name, value)| {
         if name == AUTHORIZATION {
@@ -142,7 +145,7 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
     Ok(metadata)
 }
 
-/// The error that headers or trailers carry, if any.
+/// Returns the gRPC error in the headers or trailers, if any.
 fn outcome(headers: &HeaderMap) -> Result<(), Status> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != Code::Ok => Err(status),
@@ -150,7 +153,7 @@ fn outcome(headers: &HeaderMap) -> Result<(), Status> {
     }
 }
 
-/// The messages of a call's answer, as JSON.
+/// Reads a call's response messages as JSON.
 struct Answers {
     reader: Reader,
     method: &'static MethodDescriptor,
@@ -170,7 +173,7 @@ impl Answers {
         }
     }
 
-    /// One line, in a chunk of its own, for each message; an error is the last line.
+    /// Sends each message as one line in a chunk of its own. An error becomes the last line.
     fn into_stream(self, first: Result<Option<Bytes>, Status>) -> Response<Body> {
         let first = match first {
             Ok(Some(line)) => line,
@@ -187,7 +190,7 @@ impl Answers {
     }
 }
 
-/// An error in the gateway's form.
+/// Builds the gateway's JSON response for an error.
 pub fn refusal(status: &Status) -> Response<Body> {
     whole(status.code(), json::error(status).into())
 }

@@ -1,7 +1,8 @@
-//! Leases: what is granted, which keys hang on it, and, on the leader, when it runs out.
+//! Tracks leases, their attached keys and, on the leader, their expiry.
 //!
-//! Promises: what apply changes here is equal on all replicas; time is read only to decide when the leader *proposes* a revocation.
-//! Not here: the records on disk (apply writes them in the batch of the entry) and the RPCs (`rpc/lease.rs`).
+//! Promises: the state that apply changes is equal on all replicas; the clock decides only when the
+//! leader *proposes* a revocation or a checkpoint.
+//! Not here: the records on disk (`apply/lease.rs`) and the RPCs (`rpc/lease.rs`).
 //!
 //! etcd: server/lease.
 

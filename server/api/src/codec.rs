@@ -1,9 +1,9 @@
-//! Messages to bytes and back on a gRPC stream, in buffers of the message's own size.
+//! Encodes and decodes gRPC messages in buffers sized for the message, and counts encoded bytes.
 //!
-//! tonic's own codec begins each message with 8 KiB and doubles from there: most messages need a hundredth of it, and a list of ten
-//! megabytes was copied ten times. What is encoded is counted.
+//! tonic's codec starts with 8 KiB and doubles from there. Most messages need a hundredth of that,
+//! and a 10 MB list would be copied ten times.
 //!
-//! Not here: bytes received (the server follows the frames of each request anyway).
+//! Not here: counting received bytes (the server's `rpc/limit.rs`).
 //!
 //! etcd: server/etcdserver/api/v3rpc/codec.go.
 
@@ -15,9 +15,9 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
-/// What most requests and answers fit in; a larger one grows it once.
+/// Fits most requests and responses. A larger message grows the buffer once.
 const BUFFER_BYTES: usize = 512;
-/// Messages of a stream that wait together are sent when they come to this.
+/// A stream's ready messages are batched until they reach this size.
 const YIELD_BYTES: usize = 32 * 1024;
 
 /// Bytes of all messages encoded by this process.
@@ -56,7 +56,7 @@ where
     }
 }
 
-/// Makes room for the message before it is encoded.
+/// Reserves the message's exact size before encoding it.
 #[derive(Debug)]
 pub struct Exact<T>(PhantomData<T>);
 

@@ -1,21 +1,22 @@
-//! Every error that etcd answers with: its gRPC code and its text, byte for byte, since clients compare them.
+//! Lists etcd's errors with their gRPC codes and exact texts, which clients compare.
 //!
-//! The only place where these texts stand. `rpc/status.rs` of the server turns its own errors into these.
+//! These texts are defined only here. The server's `context/status.rs` maps its own errors to them.
 //!
-//! etcd: api/v3rpc/rpctypes/error.go. The two with the code `Unknown` have another one there, which etcd's server drops on the way (toGRPCErrorMap).
+//! etcd: api/v3rpc/rpctypes/error.go. The two errors with the code `Unknown` have another code
+//! there, but etcd's server loses it before responding (toGRPCErrorMap).
 
 use tonic::{Code, Status};
 
 macro_rules! errors {
     ($($name:ident = $code:ident, $text:literal;)*) => {
-        /// An answer that etcd gives as an error.
+        /// An error of etcd's API.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Error {
             $(#[doc = concat!("`", stringify!($code), "`: \"", $text, "\"")] $name,)*
         }
 
         impl Error {
-            /// All of them, in etcd's order.
+            /// Every error, in etcd's order.
             pub const ALL: &[Error] = &[$(Error::$name,)*];
 
             pub const fn code(self) -> Code {

@@ -1,7 +1,8 @@
 //! etcd's v3 wire interface: messages, services, error codes and texts.
 //!
 //! Names and field numbers are the interface and match etcd v3.7; the layout of the files is ours.
-//! Without the feature `grpc` there are only messages, so that `ballast-storage` cannot reach tonic.
+//! Without the feature `grpc` there are only messages, so that `ballast-storage` cannot reach
+//! tonic.
 //!
 //! etcd: api/etcdserverpb, api/mvccpb, api/authpb, api/membershippb, api/v3rpc/rpctypes.
 
@@ -58,6 +59,6 @@ generated!(
     leasepb
 );
 generated!(
-    /// What members say to each other.
+    /// The protocol between members.
     ballastpeerpb
 );

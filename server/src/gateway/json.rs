@@ -1,6 +1,9 @@
-//! Converts between JSON and protobuf with etcd's options: the field names of the .proto files, defaults left out, unknown fields ignored.
+//! Converts between JSON and protobuf with etcd's options.
 //!
-//! The mapping is prost-reflect's. Two rules of Go's protojson are added: a field given twice is refused, and base64 may be wrapped in lines.
+//! Output uses the field names of the .proto files and omits defaults. Unknown fields are ignored.
+//!
+//! prost-reflect does the mapping. Two rules of Go's protojson are added: a repeated name is
+//! rejected, and base64 may contain line breaks.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -19,7 +22,7 @@ use crate::rpc::messages::framed;
 const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const WRITE: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// A request as a framed gRPC message.
+/// Converts a JSON request to a framed gRPC message.
 pub(super) fn to_grpc(json: &[u8], kind: &MessageDescriptor) -> Result<Bytes, Status> {
     let message = parse(json, kind)
         .map_err(|error| Status::invalid_argument(format!("invalid {}: {error}", kind.name())))?;
@@ -38,7 +41,7 @@ fn parse(json: &[u8], kind: &MessageDescriptor) -> serde_json::Result<DynamicMes
     })
 }
 
-/// Removes the line breaks that `base64` and MIME encoders put in. True when there were any.
+/// Removes the line breaks that `base64` and MIME encoders insert. Returns whether there were any.
 fn unwrap_base64(value: &mut Value, kind: &Kind) -> bool {
     let mut found = false;
     match (value, kind) {
@@ -64,10 +67,12 @@ fn unwrap_base64(value: &mut Value, kind: &Kind) -> bool {
     found
 }
 
-/// One message of an answer: an object, or for a stream the line `{"result":...}`.
+/// Converts a response message to a JSON object or, for a stream, to the line `{"result":...}`.
 pub(super) fn from_grpc(message: Bytes, method: &MethodDescriptor) -> Result<Bytes, Status> {
     let failed = |error: &dyn fmt::Display| {
-        Status::internal(format!("ballast: cannot write the answer as JSON: {error}"))
+        Status::internal(format!(
+            "ballast: failed to encode the response as JSON: {error}"
+        ))
     };
     let (open, close) = if method.is_server_streaming() {
         (r#"{"result":"#, "}\n")
@@ -93,7 +98,7 @@ pub(super) fn error_line(status: &Status) -> Bytes {
     format!("{{\"error\":{}}}\n", error(status)).into()
 }
 
-/// Any JSON value in which no object has a name twice.
+/// Deserializes from any JSON value in which no object repeats a name.
 struct UniqueFields;
 
 impl<'de> Deserialize<'de> for UniqueFields {

@@ -1,7 +1,7 @@
-//! Cuts a request's body into JSON objects as they arrive.
+//! Splits a request body into JSON objects as they arrive.
 //!
-//! serde_json cannot resume in the middle of a value, so this finds where an object ends, looking at each byte once. Whether the object
-//! is valid is left to `json.rs`.
+//! serde_json cannot resume in the middle of a value, so this finds where an object ends, looking
+//! at each byte once. Whether the object is valid is left to `json.rs`.
 
 use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
@@ -11,7 +11,7 @@ use tonic::body::Body;
 /// Editors on Windows put it at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The objects of one body, each of at most `bytes_max`.
+/// Reads the objects of one body, each at most `bytes_max` long.
 pub(super) struct Objects {
     body: Body,
     unread: Bytes,
@@ -27,7 +27,7 @@ impl Objects {
         }
     }
 
-    /// None at the end of the body.
+    /// Returns `None` at the end of the body.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.skip_to_object().await? {
             return Ok(None);
@@ -38,7 +38,7 @@ impl Objects {
             let length = last.map_or(self.unread.len(), |last| last + 1);
             if object.len() + length > self.bytes_max {
                 let why = format!(
-                    "ballast: the JSON of a request is larger than {} bytes",
+                    "ballast: JSON request is larger than {} bytes",
                     self.bytes_max
                 );
                 return Err(Status::resource_exhausted(why));
@@ -51,7 +51,8 @@ impl Objects {
         Err(Status::invalid_argument("unexpected EOF"))
     }
 
-    /// Reads the body to its end, within the limit, so that an HTTP/1 connection can take the next request.
+    /// Reads the body to its end, within the limit, so that an HTTP/1 connection can take the next
+    /// request.
     pub(super) async fn discard_rest(mut self) {
         let mut discarded = 0;
         while discarded <= self.bytes_max && matches!(self.fill().await, Ok(true)) {
@@ -59,7 +60,7 @@ impl Objects {
         }
     }
 
-    /// False at the end of the body.
+    /// Skips to the next opening brace. Returns false at the end of the body.
     async fn skip_to_object(&mut self) -> Result<bool, Status> {
         while self.fill().await? {
             match self.unread[0] {
@@ -78,7 +79,7 @@ impl Objects {
         Ok(false)
     }
 
-    /// Waits until there are unread bytes. False at the end of the body.
+    /// Waits until there are unread bytes. Returns false at the end of the body.
     async fn fill(&mut self) -> Result<bool, Status> {
         while self.unread.is_empty() {
             let Some(frame) = self.body.frame().await else {
@@ -90,7 +91,7 @@ impl Objects {
     }
 }
 
-/// The position inside an object, from its opening brace on.
+/// Tracks braces and strings, starting at an object's opening brace.
 #[derive(Default)]
 struct Nesting {
     depth: usize,

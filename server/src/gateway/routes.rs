@@ -68,7 +68,7 @@ pub(super) struct Route {
     pub(super) grpc_path: Uri,
 }
 
-/// Built at the first request: most members never get one.
+/// Built on the first gateway request, which most members never receive.
 static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(ballast_api::DESCRIPTORS).expect("the build wrote them");
     let route = |&(path, service, name)| {
@@ -81,7 +81,7 @@ static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
     routes.expect("each path names a method")
 });
 
-/// True for a path that the gateway answers, if only with "Not Found".
+/// Whether the path belongs to the gateway, even if the response is "Not Found".
 pub fn covers(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }

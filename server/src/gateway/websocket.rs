@@ -1,4 +1,6 @@
-//! The gateway over a WebSocket, for clients that cannot send on a stream while they read it: a message for each request and each answer.
+//! Serves the gateway over a WebSocket, with one message for each request and each response.
+//!
+//! This is for clients that cannot write an HTTP request body while they read the response.
 //!
 //! etcd: grpc-websocket-proxy, as createMux in server/embed/serve.go sets it up.
 
@@ -26,22 +28,22 @@ use tonic::body::Body;
 use super::{Gateway, routes};
 use crate::rpc::mux::Remote;
 
-/// Requests of streams are small, and the library's default is 128 KiB for each connection.
+/// Stream requests are small, and tungstenite's default is 128 KiB per connection.
 const READ_BUFFER_BYTES: usize = 4096;
 
-/// Serves the WebSocket. The connection's task runs it once HTTP has let go of the socket.
+/// Serves the WebSocket. The connection's task runs it once hyper has released the socket.
 pub type Session = BoxFuture<'static, ()>;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 type Outbound = Mutex<SplitSink<Socket, Message>>;
 
-/// True when the request asks for a WebSocket.
+/// Whether the request asks for an upgrade to WebSocket.
 pub fn is_asked<B>(request: &Request<B>) -> bool {
     let upgrade = request.headers().get(UPGRADE);
     upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// The answer to the handshake, and what follows it.
+/// Returns the handshake response and the session to run after it is sent.
 pub fn accept(
     gateway: Gateway,
     mut request: Request<()>,
@@ -49,7 +51,8 @@ pub fn accept(
 ) -> Result<(Response<Body>, Session), Status> {
     let mut response = create_response_with_body(&request, Body::default)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    // Browsers send a token as the protocols "Bearer, <token>", and give up unless one of them is chosen.
+    // Browsers send a token as the subprotocols `Bearer, <token>`, and fail the handshake unless
+    // the server selects one.
     let protocols = request.headers().get(SEC_WEBSOCKET_PROTOCOL);
     if protocols.is_some_and(|value| value.as_bytes().starts_with(b"Bearer")) {
         response
@@ -60,7 +63,7 @@ pub fn accept(
         if let Ok(upgraded) = hyper::upgrade::on(&mut request).await
             && let Err(error) = serve(&gateway, request, remote, upgraded).await
         {
-            tracing::debug!(%error, "a WebSocket ended with an error");
+            tracing::debug!(%error, "websocket closed with an error");
         }
     };
     Ok((response, Box::pin(session)))
@@ -107,7 +110,8 @@ async fn receive(
             message @ (Message::Text(_) | Message::Binary(_)) => {
                 let _ = requests.send(message.into_data()).await;
             }
-            // The library has queued a pong. Those must not pile up for a client that does not read.
+            // tungstenite has queued a pong. Flush it, so that pongs do not accumulate for a client
+            // that does not read.
             Message::Ping(_) => outbound.lock().await.flush().await?,
             _ => {}
         }
@@ -115,7 +119,7 @@ async fn receive(
     Ok(())
 }
 
-/// Sends each line of the answer as one message. A line ends where a chunk ends.
+/// Sends each line of the response as one message. A line always ends at the end of a chunk.
 async fn send(answer: Body, outbound: &Outbound) -> Result<(), Error> {
     let mut chunks = answer.into_data_stream();
     let mut line = Vec::new();

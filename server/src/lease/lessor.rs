@@ -1,15 +1,15 @@
-//! The leases of this replica, and on the leader their deadlines.
+//! Holds this replica's leases and, on the leader, their deadlines.
 //!
-//!     apply:   grant, attach, detach, remove, checkpoint      (deterministic)
+//!     apply:   grant, move_key, remove, checkpoint            (deterministic)
 //!     rpc:     renew, describe, ids                           (leader's clock)
-//!     expiry:  expired -> LeaseRevoke is proposed             (expiry.rs)
-//!              due     -> LeaseCheckpoint is proposed         (expiry.rs)
+//!     expiry:  expired -> LeaseRevoke is proposed             (jobs/lease_expiry.rs)
+//!              due     -> LeaseCheckpoint is proposed         (jobs/lease_expiry.rs)
 //!
-//! The heap holds for each lease a time not later than its deadline: a renewal only moves the deadline in the
-//! table, and the heap's entry is corrected when it comes up. So a keepalive costs one lookup.
+//! A lease's expiry timer is never later than its deadline. A renewal moves only the deadline, and
+//! the timer is corrected when it fires, so a keepalive costs one lookup.
 //!
-//! A checkpoint writes into the log how much of a long lease is left, so that a restart or a new leader does not begin it anew.
-//! A renewal of a lease that has one takes it back first.
+//! A checkpoint records a long lease's remaining TTL in the log, so that a restart or a new leader
+//! does not reset it to the full TTL. A renewal must first clear the checkpoint.
 //!
 //! etcd: server/lease/lessor.go.
 
@@ -25,27 +25,29 @@ use tokio::sync::Notify;
 use super::GrantError;
 use crate::clock::Clock;
 
-/// etcd's bound; about 285 years.
+/// etcd's limit, about 285 years.
 pub const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
-/// Revocations proposed per second at most (etcd's).
+/// etcd's rate limit for revoking expired leases.
 pub const REVOKES_PER_SECOND_MAX: usize = 1000;
-/// A lease whose revocation was proposed is proposed again after this long if it is still there.
+/// If an expired lease still exists after this time, its revocation is proposed again.
 const EXPIRED_RETRY: Duration = Duration::from_secs(3);
-/// Entries of leases that are gone, tolerated in a heap beside one for each lease that is there.
+/// Timers that a heap may hold beyond two per lease before the stale ones are dropped.
 const STALE_TIMERS_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct Lease {
     ttl_secs: i64,
-    /// What the leader last checkpointed; 0 when never.
+    /// The remaining TTL at the last checkpoint; 0 if there is none.
     remaining_secs: i64,
-    /// None while this node does not lead.
+    /// `None` unless this member is the leader.
     deadline: Option<Instant>,
-    /// When the leader notes what remains; None for short leases. An entry of the heap with another time is stale.
+    /// When the next checkpoint is due; `None` for short leases. A timer with another time is
+    /// stale.
     checkpoint_at: Option<Instant>,
-    /// What remains was proposed, and is not in `remaining_secs` yet: a renewal now would be undone by it.
+    /// A checkpoint is proposed but not yet applied. It would undo a renewal made now.
     checkpoint_under_way: bool,
-    /// The term whose leader proposed its revocation. As long as that one leads it may still be carried out, so no renewal counts any more.
+    /// The term in which this member proposed the revocation. The proposal may commit at any time
+    /// during that term, so the lease must not be renewed.
     revoked_in: Option<u64>,
     keys: BTreeSet<Bytes>,
 }
@@ -78,16 +80,16 @@ type Timers = BinaryHeap<Reverse<(Instant, i64)>>;
 #[derive(Debug, Default)]
 struct Leases {
     by_id: HashMap<i64, Lease>,
-    /// Times not later than the lease's deadline.
+    /// When to check each lease for expiry: no later than its deadline.
     heap: Timers,
     /// When the next checkpoint of each long lease is due.
     checkpoints: Timers,
-    /// The term in which this node leads.
+    /// The term in which this member is the leader, if it is.
     leads_in: Option<u64>,
 }
 
 impl Leases {
-    /// Plans the next checkpoint of a lease that has more than `interval` left.
+    /// Schedules the next checkpoint of a lease that has more than `interval` left.
     fn plan_checkpoint(&mut self, id: i64, now: Instant, interval: Option<Duration>) {
         let (Some(interval), Some(lease)) = (interval, self.by_id.get_mut(&id)) else {
             return;
@@ -100,7 +102,8 @@ impl Leases {
         }
     }
 
-    /// Entries of vanished leases are dropped when they come up, which may be in 285 years: beyond a bound all are sought out.
+    /// Drops stale timers once there are too many. Otherwise a removed lease's timer would stay
+    /// until it fires, which may be in 285 years.
     fn drop_stale_timers(&mut self) {
         let enough = 2 * self.by_id.len() + STALE_TIMERS_MAX;
         let by_id = &self.by_id;
@@ -117,23 +120,23 @@ impl Leases {
     }
 }
 
-/// How a keepalive ended.
+/// The outcome of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// Seconds from now.
+    /// The new TTL in seconds.
     Renewed(i64),
     Unknown,
-    /// What remained of it stands in the log, or is on its way there: propose a checkpoint of 0, then ask again.
+    /// The lease has a checkpoint, applied or in flight. Propose a checkpoint of 0, then retry.
     Checkpointed,
-    /// Its revocation is under way: wait for [`Lessor::changed`], then ask again.
+    /// The lease is being revoked. Wait for [`Lessor::changed`], then retry.
     Expired,
     NotLeading,
 }
 
-/// What LeaseTimeToLive answers.
+/// The contents of a LeaseTimeToLive response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
-    /// None while this node does not lead.
+    /// `None` unless this member is the leader.
     pub remaining_secs: Option<i64>,
     pub granted_secs: i64,
     pub keys: Vec<Bytes>,
@@ -144,7 +147,7 @@ pub struct Described {
 pub struct Lessor {
     leases: Mutex<Leases>,
     clock: Clock,
-    /// None when remaining times are not checkpointed.
+    /// `None` disables checkpoints.
     checkpoint_interval: Option<Duration>,
     changed: Notify,
 }
@@ -159,7 +162,7 @@ impl Lessor {
         }
     }
 
-    /// Replaces everything by what the store holds: at start, and after a snapshot was installed.
+    /// Replaces all leases and their keys with those read from the store.
     pub fn load(&self, stored: Vec<leasepb::Lease>, keys: Vec<(Bytes, i64)>) {
         let mut leases = self.leases.lock();
         leases.heap.clear();
@@ -212,7 +215,8 @@ impl Lessor {
         })
     }
 
-    /// The lease's keys, ascending: the order in which every replica deletes them. None when it is not known.
+    /// Returns the lease's keys in ascending order, in which every replica deletes them, or `None`
+    /// for an unknown lease.
     pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
         let leases = self.leases.lock();
         Some(leases.by_id.get(&id)?.keys.iter().cloned().collect())
@@ -226,7 +230,7 @@ impl Lessor {
         self.changed.notify_waiters();
     }
 
-    /// A put moved `key` from one lease to another; 0 is none.
+    /// Detaches `key` from one lease and attaches it to another. 0 means no lease.
     pub fn moved(&self, key: &Bytes, from: i64, to: i64) {
         if from == to {
             return;
@@ -240,12 +244,12 @@ impl Lessor {
         }
     }
 
-    /// Notes what remains of a lease; gives the record to write, or None when the lease is gone.
+    /// Applies a checkpoint. Returns the record to write, or `None` for an unknown lease.
     pub fn checkpoint(&self, id: i64, remaining_secs: i64) -> Option<leasepb::Lease> {
         let mut leases = self.leases.lock();
         let lease = leases.by_id.get_mut(&id)?;
         lease.remaining_secs = remaining_secs;
-        // A renewal's own says 0, and may have overtaken the one that is waited for.
+        // A checkpoint of 0 comes from a renewal, and may have overtaken the one in flight.
         lease.checkpoint_under_way &= remaining_secs == 0;
         let record = leasepb::Lease {
             id,
@@ -257,7 +261,7 @@ impl Lessor {
         Some(record)
     }
 
-    /// What remains of leases whose checkpoint is due, at most `count_max`. Each comes up again once it was applied.
+    /// Returns at most `count_max` checkpoints to propose, and schedules each lease's next one.
     pub fn due_checkpoints(&self, count_max: usize) -> Vec<pb::LeaseCheckpoint> {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
@@ -274,7 +278,7 @@ impl Lessor {
             let Some(lease) = leases.by_id.get_mut(&id) else {
                 continue;
             };
-            // Planned anew since, or about to be revoked.
+            // Skip a lease that has expired, or whose checkpoint was rescheduled.
             let Some(end) = lease.deadline.filter(|end| *end > now) else {
                 continue;
             };
@@ -283,20 +287,21 @@ impl Lessor {
             }
             again.push(id);
             let remaining_ttl = (end - now).as_secs_f64().ceil() as i64;
-            // Else it was renewed a moment ago.
+            // A lease that was just renewed needs no checkpoint.
             if remaining_ttl < lease.ttl_secs {
                 lease.checkpoint_under_way = true;
                 due.push(pb::LeaseCheckpoint { id, remaining_ttl });
             }
         }
-        // When a proposal is lost, the next one says the same better.
+        // A lost proposal is not retried: the next checkpoint supersedes it.
         for id in again {
             leases.plan_checkpoint(id, now, self.checkpoint_interval);
         }
         due
     }
 
-    /// Proposals of these did not come to be known as applied.
+    /// Reports checkpoints whose proposal was not confirmed, so that renewals stop waiting for
+    /// them.
     pub fn checkpoints_lost(&self, lost: &[pb::LeaseCheckpoint]) {
         let mut leases = self.leases.lock();
         for checkpoint in lost {
@@ -306,8 +311,8 @@ impl Lessor {
         }
     }
 
-    /// This node leads now: every lease lives its time from here, `extend` longer, and those that would all end
-    /// together are spread so that revocation keeps up.
+    /// Starts the timers when this member becomes leader. Each lease gets its remaining TTL plus
+    /// `extend`. Leases that would expire together are spread out, so that revocation keeps up.
     pub fn promote(&self, term: u64, extend: Duration) {
         let mut leases = self.leases.lock();
         leases.leads_in = Some(term);
@@ -316,7 +321,7 @@ impl Lessor {
         self.changed.notify_waiters();
     }
 
-    /// This node leads no more: nothing runs out here.
+    /// Stops the timers when this member loses leadership.
     pub fn demote(&self) {
         let mut leases = self.leases.lock();
         leases.leads_in = None;
@@ -350,7 +355,7 @@ impl Lessor {
         Renewal::Renewed(lease.ttl_secs)
     }
 
-    /// Woken when a lease is removed or leadership ends.
+    /// Resolves when a lease is removed, or this member gains or loses leadership.
     pub fn changed(&self) -> tokio::sync::futures::Notified<'_> {
         self.changed.notified()
     }
@@ -377,7 +382,7 @@ impl Lessor {
         })
     }
 
-    /// All leases, the one that ends first first.
+    /// Returns the ids of all leases, earliest deadline first.
     pub fn ids(&self) -> Vec<i64> {
         let leases = self.leases.lock();
         let mut ids: Vec<_> = leases
@@ -390,7 +395,8 @@ impl Lessor {
         ids.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Leases past their deadline, at most `count_max`. Each is given again after [`EXPIRED_RETRY`] until it is removed.
+    /// Returns at most `count_max` expired leases. Each is returned again every
+    /// [`REVOKE_RETRY_INTERVAL`] until it is removed.
     pub fn expired(&self, count_max: usize) -> Vec<i64> {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
@@ -416,7 +422,8 @@ impl Lessor {
         expired
     }
 
-    /// Whether a lease that was past its deadline still is: then its revocation is to be proposed in this term, and it cannot be renewed any more.
+    /// Returns true if the lease is still expired and this member leads in `term`. The caller must
+    /// then propose the revocation in that term, during which the lease cannot be renewed.
     pub fn begin_revoke(&self, id: i64, term: u64) -> bool {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
@@ -444,7 +451,7 @@ impl Lessor {
             .map(|(id, lease)| (lease.effective_ttl() + extend, *id))
             .collect();
         order.sort_unstable();
-        // Three quarters of the rate, so that what piled up never takes all of it.
+        // Use three quarters of the rate limit, leaving room for other leases that expire.
         let per_second = REVOKES_PER_SECOND_MAX * 3 / 4;
         let step = Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(1);
         let spread = order.len() >= REVOKES_PER_SECOND_MAX;
@@ -455,7 +462,8 @@ impl Lessor {
             earliest = after + step;
             let mut deadline = now + after;
             if let Some(lease) = leases.by_id.get_mut(&id) {
-                // This leader only was without its majority for a while, and what it proposed is in the log.
+                // Same term: the leader only lost quorum for a while, and the revocation that it
+                // proposed is still in its log.
                 if lease.revoked_in.is_some() && lease.revoked_in == term {
                     deadline = now;
                 } else {
@@ -531,12 +539,13 @@ mod tests {
         lessor.demote();
         let while_away = lessor.begin_revoke(2, 1);
         lessor.promote(1, Duration::from_secs(60));
-        // The revocation of the first may be committed any moment; that of the second was not proposed, and now it has time again.
+        // Lease 1's revocation may commit at any moment. Lease 2's was never proposed, so it gets a
+        // new deadline.
         assert!(!while_away && !lessor.begin_revoke(2, 1));
         assert_eq!(lessor.renew(1), Renewal::Expired);
         assert_eq!(lessor.renew(2), Renewal::Renewed(0));
         lessor.demote();
-        // Another term: what was not committed in the one before is gone from the log, or done.
+        // In a later term, the earlier proposal has been either applied or dropped from the log.
         lessor.promote(3, Duration::from_secs(60));
         assert_eq!(lessor.renew(1), Renewal::Renewed(0));
     }
@@ -593,7 +602,7 @@ mod tests {
         assert_eq!(described.keys, vec![Bytes::from_static(b"a")]);
     }
 
-    /// One that checkpoints whatever it may at once.
+    /// A leader's lessor whose checkpoints are always due.
     fn eager() -> Lessor {
         let lessor = Lessor::new(Clock::default(), Some(Duration::ZERO));
         lessor.promote(1, Duration::ZERO);
@@ -604,7 +613,7 @@ mod tests {
     fn what_remains_is_noted_and_a_renewal_takes_it_back() {
         let lessor = eager();
         lessor.grant(1, 600).unwrap();
-        // A quarter of its time is gone.
+        // A quarter of the TTL has elapsed.
         lessor.load(
             vec![leasepb::Lease {
                 id: 1,
@@ -628,7 +637,8 @@ mod tests {
         assert!((599..=600).contains(&left), "{left}");
     }
 
-    /// It was answered the whole time, and the checkpoint that came behind it took that back.
+    /// Otherwise the client would be promised the full TTL, and the checkpoint would then shorten
+    /// it.
     #[test]
     fn a_renewal_waits_for_a_checkpoint_that_is_under_way() {
         let lessor = eager();

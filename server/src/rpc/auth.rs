@@ -1,4 +1,4 @@
-//! Auth on a store without users: what etcd answers then. Users and roles come with a later release.
+//! Implements the Auth service as etcd behaves with no users. Adding a user or role is unsupported.
 //!
 //! etcd: server/etcdserver/api/v3rpc/auth.go.
 

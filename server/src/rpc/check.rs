@@ -1,4 +1,4 @@
-//! Validation of requests before anything else happens, in etcd's order.
+//! Validates KV requests, with the checks in etcd's order.
 //!
 //! etcd: server/etcdserver/api/v3rpc/key.go.
 
@@ -60,10 +60,10 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks every operation at every depth; depth consumes the operations allowed.
+/// Validates every operation at every depth. Each level of nesting uses up part of `ops_max`.
 pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
     txn_ops(request, ops_max)?;
-    // Overlaps are looked for only in what is bounded.
+    // Look for overlaps only now that the number of operations is known to be bounded.
     overlaps(&request.success)?;
     overlaps(&request.failure)?;
     Ok(())
@@ -97,13 +97,13 @@ fn txn_ops(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
 #[derive(Default)]
 struct Written {
     puts: HashSet<Bytes>,
-    /// Start and end as the request has them: an empty end is the key alone.
+    /// `key` and `range_end` of each delete. An empty end means the key alone.
     deletes: Vec<(Bytes, Bytes)>,
 }
 
 impl Written {
-    /// An end of one zero byte, "to the end" everywhere else, is taken as that very key here, as etcd takes it: such a deletion
-    /// beside a put of one of its keys is let through.
+    /// Whether a delete covers `key`. As in etcd, an end of one zero byte is compared literally
+    /// here and does not mean "to the end", so an open-ended delete never conflicts with a put.
     fn deletes(&self, key: &Bytes) -> bool {
         self.deletes.iter().any(|(start, end)| {
             if end.is_empty() {
@@ -122,8 +122,8 @@ impl Written {
     }
 }
 
-/// No key may be put twice, or put and deleted, on one path through a transaction. The two branches of a nested one exclude
-/// each other, so they may overlap.
+/// Rejects a key that is put twice, or put and deleted, on one path through a transaction. The two
+/// branches of a nested transaction exclude each other, so they may overlap.
 fn overlaps(ops: &[pb::RequestOp]) -> Result<Written, Error> {
     let mut written = Written::default();
     for op in ops {

@@ -1,6 +1,6 @@
-//! Cluster: the member list, and changing it.
+//! Implements the Cluster service: lists, adds, updates, promotes and removes members.
 //!
-//! Not here: what may be changed (`members.rs`).
+//! Not here: which changes are allowed (`members.rs`).
 //!
 //! etcd: server/etcdserver/api/v3rpc/member.go.
 

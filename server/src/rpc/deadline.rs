@@ -1,4 +1,4 @@
-//! Ends a call when its `grpc-timeout` has passed, also for a client that does not reset the stream itself.
+//! Ends a call when its `grpc-timeout` expires, even if the client does not reset the stream.
 //!
 //! etcd: grpc-go gives each handler a context with that deadline.
 
@@ -18,7 +18,7 @@ use crate::clock::Clock;
 
 pub static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// Reads a number and a unit, such as `250m`.
+/// Parses a number and a unit, such as `250m`.
 pub fn parse(value: &HeaderValue) -> Option<Duration> {
     let (unit, count) = value.as_bytes().split_last()?;
     let count = u64::from(str::from_utf8(count).ok()?.parse::<u32>().ok()?);
@@ -33,7 +33,7 @@ pub fn parse(value: &HeaderValue) -> Option<Duration> {
     })
 }
 
-/// Limits the wait for the answer and, if the call `streams`, the answer itself.
+/// Applies the timeout to the handler and, if the call `streams`, to the response body too.
 pub(super) fn limit(answering: Answering, timeout: Duration, streams: bool) -> Answering {
     let end = Instant::from_std(Clock::default().now()) + timeout;
     Box::pin(async move {

@@ -1,9 +1,10 @@
-//! Calls with `grpc-encoding: gzip`: inflates their requests and compresses their responses, around any service.
+//! Inflates the requests and compresses the responses of calls with `grpc-encoding: gzip`.
 //!
-//! Promises: a message is held to the size limit both as sent and as inflated, and inflating stops at the limit.
+//! Promises: the size limit applies both before and after inflating, and inflating stops at it.
 //!
-//! tonic's own compression is not used: it compresses for every client that merely accepts gzip, which most do and grpc-go ignores;
-//! its errors are not grpc-go's; and the watch service writes its responses without tonic.
+//! tonic's own compression is not used: it compresses for every client that merely accepts gzip,
+//! which most do and grpc-go ignores; its errors are not grpc-go's; and the watch service writes
+//! its responses without tonic.
 //!
 //! etcd: grpc-go's encoding/gzip, which etcd's trace exporter links in.
 
@@ -23,7 +24,7 @@ use crate::context::call::within_budget;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// True when the call uses gzip. Removes the header, since the services see plain messages only.
+/// Returns whether the call uses gzip. Removes the header, since services see only plain messages.
 pub(super) fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
     match headers
         .remove(&ENCODING)
@@ -39,10 +40,10 @@ pub(super) fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
     }
 }
 
-/// A request's body with plain messages.
+/// Inflates the messages of a request body.
 pub(super) fn inflate(body: Body, bytes_max: usize) -> Body {
     map_messages(Reader::new(body, bytes_max), move |compressed, message| {
-        // Clients choose for each message.
+        // The client decides for each message whether to compress it.
         if !compressed {
             return Ok(framed(false, message));
         }
@@ -60,9 +61,9 @@ pub(super) fn inflate(body: Body, bytes_max: usize) -> Body {
     })
 }
 
-/// A response with compressed messages.
+/// Compresses the messages of a response.
 pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
-    // A refusal must stay one frame of headers that ends the stream.
+    // A trailers-only error must remain a single HEADERS frame that ends the stream.
     if response.body().is_end_stream() {
         return response;
     }
@@ -110,7 +111,7 @@ mod tests {
         compressed
     }
 
-    /// With a limit of 100 bytes.
+    /// Inflates `sent`, delivered in frames of `cut` bytes, with a limit of 100 bytes.
     async fn inflated(sent: &[u8], cut: usize) -> Result<Bytes, Status> {
         let frame = |piece| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(piece)));
         let frames: Vec<_> = sent.chunks(cut).map(frame).collect();

@@ -1,4 +1,4 @@
-//! KV: check, propose or read, header.
+//! Implements the KV service: validates each request, then proposes it or reads from the store.
 //!
 //! etcd: server/etcdserver/api/v3rpc/key.go, server/etcdserver/v3_server.go.
 
@@ -57,7 +57,7 @@ impl Kv for KvService {
                 .map_err(status::from_propose)?;
         }
         let context = Arc::clone(&self.0);
-        // Room for one part: the next is read while this one is sent.
+        // Buffer one part, so that the next is read while this one is sent.
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
@@ -112,7 +112,7 @@ impl Kv for KvService {
         let (response, compaction) = self.0.propose(request).await?;
         if physical {
             let (told, done) = oneshot::channel();
-            // A caller that is gone needs no answer; nothing else waits for it.
+            // The send fails only if the caller has gone away.
             compaction.on_done(Box::new(move |result| drop(told.send(result))));
             done.await
                 .map_err(|_| Error::Stopped)?
@@ -130,8 +130,8 @@ fn with_share<T>(response: T, share: Option<Share>) -> Response<T> {
     response
 }
 
-/// Key and value as a buffer of their own: left as slices they would keep the whole network frame alive for as long as the
-/// value is in memory.
+/// Copies the key and value into a buffer of their own. As slices they would keep the whole network
+/// frame alive for as long as the value is in memory.
 fn detach(put: &mut pb::PutRequest) {
     let mut buffer = BytesMut::with_capacity(put.key.len() + put.value.len());
     buffer.put_slice(&put.key);

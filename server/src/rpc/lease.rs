@@ -1,6 +1,7 @@
-//! Lease: grant and revoke through the log; keepalive by the leader's clock, never logged.
+//! Implements the Lease service: grants and revokes go through Raft, keepalives to the leader.
 //!
-//! A keepalive is acknowledged only after a barrier: a leader that was replaced without knowing acknowledges nothing.
+//! A keepalive changes only a deadline in the leader's memory, unless it must clear a checkpoint.
+//! It is acknowledged after a read barrier, so a deposed leader cannot acknowledge one.
 //!
 //! etcd: server/etcdserver/api/v3rpc/lease.go.
 
@@ -23,10 +24,9 @@ use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
 use crate::spans;
 
-/// How long a keepalive of an expired lease waits for the revocation to be decided.
+/// How long a keepalive waits for an expired lease's revocation, or for the lessor's promotion.
 const REVOKE_WAIT: Duration = Duration::from_secs(7);
 
-/// Between attempts at a leader.
 const LEADER_RETRY: Duration = Duration::from_millis(50);
 
 /// The Lease service.
@@ -44,7 +44,7 @@ impl Lease for LeaseService {
         while request.id == 0 {
             request.id = (self.0.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
         }
-        // The minimum is configuration, which apply does not read.
+        // Enforce the minimum TTL here, because apply must not read configuration.
         request.ttl = request.ttl.max(self.0.limits.lease_ttl_secs_min);
         self.0.propose(request).await.map(Response::new)
     }
@@ -79,7 +79,8 @@ impl Lease for LeaseService {
             async move { keep_alive(&context, request?.id).await }
         }));
         let answers = futures::stream::poll_fn(move |cx| {
-            // Also in the middle of a keepalive: the client must reach another member before its lease runs out.
+            // Checked even during a keepalive: the client must reach another member before its
+            // lease expires.
             if lost
                 .take_if(|lost| lost.as_mut().poll(cx).is_ready())
                 .is_some()
@@ -105,7 +106,8 @@ impl Lease for LeaseService {
         &self,
         _request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        // etcd answers from what the member has. That is the answer here too, when the leader does not confirm soon that it is all.
+        // etcd responds from local state. Try a read barrier first, and fall back to local state if
+        // the leader does not confirm it soon.
         if self.0.raft.status().leader != 0 {
             let patience = self.0.watch.election_timeout / 2;
             let _ = tokio::time::timeout(patience, self.0.raft.read_barrier()).await;
@@ -121,8 +123,8 @@ impl Lease for LeaseService {
     }
 }
 
-/// Asks the leader, whoever it is: only its clock counts. One that does not answer, or leads no longer, is asked again, or its successor, until
-/// the request's time is over.
+/// Runs a call on the leader, which alone has the deadlines: `local` on this member, `remote` on
+/// another. Retries until the request timeout if the leader is unreachable or changes.
 async fn ask_leader<T, Here, There>(
     context: &Context,
     here: impl Fn() -> Here,
@@ -161,16 +163,16 @@ where
             }
         }
     };
-    // Large, and on the leader seldom needed.
+    // Boxed because the future is large and the leader rarely needs it.
     tokio::time::timeout(context.limits.request_timeout, Box::pin(asked))
         .await
         .map_err(|_| status::waited_for_leader(&context.raft))?
 }
 
-/// Another leader may answer.
+/// Whether a retry, possibly on another leader, may succeed.
 fn may_ask_again(status: &Status) -> bool {
     let is = |error: Error| status.message() == error.text();
-    // Only a status that was made here, of a connection that broke, has a source.
+    // Only a local transport error has a source.
     status.source().is_some()
         || is(Error::NotLeader)
         || is(Error::LeaderChanged)
@@ -179,7 +181,8 @@ fn may_ask_again(status: &Status) -> bool {
 
 async fn keep_alive(context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let _span = call::child(|| spans::lease_renew(id));
-    // Before, so that its revision is not above that of a revocation that came first.
+    // Build the header before renewing, so that its revision is lower than that of any revocation
+    // that follows the renewal.
     let header = Some(context.headers.at(context.store.view().revision()));
     let answer = ask_leader(
         context,
@@ -217,7 +220,7 @@ pub(super) async fn keep_alive_as_leader(
                     .propose(pb::LeaseCheckpointRequest { checkpoints })
                     .await?;
             }
-            // Just elected: the lessor is told in a moment.
+            // This member was just elected, and its lessor is about to be promoted.
             Renewal::NotLeading if context.raft.is_leader() => {
                 if tokio::time::timeout(REVOKE_WAIT, changed).await.is_err() {
                     return Err(Error::LeaderChanged.into());
@@ -252,7 +255,7 @@ async fn time_to_live(
     Ok(pb::LeaseTimeToLiveResponse { header, ..answer })
 }
 
-/// What remains of a lease, on the leader.
+/// Returns a lease's remaining TTL, on the leader.
 pub(super) async fn time_to_live_as_leader(
     context: &Context,
     request: pb::LeaseTimeToLiveRequest,
@@ -262,7 +265,7 @@ pub(super) async fn time_to_live_as_leader(
         Some(lease) => pb::LeaseTimeToLiveResponse {
             header: None,
             id: request.id,
-            // Just elected or just deposed: the member that has the deadlines is asked next.
+            // A member just elected or deposed has no deadlines. The caller retries.
             ttl: lease.remaining_secs.ok_or(Error::LeaderChanged)?,
             granted_ttl: lease.granted_secs,
             keys: lease.keys,
@@ -276,7 +279,7 @@ pub(super) async fn time_to_live_as_leader(
     })
 }
 
-/// Passes answers on up to and with the first error.
+/// Ends the stream after its first error.
 fn ending_with_the_first_error<T, S>(answers: S) -> impl Stream<Item = Result<T, Status>>
 where
     S: Stream<Item = Result<T, Status>>,

@@ -1,7 +1,7 @@
-//! The limit on a message's size, with etcd's answer: tonic's own has another code and text.
+//! Enforces the request size limit with etcd's error; tonic's has a different code and text.
 //!
-//! Follows the frames of a gRPC request body (one byte of flags, four of length, the message) and fails the body with
-//! etcd's status when a length is above the limit, before the message is read.
+//! Follows the frames of a gRPC request body (one flag byte, four length bytes, the message) and
+//! fails as soon as a length exceeds the limit, before the message is read.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,7 +19,7 @@ pub(super) fn too_large(length: usize, bytes_max: usize) -> Status {
     ))
 }
 
-/// A request body whose messages are no longer than a limit, and are counted.
+/// A request body that limits the size of its messages and counts them in the metrics.
 #[derive(Debug)]
 pub struct LimitedBody<B> {
     inner: B,

@@ -1,4 +1,4 @@
-//! Maintenance: what is asked of this member.
+//! Implements the Maintenance service: status, alarms, defrag, hashes, snapshots and downgrades.
 //!
 //! etcd: server/etcdserver/api/v3rpc/maintenance.go.
 
@@ -34,7 +34,8 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         let request = request.into_inner();
         if request.action == AlarmAction::Get as i32 {
-            // etcd sends it through the log; a barrier tells as much. Without a leader it ends as a proposal does.
+            // etcd sends this through the log; a read barrier is equivalent. Without a leader,
+            // return the error that a proposal would.
             let raft = &self.0.raft;
             raft.read_barrier().await.map_err(|error| {
                 let leaderless = error == ProposeError::Timeout && raft.status().leader == 0;
@@ -98,7 +99,7 @@ impl Maintenance for MaintenanceService {
         _request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         match self.0.defragmenter.run(Cause::Asked).await {
-            // etcd answers without a header here.
+            // etcd's response has no header.
             Ok(_) => Ok(Response::new(pb::DefragmentResponse::default())),
             Err(error) => Err(Status::unknown(error.to_string())),
         }
@@ -204,12 +205,12 @@ impl Maintenance for MaintenanceService {
 }
 
 impl Context {
-    /// Exactly one minor version down, and one at a time.
+    /// Validates a downgrade: exactly one minor version down, and no other downgrade in progress.
     async fn check_downgrade(&self, target: &str) -> Result<Version, Status> {
         let target = Version::parse(target).ok_or(Error::WrongDowngradeVersionFormat)?;
         let known = self.cluster.version_parsed();
         known.ok_or(Error::ClusterVersionUnavailable)?;
-        // What is known here may be of yesterday.
+        // This member's copy of the cluster version may be stale.
         let barrier = self.raft.read_barrier().await;
         barrier.map_err(status::from_propose)?;
         let current = self.cluster.version_parsed();
@@ -223,7 +224,7 @@ impl Context {
         Ok(target)
     }
 
-    /// With nothing under way it passes too, as in etcd.
+    /// Succeeds even if no downgrade is in progress, as in etcd.
     async fn cancel_downgrade(&self) -> Result<(), Status> {
         let barrier = self.raft.read_barrier().await;
         barrier.map_err(status::from_propose)?;
@@ -260,7 +261,7 @@ impl Context {
     }
 }
 
-/// An alarm as it reads in Status.errors: protobuf's text form, which leaves out what is zero.
+/// Formats an alarm for `StatusResponse.errors` in protobuf's text format, which omits zeros.
 fn alarm_text(alarm: &pb::AlarmMember) -> String {
     let name = match pb::AlarmType::try_from(alarm.alarm) {
         Ok(known) => known.as_str_name().to_owned(),

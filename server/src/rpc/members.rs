@@ -1,11 +1,12 @@
-//! Changes of the membership: whether they are allowed, and the leader that makes them.
+//! Validates membership changes and carries them out on the leader.
 //!
-//!     any member:  pass it on to the leader, answer once the change is applied here
-//!     the leader:  one at a time; every earlier change is done; etcd's checks in etcd's order; then the Raft layer
+//!     any member:  forwards the change to the leader, responds once it is applied locally
+//!     the leader:  waits for earlier changes, runs etcd's checks in etcd's order, proposes it
 //!
-//! Promises: an id is never used again. A change whose fate is unknown is not tried again here.
+//! Promises: a member id is never reused. A change whose outcome is unknown is not retried.
 //!
-//! etcd: AddMember and the others in server/etcdserver/server.go, ValidateConfigurationChange in server/etcdserver/api/membership/cluster.go.
+//! etcd: AddMember and the others in server/etcdserver/server.go, ValidateConfigurationChange in
+//! server/etcdserver/api/membership/cluster.go.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,12 +25,12 @@ use crate::{cluster, metrics};
 
 /// How long a member must have been reachable to count as healthy (etcd: HealthInterval).
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
-/// A learner that has so much of the leader's log may vote (etcd: readyPercentThreshold).
+/// The share of the leader's log that a learner needs for promotion (etcd: readyPercentThreshold).
 const READY_SHARE: f64 = 0.9;
-/// Between attempts at a leader that is none.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Has the leader make a change, and waits until it is applied here. As in etcd, a leader is waited for as long as the client waits, but for a promotion.
+/// Has the leader make a change, and waits until it is applied locally. As in etcd, only a
+/// promotion times out while waiting for a leader; other changes wait as long as the client does.
 pub(super) async fn change(
     context: &Context,
     asked: Asked,
@@ -50,14 +51,15 @@ pub(super) async fn change(
     Ok(reply)
 }
 
-/// Until a leader has made the change or refused it.
+/// Retries until a leader has made the change or rejected it.
 async fn ask_leader(
     context: &Context,
     asked: &Asked,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     loop {
         if context.raft.status().leader == 0 {
-            // What this member sees of the others may be reason enough to refuse, and the client need not wait for that.
+            // This member's view of its peers may be enough to reject the change without waiting
+            // for a leader.
             let members = context.cluster.members();
             match asked {
                 Asked::Add(add) => may_add(context, &members, add.is_learner)?,
@@ -79,7 +81,7 @@ async fn ask_leader(
             Err(Error::NotLeader.into())
         };
         match answer {
-            // It says that it did nothing.
+            // `NotLeader` guarantees that nothing was changed, so a retry is safe.
             Err(status) if status.message() == Error::NotLeader.text() => {
                 tokio::time::sleep(RETRY).await;
             }
@@ -88,13 +90,13 @@ async fn ask_leader(
     }
 }
 
-/// Makes a change, or says why not. `NotLeader` says that nothing was done.
+/// Validates and proposes a change. `NotLeader` guarantees that nothing was changed.
 pub(super) async fn change_as_leader(
     context: &Context,
     asked: Asked,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     let lock = context.raft.lock_changes().await;
-    // Also when the majority does not answer in time: nothing was done.
+    // A quorum timeout also becomes `NotLeader`: nothing has been proposed yet.
     context
         .confirm_leads()
         .await
@@ -105,7 +107,7 @@ pub(super) async fn change_as_leader(
     let change = match derive(context, asked) {
         Ok(change) => change,
         Err(error) => {
-            tracing::warn!(%error, "rejecting a membership change");
+            tracing::warn!(%error, "rejecting membership change");
             if promotes {
                 metrics::peer::promotion_failed(error.text());
             }
@@ -145,7 +147,7 @@ pub(super) async fn change_as_leader(
     })
 }
 
-/// The change that a request asks for, if it is allowed.
+/// Returns the Raft change for a request, if the request is allowed.
 fn derive(context: &Context, asked: Asked) -> Result<Change, Error> {
     let members = context.cluster.members();
     let find = |id: u64| members.iter().find(|member| member.id == id);
@@ -198,7 +200,7 @@ fn derive(context: &Context, asked: Asked) -> Result<Change, Error> {
     }
 }
 
-/// Sorted, as the flags have them.
+/// Validates peer URLs and sorts them, as the flags are sorted.
 fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
     let parsed: Result<Vec<Url>, String> = texts.iter().map(|text| Url::parse(text)).collect();
     let mut urls = parsed.map_err(|_| Error::MemberBadURLs)?;
@@ -209,7 +211,7 @@ fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
     Ok(urls.iter().map(ToString::to_string).collect())
 }
 
-/// Of a member that joins later: its URLs and the second in which it was added.
+/// Derives an added member's id from its URLs and the current time in seconds.
 fn new_id(urls: &[String], clock: Clock) -> u64 {
     let since = clock.wall().duration_since(UNIX_EPOCH);
     let second = since.map_or(0, |since| since.as_secs());
@@ -233,7 +235,8 @@ fn check_urls_are_free(
     }
 }
 
-/// Whether the voters that pass `counts`, with `more` of which `started` run, have a majority that runs.
+/// Whether a majority of voters would be started after a change. The change keeps the voters that
+/// match `keeps`, and adds `added` voters of which `started` are started.
 fn enough_started(
     members: &[pb::Member],
     counts: impl Fn(&pb::Member) -> bool,
@@ -259,7 +262,7 @@ fn may_add(context: &Context, members: &[pb::Member], is_learner: bool) -> Resul
         .iter()
         .filter(|member| !member.is_learner && !member.name.is_empty())
         .count();
-    // One that runs may always get a second.
+    // A started single-member cluster may always add a second member.
     let second = voters == 1 && started == 1;
     if !is_learner && !second && !enough_started(members, |_| true, 1, 0) {
         return Err(Error::MemberNotEnoughStarted);
@@ -283,7 +286,7 @@ fn may_remove(context: &Context, members: &[pb::Member], id: u64) -> Result<(), 
     if !enough_started(members, |member| member.id != id, 0, 0) {
         return Err(Error::MemberNotEnoughStarted);
     }
-    // One that is down is no part of the majority that works.
+    // Removing an unreachable member cannot break the active quorum.
     let is_down = context.raft.peers().active_since(id).is_none();
     if id != context.cluster.member_id && is_down {
         return Ok(());
@@ -295,7 +298,7 @@ fn may_remove(context: &Context, members: &[pb::Member], id: u64) -> Result<(), 
     Ok(())
 }
 
-/// Voters that have been reachable for a while, this one among them.
+/// Counts the voters that have been reachable for [`HEALTH_INTERVAL`], including this member.
 fn healthy(context: &Context, members: &[pb::Member]) -> usize {
     let now = context.rules.clock.now();
     let reachable = |id: u64| {
@@ -309,7 +312,7 @@ fn healthy(context: &Context, members: &[pb::Member]) -> usize {
         .count()
 }
 
-/// Whether a member has nine tenths of the leader's log.
+/// Checks that a member has at least [`READY_SHARE`] of the leader's log.
 fn check_ready(context: &Context, id: u64) -> Result<(), Error> {
     let (matched, last) = context.raft.progress_of(id).ok_or(Error::MemberNotFound)?;
     let share = matched as f64 / (last.max(1)) as f64;
@@ -337,7 +340,7 @@ mod tests {
         }
     }
 
-    /// Of etcd's tables for IsReadyToAddVotingMember, ...RemoveVotingMember, ...PromoteMember.
+    /// The rules of etcd's IsReadyToAddVotingMember, ...RemoveVotingMember and ...PromoteMember.
     #[test]
     fn a_majority_must_run_afterwards() {
         let three = [

@@ -1,6 +1,6 @@
-//! Takes a gRPC body apart into whole messages and puts messages together, for the layers that recode them: gzip and the JSON gateway.
+//! Splits a gRPC body into messages and frames messages, for gzip and the JSON gateway.
 //!
-//! Ordinary calls do not come here: tonic decodes them straight from the connection.
+//! Other calls bypass this file: tonic decodes them straight from the connection.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
@@ -14,7 +14,7 @@ use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 /// A larger message is recoded on a blocking thread, so that it does not delay other calls.
 const INLINE_BYTES_MAX: usize = 16 * 1024;
 
-/// What a gRPC body consists of.
+/// One element of a gRPC body.
 #[derive(Debug)]
 pub enum Part {
     Message { compressed: bool, bytes: Bytes },
@@ -38,7 +38,7 @@ impl Reader {
         }
     }
 
-    /// None at the end of the body.
+    /// Returns `None` at the end of the body.
     pub async fn next(&mut self) -> Result<Option<Part>, Status> {
         loop {
             if let Some(message) = self.take_message()? {
@@ -86,7 +86,7 @@ impl Reader {
     }
 }
 
-/// A message with gRPC's five bytes in front.
+/// Prepends gRPC's five-byte prefix to a message.
 pub fn framed(compressed: bool, message: &[u8]) -> Bytes {
     let length = (message.len() as u32).to_be_bytes();
     [&[u8::from(compressed)], &length[..], message]

@@ -1,9 +1,13 @@
-//! etcd's gRPC services, one file each: check, propose or read, header.
+//! Implements etcd's gRPC services and the peer service, one file each.
 //!
-//!     mux.rs      which service a request is for; the limit on its size
-//!     check.rs    validation      status.rs  our errors as etcd's      header.rs  response headers
+//! - Services: `kv.rs`, `watch.rs`, `lease.rs`, `cluster.rs`, `maintenance.rs`, `auth.rs`,
+//!   `peer.rs`. A handler validates its request, then proposes it or reads from the store.
+//! - Around every client call: `mux.rs` routes it, applying `gzip.rs`, `limit.rs`, `deadline.rs`
+//!   and `require_leader.rs`.
+//! - Parts of handlers: `check.rs`, `quota.rs`, `members.rs`, `range_stream.rs`, `snapshot.rs`.
 //!
-//! Not here: what a request does (`apply/`).
+//! Not here: what a command does (`apply/`); proposing, reading, response headers and the mapping
+//! of errors, which all services share (`context/`).
 //!
 //! etcd: server/etcdserver/api/v3rpc.
 
@@ -30,7 +34,7 @@ use ballast_api::error::Error;
 use ballast_storage::StorageError;
 use tonic::Status;
 
-/// Runs storage work that blocks. Damage stops the node.
+/// Runs storage work on a blocking thread. A storage error stops the member.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, Status> {

@@ -1,6 +1,6 @@
-//! Hands each gRPC call to its service, after the checks that all calls share.
+//! Routes each client gRPC call to its service, after the checks that all calls share.
 //!
-//! A match on the path instead of a router: it is on the way of every request.
+//! It matches on the path instead of using a router, because every request passes through it.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ use crate::{metrics, test_seams};
 
 const API_VERSION: &str = "client-api-version";
 
-/// What a learner answers too; of ranges only the serializable ones (`kv.rs`).
+/// The methods that a learner serves. `kv.rs` further restricts Range to serializable reads.
 const LEARNERS_TOO: [&str; 3] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
@@ -52,10 +52,10 @@ const LEARNERS_TOO: [&str; 3] = [
 pub(super) type Answering =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-/// The client at the other end; None for a socket file.
+/// The client's address; `None` on a Unix socket.
 pub type Remote = Option<SocketAddr>;
 
-/// The body of a call: as the connection delivers it, or recoded.
+/// A request body, straight from the connection or recoded from gzip or JSON.
 pub type RequestBody = http_body_util::Either<Incoming, Body>;
 
 /// All gRPC services for clients.

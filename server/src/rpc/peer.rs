@@ -1,6 +1,7 @@
-//! Peer: what the other members ask of this one.
+//! Implements the Peer service: Raft messages and forwarded requests from other members.
 //!
-//! Promises: nobody is answered who is not a member of this cluster, but for the question who its members are.
+//! Promises: every method except `Members` rejects callers from another cluster and removed
+//! members.
 //!
 //! etcd: server/etcdserver/api/rafthttp/http.go, server/etcdserver/api/etcdhttp/peer.go.
 
@@ -36,7 +37,7 @@ type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 pub struct PeerService(pub Arc<Context>);
 
 impl PeerService {
-    /// Lets members of this cluster pass.
+    /// Checks the sender's identity and returns the message.
     fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
         self.who(&request)?;
         Ok(request.into_inner())
@@ -48,7 +49,7 @@ impl PeerService {
     ) -> Result<peerpb::VoteRequest, Status> {
         let from = self.who(&request)?;
         let request = request.into_inner();
-        // A candidate that has the founding entry alone knows of no member that has run.
+        // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
             self.0.raft.check_never_ran(from).await?;
         }
@@ -146,7 +147,7 @@ impl Peer for PeerService {
                 Ok(Response::new(reply))
             }
             Err(status) => {
-                tracing::error!(remote_peer_id = %format!("{from:x}"), error = %status, "failed to receive a snapshot");
+                tracing::error!(remote_peer_id = %format!("{from:x}"), error = %status, "failed to receive database snapshot");
                 Err(status)
             }
         }
@@ -197,7 +198,8 @@ impl Peer for PeerService {
         request: Request<peerpb::ChangeMembersRequest>,
     ) -> Result<Response<peerpb::ChangeMembersReply>, Status> {
         let asked = self.admit(request)?.change;
-        let asked = asked.ok_or_else(|| Status::invalid_argument("no change is asked for"))?;
+        let asked = asked
+            .ok_or_else(|| Status::invalid_argument("the request has no membership change"))?;
         let reply = members::change_as_leader(&self.0, asked).await?;
         Ok(Response::new(reply))
     }
@@ -231,7 +233,7 @@ impl Peer for PeerService {
         request: Request<peerpb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let known = self.admit(request)?.format;
-        // Whoever only believes that it leads is found out.
+        // Confirm leadership with a quorum: this member may have been deposed without knowing.
         if self.0.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
@@ -259,7 +261,8 @@ impl Peer for PeerService {
         _request: Request<peerpb::MembersRequest>,
     ) -> Result<Response<peerpb::MembersReply>, Status> {
         let cluster = &self.0.cluster;
-        // Before the list is read for the answer: an entry that is applied meanwhile is in one of the two.
+        // Read the log before the member list, so that an entry applied in between appears in at
+        // least one of them.
         let publishing = if cluster
             .members()
             .iter()
@@ -278,7 +281,7 @@ impl Peer for PeerService {
     }
 }
 
-/// Everything served on a peer port: the service, and HTTP for what is not gRPC.
+/// Routes requests on a peer port: gRPC to the Peer service, the rest to the HTTP endpoints.
 #[derive(Clone, Debug)]
 pub struct PeerMux {
     peer: PeerServer<PeerService>,
@@ -289,7 +292,7 @@ impl PeerMux {
     pub fn new(context: &Arc<Context>, http: Arc<Http>) -> Self {
         let service = PeerService(Arc::clone(context));
         Self {
-            // What a request may hold was decided where it was taken from a client.
+            // The member that accepted a client's request has already limited its size.
             peer: PeerServer::new(service)
                 .max_decoding_message_size(usize::MAX)
                 .max_encoding_message_size(usize::MAX),

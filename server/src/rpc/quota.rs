@@ -1,8 +1,8 @@
-//! The space quota as this member sees it: a request that would exceed it is refused here and raises the alarm, which is
-//! what the whole cluster then obeys.
+//! Rejects requests that would exceed this member's space quota, and raises the NOSPACE alarm.
 //!
-//! Before it raises it, a member returns the space it can: the request that is over the quota waits for that, as long as a request
-//! may wait, and is then decided anew. Nothing of it was proposed, so a client may repeat what timed out.
+//! The alarm applies to the whole cluster, so the member first tries to reclaim space. The request
+//! waits for that, up to the request timeout, and is then checked again. It has not been proposed
+//! yet, so the client may safely retry after a timeout.
 //!
 //! etcd: server/etcdserver/api/v3rpc/quota.go.
 
@@ -11,7 +11,7 @@ use ballast_api::etcdserverpb as pb;
 
 use crate::context::Context;
 
-/// Refuses a request of this cost when the database has no room for it.
+/// Rejects a request if the database has no room for `cost` more bytes.
 pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {
     let Some(quota) = context.limits.quota_bytes else {
         return Ok(());
@@ -46,8 +46,11 @@ pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {
             ..Default::default()
         };
         match context.raft.propose(request).await {
-            Ok(_) => tracing::warn!(quota_bytes = quota, "raised the alarm NOSPACE"),
-            Err(error) => tracing::warn!(error = %error, "failed to raise the alarm NOSPACE"),
+            Ok(_) => tracing::warn!(
+                quota_bytes = quota,
+                "database space exceeded, raised NOSPACE alarm; compact, defragment, then disarm it"
+            ),
+            Err(error) => tracing::warn!(error = %error, "failed to raise NOSPACE alarm"),
         }
     }
     Err(Error::NoSpace)

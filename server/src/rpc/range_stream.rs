@@ -1,4 +1,4 @@
-//! Cuts the answer of a RangeStream call into parts that are all read at one revision.
+//! Splits the response to a RangeStream call into parts that are all read at one revision.
 
 use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use tonic::Status;
 use crate::apply;
 use crate::context::{Context, status};
 
-/// Keys in the first part of a streamed range; later parts follow the size of what came before.
+/// Keys in the first part. Later parts adapt to the size of the previous one.
 const STREAM_FIRST_KEYS: i64 = 10;
 
 type Part = Result<pb::RangeStreamResponse, Status>;
 
-/// A client that does not read holds a part or two, and no thread.
+/// Reads and sends the parts. A client that stops reading holds at most two parts and no thread.
 pub(super) async fn send_parts(
     context: &Context,
     request: pb::RangeRequest,
@@ -47,13 +47,14 @@ fn count_part(
     }))
 }
 
-/// Parts of growing size at one revision, each read on its own, so that a compaction in between ends the stream.
+/// Reads a range part by part. Each part is a separate read, so a compaction of the revision ends
+/// the stream with an error.
 struct Parts {
-    /// What is left to read.
+    /// The request for the next part.
     request: pb::RangeRequest,
-    /// Keys that are wanted.
+    /// The client's limit on the number of keys.
     total: i64,
-    /// That of the first part, which all others are of.
+    /// The store's revision when the first part was read.
     revision: Option<i64>,
     sent: i64,
     done: bool,
@@ -61,7 +62,7 @@ struct Parts {
 
 impl Parts {
     fn new(mut request: pb::RangeRequest) -> Self {
-        // Below zero there is no limit and no cut into parts, as in etcd.
+        // As in etcd, a negative limit returns the whole range in one part.
         let total = match request.limit {
             0 => i64::MAX,
             limit => limit,
@@ -78,7 +79,7 @@ impl Parts {
         }
     }
 
-    /// None after the last.
+    /// Returns `None` after the last part.
     fn next(&mut self, context: &Context) -> Result<Option<pb::RangeStreamResponse>, Status> {
         if self.done {
             return Ok(None);
@@ -110,8 +111,9 @@ impl Parts {
         if self.done {
             response.header = Some(context.headers.at(revision));
             response.more = answer.more;
-            // The count is of the whole range: what was sent, and what comes after the last key of it. With a sort target but no
-            // order, each part is sorted for itself and that is not the greatest key; etcd counts so.
+            // The count covers the whole range: the keys sent, plus those after the last key sent.
+            // With a sort target but no order, each part is sorted separately, so the last key need
+            // not be the greatest. etcd counts the same way.
             response.count = self.sent;
             if let (true, Some(next)) = (answer.more, &next) {
                 response.count += count_from(context, request, next)?;
@@ -131,7 +133,7 @@ impl Parts {
     }
 }
 
-/// How many keys of a range are left from `next` on.
+/// Counts the keys of the range from `next` on.
 fn count_from(context: &Context, request: &pb::RangeRequest, next: &[u8]) -> Result<i64, Status> {
     let rest = pb::RangeRequest {
         key: Bytes::copy_from_slice(next),

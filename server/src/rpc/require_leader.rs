@@ -1,4 +1,4 @@
-//! Ends the streams of clients that would rather go to another member than stay with one that has no leader.
+//! Detects calls that require a leader, and ends their streams when the member has none.
 //!
 //! etcd: `WithRequireLeader`, and monitorLeader in server/etcdserver/api/v3rpc/interceptor.go.
 
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::raft::RaftStatus;
 
-/// Election timeouts without a leader after which such streams end, as in etcd.
+/// Election timeouts without a leader after which these streams end, as in etcd.
 const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// Whether the call's metadata requires a leader.
@@ -19,7 +19,7 @@ pub(super) fn is_asked(metadata: &HeaderMap) -> bool {
         .is_some_and(|value| value == "true")
 }
 
-/// Resolves when the member has been without a leader for too long.
+/// Resolves when the member has had no leader for [`NO_LEADER_ELECTIONS`] election timeouts.
 pub(super) async fn lost(mut changes: watch::Receiver<RaftStatus>, election: Duration) {
     while changes.wait_for(|now| now.leader == 0).await.is_ok() {
         let back = changes.wait_for(|now| now.leader != 0);

@@ -1,6 +1,7 @@
-//! The stream of a snapshot: etcd's file, made piece by piece while it is sent.
+//! Streams a snapshot in etcd's file format to a client, generating it chunk by chunk.
 //!
-//! Promises: a part is never taken for the whole; a client that reads slowly or not at all holds nothing up for long (`spool.rs`).
+//! Promises: an incomplete snapshot always ends with an error. A slow or stalled client does not
+//! block compaction for long (`spool.rs`).
 //!
 //! etcd: the Snapshot of server/etcdserver/api/v3rpc/maintenance.go.
 
@@ -18,14 +19,15 @@ use tonic::Status;
 use crate::clock::Clock;
 use crate::spool::{self, GivenUp};
 
-/// Several of etcd's pages: fewer messages for the same bytes.
+/// Many database pages per message, to keep the number of messages low.
 const PIECE_BYTES: usize = 128 * 1024;
-/// Pieces made ahead of the client.
+/// Chunks generated ahead of the client.
 const PIECES_MAX: usize = 4;
 
 type Piece = Result<pb::SnapshotResponse, Status>;
 
-/// Keeps `turn` until the last piece is taken; each piece says the storage `version`. Must be called within a runtime.
+/// Starts a snapshot whose chunks carry the storage `version`. Holds `permit` until the last chunk
+/// is taken. Must be called within a runtime.
 pub(super) fn stream(
     store: Arc<Store>,
     version: String,
@@ -38,18 +40,18 @@ pub(super) fn stream(
     tokio::spawn(async move {
         let _turn = turn;
         let relayed = relayed.await.inspect_err(|why| match why {
-            GivenUp::Gone => tracing::info!("the client of a snapshot went away"),
+            GivenUp::Gone => tracing::info!("client disconnected during database snapshot"),
             why => tracing::warn!(error = %why, "failed to send database snapshot to client"),
         });
         let made = making.await.unwrap_or_else(|_| Err(Error::Stopped.into()));
-        // Nobody hears it when the client is gone.
+        // The send fails only if the client has disconnected.
         let _ = ended.send(made.and(relayed.map_err(Status::from)));
     });
     whole(stream, end)
 }
 
-/// Whoever waits must not take a part for the whole: the failure comes after the pieces that were sent. Without a word of how it
-/// ended their maker went away, as at a stop of the member.
+/// Appends the producer's error to the chunks, so that a client cannot mistake a partial snapshot
+/// for a complete one. A producer that ends without a result, as at shutdown, has failed too.
 fn whole(
     pieces: mpsc::Receiver<pb::SnapshotResponse>,
     end: oneshot::Receiver<Result<(), Status>>,
@@ -64,14 +66,15 @@ fn whole(
     ReceiverStream::new(pieces).map(Ok).chain(failure)
 }
 
-/// Makes the file piece by piece, as long as they are taken. The last piece is the hash. Compaction waits for the end of it.
+/// Generates chunks until the file is complete or the receiver closes. The last chunk is the hash.
+/// Compaction waits until this returns.
 fn send_snapshot(
     store: &Store,
     version: &str,
     pieces: &mpsc::Sender<pb::SnapshotResponse>,
 ) -> Result<(), Status> {
     let failed = |error: StorageError| {
-        tracing::error!(error = %error, "failed to make a snapshot");
+        tracing::error!(error = %error, "failed to create database snapshot");
         crate::fatal::stop_if_damaged(&error);
         Status::unknown(error.to_string())
     };
@@ -168,14 +171,14 @@ mod tests {
         let store = store(&dir);
         let mut stream = Box::pin(stream(Arc::clone(&store), VERSION.to_owned(), turn()));
         assert!(stream.next().await.unwrap().is_ok());
-        // Compaction has to wait for a snapshot, and this one is not read on.
+        // Compaction must wait for the snapshot, whose client has stopped reading.
         let index = VALUES + 1;
         store.set_log_synced(index);
         let mut txn = store.begin(LogPosition { term: 1, index });
         let compaction = txn.compact(VALUES as i64).unwrap();
         txn.commit();
         let waiting = tokio::task::spawn_blocking(move || compaction.wait());
-        // The clock does not move by itself while a blocking task runs.
+        // The paused clock does not auto-advance while a blocking task runs.
         while !waiting.is_finished() {
             tokio::time::advance(spool::STALL_MAX).await;
         }

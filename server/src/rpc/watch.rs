@@ -1,13 +1,13 @@
-//! The Watch service: one stream of responses for any number of watchers.
+//! Implements the Watch service: one response stream for any number of watchers.
 //!
 //!     request --> session.rs (create, cancel, progress) --> hub
-//!     hub --mailbox--> run.rs (packs a watcher's events) --> bytes
+//!     hub --mailbox--> batch.rs (packs a watcher's events) --> bytes
 //!
-//! A stream is one task, the one that writes its response: the response's body reads the requests too. So a client that does
-//! not read is not read from either, and what waits for it is bounded by its mailbox.
+//! Each stream runs in one task: polling the response body also reads the requests. If a client
+//! stops reading, the server stops reading its requests, and the mailbox bounds its pending events.
 //!
-//! Written over HTTP bodies instead of tonic's streams: responses are copies of events encoded once for all
-//! (`watch/frame.rs`), many in one chunk.
+//! The service writes the HTTP body itself instead of using tonic's streams, so that events are
+//! encoded once for all watchers (`watch/frame.rs`) and many responses share a chunk.
 //!
 //! etcd: server/etcdserver/api/v3rpc/watch.go.
 
@@ -39,7 +39,7 @@ use crate::raft::RaftStatus;
 use crate::watch::{Hub, Speaker};
 use session::Session;
 
-/// Floor of the progress interval, as in etcd.
+/// The shortest progress notification interval, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Who may watch what. Asked for each create request, with the metadata that opened the stream.
@@ -99,7 +99,7 @@ impl WatchService {
         }
     }
 
-    /// Answers one call: a response whose body is the stream.
+    /// Handles one call. The body of the response is the watch stream.
     pub fn answer<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: http_body::Body + Send + 'static,
@@ -138,7 +138,7 @@ impl WatchService {
         if needs_leader && status.leader == 0 {
             return Err(Error::NoLeader.into());
         }
-        // The size of requests is limited before they get here, with etcd's answer.
+        // `limit.rs` has already enforced the size limit, with etcd's error.
         let inbound = Streaming::new_request(RequestDecoder, body, None, Some(usize::MAX));
         Ok(WatchBody {
             session: Session::new(self.shared.clone(), parts.headers, inbound, needs_leader),
@@ -196,7 +196,8 @@ impl http_body::Body for WatchBody {
             this.end = this.session.poll_write(cx, &mut this.out).err();
         }
         if !this.out.is_empty() {
-            // A new buffer for each chunk: what is left of an old one would pin it, and a large response with it.
+            // Use a new buffer for each chunk: reusing the spare capacity would keep a large
+            // response's memory alive.
             let chunk = std::mem::take(&mut this.out).freeze();
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
@@ -221,7 +222,8 @@ impl Decoder for RequestDecoder {
     type Error = Status;
 
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<WatchRequest>, Status> {
-        // Keys live as long as their watchers: a copy of their own, or they would pin the frame they came in.
+        // Copy the request: its keys live as long as the watcher, and would otherwise keep the
+        // whole network frame alive.
         let bytes = buf.copy_to_bytes(buf.remaining());
         WatchRequest::decode(Bytes::copy_from_slice(&bytes))
             .map(Some)

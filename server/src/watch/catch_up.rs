@@ -1,14 +1,15 @@
-//! Watchers that are behind: groups of them read history once and are handed over to the dispatcher.
+//! Sends history to unsynced watchers, one read per group, and hands them to the dispatcher.
 //!
 //!     history   a ----------------------- b ......... matched (live)
 //!     watchers  |  ^min   ^min                          ^
-//!               +-- all between a and b read a..b once; who then stands beyond `matched` is synced
+//!               +-- watchers in a..b share one read; a watcher then past `matched` is synced
 //!
-//! The hand-over happens under `core`: at that moment nothing beyond `matched` has been looked up, everything below the
-//! watcher's `min_revision` is in its mailbox, and the dispatcher respects `min_revision`: no gap, no repeat.
+//! The hand-over holds `core`. At that moment no revision past `matched` has been matched, and
+//! every event below the watcher's `min_revision` is in its mailbox. The dispatcher respects
+//! `min_revision`, so no event is skipped or repeated.
 //!
-//! Whoever was served longest ago decides where the next read begins, so that one watcher far behind does not hold up others
-//! (etcd-io/etcd#20242).
+//! The next read starts at the watcher that has waited longest, so that one watcher far behind does
+//! not delay the others (etcd-io/etcd#20242).
 //!
 //! etcd: syncWatchers and moveVictims in server/storage/mvcc/watchable_store.go.
 
@@ -24,24 +25,26 @@ use super::hub::{Core, Hub, WatcherId, wants};
 use super::mailbox::Events;
 use super::watcher_set::{KeyRange, Target, WatcherSet};
 
-/// Bytes of history in one step, and so about what one response of catch-up may weigh.
+/// Bytes of history read in one round, and so roughly the largest catch-up response.
 const HISTORY_BYTES_MAX: usize = 8 << 20;
-/// Commits from the ring in one step.
+/// Commits taken from the ring in one round.
 const RING_COMMITS_MAX: usize = 4096;
-/// Entries made in one step, over all watchers of the group: bounds memory with many watchers of the same keys.
+/// Mailbox entries created in one round for the whole group. Bounds memory when many watchers share
+/// keys.
 const STEP_ENTRIES_MAX: usize = 256 << 10;
-/// Commits that a hand-over may look up under the lock to close the last gap, or a busy store would never be caught up with.
+/// Commits that a hand-over may match under the lock to close the last gap. Without this, a watcher
+/// would never catch up with a busy store.
 const HANDOVER_COMMITS_MAX: i64 = 32;
 
-/// Commits read, all that there are from the first one asked for up to `read_to`.
+/// Every commit from the requested revision up to `read_to`.
 struct History {
     commits: Vec<Arc<Commit>>,
     read_to: i64,
-    /// The store's revision then: what the responses' headers say.
+    /// The store's revision at the time of the read, for the response headers.
     current: i64,
 }
 
-/// A watcher of the group and what the step found for it: (commit, event).
+/// A watcher of the group, and the (commit, event) indexes that this round found for it.
 struct Member {
     range: KeyRange,
     target: Target,
@@ -57,7 +60,7 @@ impl Hub {
         }
     }
 
-    /// One step. False when there is nothing to do until somebody calls.
+    /// Runs one round. Returns false when the thread should sleep until the next signal.
     fn catch_up_once(&self) -> bool {
         let view = self.store.load().view();
         let Some(from) = self.begin_turn(view.compact_revision()) else {
@@ -65,15 +68,15 @@ impl Hub {
         };
         let history = match self.read_history(from) {
             Ok(history) => history,
-            // Compacted since: the next turn tells the watchers.
+            // Compacted in the meantime: the next round cancels the affected watchers.
             Err(ReadError::Mvcc(MvccError::Compacted { .. })) => return true,
             Err(ReadError::Storage(error)) => {
-                tracing::error!(%error, from, "cannot read history for watchers");
+                tracing::error!(%error, from, "failed to read events for unsynced watchers");
                 crate::fatal::stop_if_damaged(&error);
                 return false;
             }
             Err(error @ (ReadError::Mvcc(_) | ReadError::TooLarge { .. })) => {
-                tracing::error!(%error, from, "cannot read history for watchers");
+                tracing::error!(%error, from, "failed to read events for unsynced watchers");
                 return false;
             }
         };
@@ -83,7 +86,8 @@ impl Hub {
         true
     }
 
-    /// Cancels whose history is gone; says where the one that has waited longest stands.
+    /// Cancels the watchers whose next revision is compacted. Returns the next revision of the
+    /// watcher that has waited longest.
     fn begin_turn(&self, compact_revision: i64) -> Option<i64> {
         let mut core = self.core.lock();
         core.turn += 1;
@@ -117,7 +121,8 @@ impl Hub {
             let recent = state.ring.from(from, RING_COMMITS_MAX, HISTORY_BYTES_MAX);
             (recent, state.ring.head())
         };
-        // The event at the compacted revision goes without the record it replaced, which the ring's may have already.
+        // An event at the compacted revision is sent without `prev_kv`. The ring's copy may already
+        // include it, so that revision is read from the store.
         if let Some(commits) = recent.filter(|_| from > view.compact_revision()) {
             return Ok(History {
                 read_to: commits.last().map_or(head.max(from - 1), |c| c.revision),
@@ -126,7 +131,7 @@ impl Hub {
             });
         }
         if from > view.revision() {
-            // Only after the state was replaced by an older one; the watcher waits as for a future revision.
+            // The revision is newer than this view: treat it as a future revision.
             return Ok(History {
                 commits: Vec::new(),
                 read_to: from - 1,
@@ -141,7 +146,7 @@ impl Hub {
         })
     }
 
-    /// All who can use what was read.
+    /// Returns the unsynced watchers that can use the revisions `from..=read_to`.
     fn group(&self, from: i64, read_to: i64) -> Vec<(WatcherId, Member)> {
         let core = self.core.lock();
         core.unsynced
@@ -149,7 +154,7 @@ impl Hub {
             .filter_map(|id| {
                 let watcher = &core.watchers[id];
                 let min = watcher.target.min_revision;
-                // Beyond the read stands only who waits for a future revision.
+                // `read_to + 1` includes a watcher of a future revision, whose read is empty.
                 let fits = min >= from && min <= read_to + 1;
                 (fits && has_room(&core, watcher.target.stream)).then(|| {
                     let member = Member {
@@ -163,7 +168,8 @@ impl Hub {
             .collect()
     }
 
-    /// Looks the commits up for the group, stopping between revisions when enough has been found.
+    /// Matches the commits against the group and returns the last revision covered. Stops between
+    /// two revisions once [`ROUND_ENTRIES_MAX`] is exceeded.
     fn find_events(
         &self,
         mut group: Vec<(WatcherId, Member)>,
@@ -181,10 +187,11 @@ impl Hub {
         (group, history.read_to)
     }
 
-    /// Fills the mailboxes and moves the watchers on, to `synced` where nothing is left.
+    /// Fills the mailboxes and advances the watchers. A watcher that has caught up becomes synced.
     fn hand_over(&self, mut group: Vec<(WatcherId, Member)>, history: &History, read_to: i64) {
         let mut core = self.core.lock();
-        // Who waits for a future revision has read up to there, and others come before it.
+        // For a watcher of a future revision, `read_to` is in the future too. Skipping that far
+        // would drop other watchers' events.
         self.skip_to(&mut core, read_to.min(history.current));
         let mut commits = history.commits.clone();
         let mut read_to = read_to;
@@ -213,7 +220,7 @@ impl Hub {
             ..
         } = &mut *core;
         for (id, member) in group {
-            // Cancelled meanwhile: nothing goes to its slot any more.
+            // The watcher may have been cancelled during the read.
             let Some(watcher) = watchers.get_mut(&id) else {
                 continue;
             };
@@ -244,18 +251,18 @@ impl Hub {
     }
 }
 
-/// A stream without room calls catch-up when it has some again.
+/// Whether the mailbox has room. If not, marks it so that the stream signals catch-up once it has.
 fn has_room(core: &Core, stream: u32) -> bool {
     let mailbox = core.mailbox(stream);
     if mailbox.has_room() {
         return true;
     }
     mailbox.lagging.store(true, Ordering::SeqCst);
-    // It may have got room before it could see the mark.
+    // The stream may have drained the mailbox before it could see the mark.
     mailbox.has_room()
 }
 
-/// The group as a set whose slots are places in the group.
+/// Builds a set of the group's watchers in which `slot` is the index into the group.
 fn local_set(group: &[(WatcherId, Member)]) -> WatcherSet {
     let mut set = WatcherSet::default();
     for (place, (_, member)) in group.iter().enumerate() {
@@ -268,7 +275,8 @@ fn local_set(group: &[(WatcherId, Member)]) -> WatcherSet {
     set
 }
 
-/// Notes the commit's events with the members that want them, and reads replaced records for those who asked.
+/// Records each event of the commit with the watchers that want it, and loads `prev_kv` where
+/// requested. Returns the number of matches.
 fn find_in(
     set: &WatcherSet,
     group: &mut [(WatcherId, Member)],

@@ -1,6 +1,7 @@
-//! The events of one revision, as all watchers share them: each is put into wire form once.
+//! Holds the events of one revision and encodes each of them once for all watchers.
 //!
-//! An encoded event is a complete field of `WatchResponse` (tag 11, length, event), so that a response is a header and copies.
+//! An encoded event is a complete field of `WatchResponse` (tag 11, length, event), so a response
+//! is a header followed by copies of these bytes.
 //!
 //! Not here: the response around them (`frame.rs`).
 
@@ -18,17 +19,17 @@ const EVENTS_TAG: u8 = 0x5a;
 const TYPE_TAG: u8 = 0x08;
 const KV_TAG: u8 = 0x12;
 const PREV_KV_TAG: u8 = 0x1a;
-/// What an event costs beside its key and value: revisions, handles, the encoded copy's frame.
+/// Memory of an event besides its key and value: revisions, handles, framing of the encoded copy.
 const EVENT_OVERHEAD_BYTES: usize = 192;
 
-/// One revision's events, in order of their writes.
+/// One revision's events, in write order.
 #[derive(Debug)]
 pub(crate) struct Commit {
     pub(crate) revision: i64,
     pub(crate) events: Arc<[Event]>,
-    /// Made when the first watcher wants the revision: most revisions of a busy store have no watcher at all.
+    /// Allocated on first use: most revisions of a busy store have no watcher.
     encoded: OnceLock<Box<[Encoded]>>,
-    /// About what this commit pins in memory.
+    /// Estimated memory that this commit keeps alive.
     pub(crate) bytes: usize,
 }
 
@@ -52,7 +53,7 @@ impl Commit {
         }
     }
 
-    /// Cuts events read from history into their revisions.
+    /// Groups events read from the store by revision.
     pub(crate) fn from_history(events: Vec<Event>) -> Vec<Arc<Self>> {
         let mut commits = Vec::new();
         let mut current: Vec<Event> = Vec::new();
@@ -77,14 +78,14 @@ impl Commit {
             .get_or_init(|| (0..self.events.len()).map(|_| Encoded::default()).collect())[event]
     }
 
-    /// The event without the record it replaced.
+    /// The encoded event without `prev_kv`.
     pub(crate) fn plain(&self, event: usize) -> &Bytes {
         self.slot(event)
             .plain
             .get_or_init(|| encode(&self.events[event], None))
     }
 
-    /// The event as a watcher that asked for `prev_kv` gets it: plain if [`prepare_prev`](Self::prepare_prev) found nothing.
+    /// The encoded event with `prev_kv`, if [`prepare_prev`](Self::prepare_prev) found one.
     pub(crate) fn with_prev(&self, event: usize) -> &Bytes {
         self.slot(event)
             .with_prev
@@ -92,13 +93,14 @@ impl Commit {
             .unwrap_or_else(|| self.plain(event))
     }
 
-    /// Reads the replaced record, once for all watchers. May read the disk: never called where that would hold up others.
+    /// Loads the event's `prev_kv`, once for all watchers. May block on a disk read.
     pub(crate) fn prepare_prev(&self, event: usize, view: &View) {
         let Some(prev) = self.events[event].prev else {
             return;
         };
-        // etcd reads the key one revision back, and an event at the compacted revision has nothing readable there, whatever is left of
-        // the record. Kubernetes takes the missing `prev_kv` as the sign that its watch is too old.
+        // etcd reads the key one revision earlier, which fails for an event at the compacted
+        // revision even if the record still exists. Kubernetes takes the missing `prev_kv` to mean
+        // that its watch is too old.
         if self.revision <= view.compact_revision() {
             return;
         }
@@ -109,13 +111,12 @@ impl Commit {
         match view.record(prev) {
             Ok(Some(record)) => {
                 let bytes = encode(&self.events[event], Some(&record));
-                // Lost to the other thread that reads history: equal bytes.
+                // The dispatcher and catch-up may race here. Both produce the same bytes.
                 let _ = slot.with_prev.set(bytes);
             }
-            // Compacted meanwhile: etcd sends such an event without it, too.
+            // Compacted in the meantime. etcd also sends the event without `prev_kv`.
             Ok(None) => {}
-            // The store has failed and stops the node by itself.
-            Err(error) => tracing::error!(%error, ?prev, "cannot read the record before an event"),
+            Err(error) => tracing::error!(%error, ?prev, "failed to read prev_kv of a watch event"),
         }
     }
 }
@@ -142,7 +143,7 @@ fn encode(event: &Event, prev: Option<&KeyValue>) -> Bytes {
     out.freeze()
 }
 
-/// A tag of one byte, the length, the bytes.
+/// The size of a length-delimited field with a one-byte tag.
 fn delimited(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
@@ -196,7 +197,6 @@ mod tests {
         );
     }
 
-    /// However many watchers there are, live ones and those that catch up: the bytes are made once, whoever is first.
     #[test]
     fn all_watchers_share_one_encoding_of_an_event() {
         let commit = Arc::new(Commit::new(9, Arc::from([event(EventKind::Put, 9)])));
@@ -210,7 +210,7 @@ mod tests {
                 .collect()
         });
         assert!(pointers.iter().all(|at| *at == pointers[0]), "{pointers:?}");
-        // Without a record before it, the one with it is the same.
+        // With no previous record, both forms are the same buffer.
         assert_eq!(commit.with_prev(0).as_ptr() as usize, pointers[0]);
     }
 

@@ -1,8 +1,8 @@
-//! The bytes of a `WatchResponse` in its gRPC frame, written by hand: a small header, then copies of events encoded before.
+//! Writes a framed `WatchResponse`: a small head, then copies of pre-encoded events.
 //!
-//!     | 0 (not compressed) | length: u32 BE | header (1) | watch_id (2) | ... | events (11), each a ready-made field |
+//!     | 0 (not compressed) | length: u32 BE | header (1) | watch_id (2) | ... | events (11) |
 //!
-//! Field order and omission of zeros are protobuf's own, so that the bytes equal those of any encoder.
+//! Fields are written in order and zeros are omitted, so the bytes equal a protobuf encoder's.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -10,14 +10,14 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 /// Compression flag and length.
 const PREFIX_BYTES: usize = 5;
 
-/// Who speaks: constant for the life of the member.
+/// The ids in every response header. They are constant for the life of the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Speaker {
     pub cluster_id: u64,
     pub member_id: u64,
 }
 
-/// A response less its events.
+/// The fields of a response other than its events and [`HeaderIds`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) revision: i64,
@@ -47,7 +47,7 @@ pub(crate) fn write<'a>(
     out[start + 1..start + PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
 }
 
-/// Bytes of the message without its events, as protobuf counts them.
+/// The encoded size of the message without its events.
 pub(crate) fn head_len(speaker: Speaker, head: &Head) -> usize {
     let header = header_len(speaker, head);
     let varint = |value: u64| {

@@ -1,20 +1,22 @@
-//! Registered watchers, which of them are up to date, and the thread that tells them of each commit.
+//! Registers watchers and dispatches each commit to those that are synced.
 //!
 //!     create --------> synced <------------------+
 //!        |               | (mailbox full)        | (catch_up.rs: nothing left to read)
 //!        +-----------> unsynced -----------------+---> cancelled (compacted)
 //!
-//! A commit enters the ring and wakes the dispatcher, all that apply pays for. The dispatcher takes what has gathered, looks
-//! up its watchers under `core`, reads replaced records for those who want them under no lock, then fills the mailboxes:
-//! under load many commits travel in one step, and a watcher's events in one response.
+//! Apply only pushes a commit into the ring and wakes the dispatcher thread. The dispatcher takes
+//! the accumulated commits, matches them to watchers under `core`, loads `prev_kv` without a lock,
+//! then fills the mailboxes. Under load one step handles many commits, and a watcher's events share
+//! one response.
 //!
-//!     revision   ... | dispatched | matched | ring head | store's view
-//!                      in mailboxes  looked up  notified    published        each at most the next one
+//!     dispatched   <=   matched    <=   ring head   <=   store's view
+//!     in mailboxes      looked up       notified         published
 //!
-//! Locks, outermost first: core, ring, mailbox. The stream's task holds none while it calls in.
+//! Lock order: core, ring, mailbox. A stream's task holds none of them when it calls the hub.
 //!
-//! Promises: every event with start <= revision is delivered once, in order (invariant 4); `notify` never waits for a watcher.
-//! Not here: reading history (`catch_up.rs`), the stream (`rpc/watch.rs`).
+//! Promises: every event from the start revision on is delivered once, in order (invariant 4);
+//! `notify` never waits for a watcher.
+//! Not here: reading history (`catch_up.rs`), the gRPC stream (`rpc/watch.rs`).
 //!
 //! etcd: server/storage/mvcc/watchable_store.go.
 
@@ -38,18 +40,18 @@ use super::watcher_set::{KeyRange, Target, WatcherSet};
 /// Commits and bytes that the dispatcher takes at once.
 const DISPATCH_COMMITS_MAX: usize = 128;
 const DISPATCH_BYTES_MAX: usize = 1 << 20;
-/// Lookups after which the dispatcher lets others at `core` (about a millisecond).
+/// Matches after which the dispatcher releases `core` (about a millisecond).
 const DISPATCH_MATCHES_MAX: usize = 32 << 10;
 
-/// A watcher, for the life of the hub.
+/// Identifies a watcher within the hub. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct WatcherId(pub(crate) u64);
 
-/// What a client asked to watch, checked.
+/// A validated request to create a watcher.
 #[derive(Clone, Debug)]
 pub(crate) struct CreateWatch {
     pub(crate) range: KeyRange,
-    /// 0 = what comes.
+    /// 0 starts after the current revision.
     pub(crate) start_revision: i64,
     pub(crate) no_put: bool,
     pub(crate) no_delete: bool,
@@ -63,11 +65,11 @@ pub struct Hub {
     pub(super) ring: Mutex<RingState>,
     ring_changed: Condvar,
     pub(super) core: Mutex<Core>,
-    /// Watchers in `core.set`: without any, a commit wakes nobody.
+    /// The size of `core.set`. While it is zero, commits do not wake the dispatcher.
     synced: AtomicUsize,
-    /// Everything up to here is in the mailboxes of synced watchers.
+    /// All events up to this revision have been put into the mailboxes of synced watchers.
     dispatched: AtomicI64,
-    /// Streams whose progress waits for `dispatched` to move.
+    /// Streams with a progress notification that waits for `dispatched` to advance.
     progress_waiters: Mutex<Vec<Arc<Mailbox>>>,
     read_progress: ReadProgress,
     pub(super) catch_up: Signal,
@@ -107,34 +109,34 @@ impl Signal {
 pub(super) struct Core {
     /// The synced watchers.
     pub(super) set: WatcherSet,
-    /// Events up to here have been looked up in `set`.
+    /// All events up to this revision have been matched against `set`.
     pub(super) matched: i64,
     pub(super) watchers: HashMap<WatcherId, Watcher>,
     pub(super) unsynced: HashSet<WatcherId>,
     pub(super) streams: Vec<Option<StreamEntry>>,
     free_streams: Vec<u32>,
     next_watcher: u64,
-    /// Turns of catch-up, for fairness among those behind.
+    /// Counts catch-up rounds, for fairness among unsynced watchers.
     pub(super) turn: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct StreamEntry {
     pub(super) mailbox: Arc<Mailbox>,
-    /// Filled while the dispatcher looks up, empty otherwise.
+    /// The events matched in the dispatcher's current step. Empty between steps.
     batch: Events,
-    /// Whether the stream was full when this look-up met it first. It may get room meanwhile; a watcher that was set aside must not be
-    /// told what comes later before what it is owed.
+    /// Whether the mailbox was full when this step first checked. Fixed for the step: if the
+    /// mailbox drained halfway, a watcher would receive later events before those it missed.
     full: Option<bool>,
 }
 
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) range: KeyRange,
-    /// Its `min_revision` is the first event not yet delivered while the watcher is unsynced.
+    /// While the watcher is unsynced, `min_revision` is the first revision not yet delivered.
     pub(super) target: Target,
     pub(super) synced: bool,
-    /// The turn of catch-up that served it last.
+    /// The catch-up round that last served this watcher.
     pub(super) served: u64,
 }
 
@@ -144,7 +146,7 @@ impl Core {
         &entry.expect("a watcher's stream is open").mailbox
     }
 
-    /// Sets a synced watcher aside: its next event is `revision`.
+    /// Makes a synced watcher unsynced, to resume at `revision`.
     fn demote(&mut self, id: WatcherId, revision: i64) {
         let Some(watcher) = self.watchers.get_mut(&id) else {
             return;
@@ -162,18 +164,18 @@ impl Core {
     }
 }
 
-/// What one step of the dispatcher found.
+/// The result of one dispatcher step.
 #[derive(Default)]
 struct Matched {
     deliveries: Vec<(Arc<Mailbox>, Events)>,
-    /// (commit, event) that some watcher wants with its replaced record.
+    /// The (commit, event) indexes for which a watcher wants `prev_kv`.
     prevs: Vec<(usize, usize)>,
     upto: i64,
     demoted: bool,
 }
 
 impl Hub {
-    /// Starts the dispatcher and catch-up; they run until [`close`](Self::close).
+    /// Starts the dispatcher and catch-up threads, which run until [`close`](Self::close).
     pub fn new(store: Arc<Store>, metrics: WatchMetrics) -> Arc<Self> {
         let revision = store.view().revision();
         let hub = Arc::new(Self {
@@ -206,8 +208,8 @@ impl Hub {
         hub
     }
 
-    /// Tells of a commit whose view is published. Called by the apply path, in revision order, before the writer is answered. It need not
-    /// be dispatched before [`wake`](Self::wake).
+    /// Queues a commit whose view is published. Apply calls this in revision order, before it
+    /// responds to the writer. Dispatch may wait until [`wake`](Self::wake).
     pub fn notify(&self, committed: &Committed) {
         if committed.events.is_empty() {
             return;
@@ -216,14 +218,16 @@ impl Hub {
         self.ring.lock().ring.push(commit);
     }
 
-    /// Sends the dispatcher to what was told of: once for entries that are applied together, so that a watcher gets their events together.
+    /// Wakes the dispatcher. Apply calls this once per batch of entries, so that a watcher receives
+    /// their events together.
     pub fn wake(&self) {
         if self.synced.load(Ordering::SeqCst) > 0 {
             self.wake_dispatcher(self.ring.lock());
         }
     }
 
-    /// The state was replaced by a snapshot of the leader: watchers go on from where they are, by history.
+    /// The state was replaced by a snapshot of the leader: watchers go on from where they are, by
+    /// history.
     pub fn restored(&self, store: Arc<Store>) {
         let revision = store.view().revision();
         self.store.store(store);
@@ -249,7 +253,8 @@ impl Hub {
         self.store.load().view().revision()
     }
 
-    /// A linearizable read that begins at `key` was answered at `revision`: watchers from there on that want progress are told.
+    /// Reports a linearizable read that starts at `key` and was served at `revision`. Watchers with
+    /// `progress_notify` whose range starts there receive a progress notification.
     pub fn key_was_read(&self, key: &[u8], revision: i64) {
         self.read_progress.key_was_read(key, revision);
     }
@@ -262,7 +267,8 @@ impl Hub {
         }
     }
 
-    /// To be called, with `core` held, after `core.set` changed: commits that nobody waited for may matter now.
+    /// Must be called with `core` held after `core.set` changes: a newly synced watcher may need
+    /// commits for which the dispatcher was not woken.
     pub(super) fn set_changed(&self, core: &Core) {
         self.synced.store(core.set.len(), Ordering::SeqCst);
         self.metrics.slow_watchers.set(core.unsynced.len() as i64);
@@ -272,7 +278,7 @@ impl Hub {
         }
     }
 
-    /// With no synced watcher nobody needs the commits up to `revision`.
+    /// Skips the commits up to `revision` if there is no synced watcher.
     pub(super) fn skip_to(&self, core: &mut Core, revision: i64) {
         if core.set.len() == 0 && core.matched < revision {
             core.matched = revision;
@@ -286,7 +292,7 @@ impl Hub {
         }
     }
 
-    /// False when the hub closes.
+    /// Blocks until there are commits to dispatch. Returns false when the hub closes.
     fn wait_for_commits(&self) -> bool {
         loop {
             if self.stopping.load(Ordering::SeqCst) {
@@ -298,7 +304,7 @@ impl Hub {
                 return true;
             }
             state.dispatcher_sleeps = true;
-            // Checked again under the lock that `close` passes through before it wakes us.
+            // `close` takes this lock before it notifies, so this check cannot miss the wake-up.
             if !self.stopping.load(Ordering::SeqCst) {
                 self.ring_changed.wait(&mut state);
             }
@@ -340,7 +346,7 @@ impl Hub {
         }
     }
 
-    /// Looks the commits up, as far as one turn with the lock goes.
+    /// Matches commits to synced watchers, until [`DISPATCH_MATCHES_MAX`] is exceeded.
     fn match_commits(&self, commits: &[Arc<Commit>]) -> Matched {
         let mut core = self.core.lock();
         let Core {
@@ -406,11 +412,12 @@ impl Hub {
         out
     }
 
-    /// The commits after the last one matched are neither in memory nor in history: everybody finds out by catch-up.
+    /// Makes every watcher unsynced because the next commit is neither in the ring nor readable
+    /// from the store. Catch-up then resumes or cancels each watcher.
     fn give_up_to_catch_up(&self, from: i64, error: &ReadError) {
         if !matches!(error, ReadError::Mvcc(MvccError::Compacted { .. })) {
-            // The store has failed and stops the node by itself.
-            tracing::error!(%error, from, "cannot read history for watchers");
+            // Catch-up repeats the read, and stops the member if the data is damaged.
+            tracing::error!(%error, from, "failed to read events for synced watchers");
         }
         let mut core = self.core.lock();
         for id in core.set.drain_ids() {
@@ -425,7 +432,7 @@ impl Hub {
 
     fn create(&self, stream: u32, slot: u32, create: CreateWatch) -> (WatcherId, i64) {
         let mut core = self.core.lock();
-        // Read under the lock: nothing beyond this view has been matched.
+        // Read under the lock, so that no later revision has been matched yet.
         let current = self.revision();
         self.skip_to(&mut core, current);
         let id = WatcherId(core.next_watcher);
@@ -467,7 +474,7 @@ impl Hub {
         (id, current)
     }
 
-    /// True if the watcher was there (not cancelled as compacted before).
+    /// Removes the watcher, unless catch-up has already cancelled it as compacted.
     fn cancel(&self, id: WatcherId) -> bool {
         let mut core = self.core.lock();
         let Some(watcher) = core.watchers.remove(&id) else {
@@ -486,7 +493,7 @@ impl Hub {
 
     fn close_stream(&self, stream: u32, ids: impl Iterator<Item = WatcherId>) {
         let mut core = self.core.lock();
-        // A stream often has many watchers of few ranges: one sweep each.
+        // A stream often has many watchers on few ranges: scan each range once.
         let mut ranges = HashSet::new();
         for id in ids {
             if let Some(watcher) = core.watchers.remove(&id) {
@@ -508,7 +515,7 @@ impl Hub {
     }
 }
 
-/// Whether the watcher is to be told of the event.
+/// Whether the event passes the watcher's filters and start revision.
 pub(super) fn wants(target: &Target, kind: EventKind, revision: i64) -> bool {
     let filtered = match kind {
         EventKind::Put => target.no_put,
@@ -525,7 +532,8 @@ fn spawn(name: &str, hub: &Arc<Hub>, run: fn(&Hub)) {
         .expect("the process may start a thread while it starts up");
 }
 
-/// One stream's share of the hub. Its watchers go when it does, if [`StreamHandle::close`] is called.
+/// One stream's handle on the hub. Its owner must call [`StreamHandle::close`] to remove the stream
+/// and its watchers.
 #[derive(Debug)]
 pub(crate) struct StreamHandle {
     hub: Arc<Hub>,
@@ -565,7 +573,8 @@ impl StreamHandle {
         &self.hub
     }
 
-    /// Registers a watcher; `slot` names it in deliveries and is never used again in this stream. Also says the current revision.
+    /// Registers a watcher and returns its id and the current revision. `slot` identifies the
+    /// watcher in deliveries and must not be reused within the stream.
     pub(crate) fn create(&self, slot: u32, create: CreateWatch) -> (WatcherId, i64) {
         self.hub.create(self.stream, slot, create)
     }
@@ -574,7 +583,7 @@ impl StreamHandle {
         self.hub.cancel(id)
     }
 
-    /// The watcher, whose range begins at `start`, is told progress when that key is read.
+    /// Requests a progress notification for the watcher whenever `start`, its first key, is read.
     pub(crate) fn follow_reads(&self, start: &Bytes, id: WatcherId, slot: u32) {
         self.hub.read_progress.add(start, id, slot, &self.mailbox);
     }
@@ -588,7 +597,7 @@ impl StreamHandle {
         self.hub.close_stream(self.stream, ids);
     }
 
-    /// What was taken from the mailbox has been written.
+    /// Reports that events taken from the mailbox have been written to the stream.
     pub(crate) fn sent(&self, events: &Events) {
         self.hub.metrics.events.inc_by(events.entries.len() as u64);
         if self.mailbox.sent(events) {
@@ -596,17 +605,20 @@ impl StreamHandle {
         }
     }
 
-    /// Where the watcher joined the synced ones, if it is among them: unchanged as long as it stays there.
+    /// The revision from which the watcher has been synced, or `None` if it is not synced. The
+    /// value is constant while the watcher stays synced.
     pub(crate) fn synced_from(&self, id: WatcherId) -> Option<i64> {
         let core = self.hub.core.lock();
         let watcher = core.watchers.get(&id)?;
         watcher.synced.then_some(watcher.target.min_revision)
     }
 
-    /// The revision up to which the stream has been told everything, if that is at least `target`. None while deliveries wait;
-    /// otherwise the stream is woken when it is time to ask again. `all`: only when no watcher is behind.
+    /// Returns the revision up to which the stream has taken all events, if it is at least
+    /// `target`. With `all`, every watcher of the stream must also be synced.
+    ///
+    /// After `None`, the stream either has deliveries pending or is woken when it should retry.
     pub(crate) fn progress(&self, target: i64, all: bool) -> Option<i64> {
-        // Before the mailbox: what is dispatched later may be in a mailbox seen empty now.
+        // Load this first: later events may be dispatched after the mailbox was seen empty.
         let dispatched = self.hub.dispatched.load(Ordering::SeqCst);
         let standing = self.mailbox.standing()?;
         if all && standing.unsynced > 0 {

@@ -1,7 +1,8 @@
-//! What waits for one stream: filled by the dispatcher and by catch-up, emptied by the stream's task.
+//! Queues deliveries from the dispatcher and catch-up for one watch stream.
 //!
-//! Promises: bounded: above [`PENDING_ENTRIES_MAX`] or [`PENDING_BYTES_MAX`] the stream is full, its watchers are set aside
-//! instead of queued, and catch-up takes them on once half of it has been sent.
+//! Promises: the queue is bounded. At [`PENDING_ENTRIES_MAX`] or [`PENDING_BYTES_MAX`] it is full,
+//! and a watcher with a new event becomes unsynced. Catch-up resumes the watcher once the queue is
+//! less than half full.
 //!
 //! etcd: the channel of 128 responses in mvcc.watchStream, and its victims.
 
@@ -15,9 +16,9 @@ use prometheus::IntGauge;
 
 use super::commit::Commit;
 
-/// Entries (an event for a watcher) that may wait for one stream: 12 bytes each.
+/// Pending entries per stream, 12 bytes each.
 const PENDING_ENTRIES_MAX: usize = 64 << 10;
-/// Bytes of commits pinned by what waits for one stream.
+/// Bytes of commits that one stream's pending entries may keep alive.
 const PENDING_BYTES_MAX: usize = 4 << 20;
 
 /// An event for a watcher: indexes into the delivery's commits and that commit's events.
@@ -28,7 +29,7 @@ pub(crate) struct Entry {
     pub(crate) event: u32,
 }
 
-/// Events for some watchers of one stream, by watcher in order of revision.
+/// Events for watchers of one stream. Each watcher's events are in revision order.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     pub(crate) commits: Vec<Arc<Commit>>,
@@ -58,11 +59,11 @@ impl Events {
 
 #[derive(Debug)]
 pub(crate) enum Delivery {
-    /// As they are committed.
+    /// Events from the dispatcher.
     Live(Events),
-    /// Read from history; `revision` is what the responses' headers say, as in etcd.
+    /// Events from catch-up. As in etcd, the response headers carry `revision`, the current one.
     History { events: Events, revision: i64 },
-    /// History before the watcher's place is gone.
+    /// The watcher's next revision has been compacted.
     Compacted { slot: u32, compact_revision: i64 },
 }
 
@@ -71,29 +72,29 @@ pub(crate) struct Mailbox {
     inner: Mutex<Inner>,
     entries: AtomicUsize,
     bytes: AtomicUsize,
-    /// The metric over all streams.
+    /// The gauge of pending events, shared by all streams.
     pending: IntGauge,
-    /// Some watcher was set aside because the mailbox was full.
+    /// An unsynced watcher is waiting for room in this mailbox.
     pub(crate) lagging: AtomicBool,
-    /// Changes under the lock only.
+    /// Written only while `inner` is locked.
     closed: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     deliveries: Vec<Delivery>,
-    /// Every event up to here of the stream's synced watchers has been put in.
+    /// All events of the stream's synced watchers up to this revision have been queued.
     upto: i64,
-    /// History handed out events up to here: no progress below it may be told.
+    /// Catch-up has queued events up to this revision, so progress must not report a lower one.
     floor: i64,
-    /// Watchers of the stream that are behind.
+    /// The number of the stream's unsynced watchers.
     unsynced: usize,
-    /// Watchers, by slot, that are to be told progress of at least this revision.
+    /// The slots that are due a progress notification, and the revision that it must reach.
     progress: (BTreeSet<u32>, i64),
     waker: Option<Waker>,
 }
 
-/// How far the stream's watchers are, once its mailbox is empty.
+/// The position of the stream's watchers when its mailbox is empty. See [`Inner`] for the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) upto: i64,
@@ -118,13 +119,14 @@ impl Mailbox {
             || self.bytes.load(Ordering::SeqCst) >= PENDING_BYTES_MAX
     }
 
-    /// Whether catch-up may put more in: half full is where it starts again, so that it does so in large steps.
+    /// Whether catch-up may add events. It resumes below half full, so that it works in large
+    /// steps.
     pub(crate) fn has_room(&self) -> bool {
         self.entries.load(Ordering::SeqCst) < PENDING_ENTRIES_MAX / 2
             && self.bytes.load(Ordering::SeqCst) < PENDING_BYTES_MAX / 2
     }
 
-    /// `upto`: the dispatcher has now put in everything of this stream up to that revision.
+    /// Queues events from the dispatcher, which has now queued all of this stream's up to `upto`.
     pub(crate) fn put_live(&self, events: Events, upto: i64) {
         let mut inner = self.inner.lock();
         if self.is_closed() {
@@ -136,7 +138,7 @@ impl Mailbox {
         wake(inner);
     }
 
-    /// `read_to`: the last revision that may be among the events.
+    /// Queues events from catch-up. None of them is newer than `read_to`.
     pub(crate) fn put_history(&self, events: Events, revision: i64, read_to: i64) {
         let mut inner = self.inner.lock();
         if self.is_closed() {
@@ -160,7 +162,7 @@ impl Mailbox {
         wake(inner);
     }
 
-    /// The watcher's range was read at `revision`, which its progress is to reach.
+    /// Requests a progress notification of at least `revision` for the watcher.
     pub(crate) fn put_progress(&self, slot: u32, revision: i64) {
         let mut inner = self.inner.lock();
         inner.progress.0.insert(slot);
@@ -168,7 +170,7 @@ impl Mailbox {
         wake(inner);
     }
 
-    /// The watchers whose ranges were read, and the revision that their progress is to reach.
+    /// Takes the slots passed to `put_progress`, and the highest revision.
     pub(crate) fn take_progress(&self) -> (BTreeSet<u32>, i64) {
         std::mem::take(&mut self.inner.lock().progress)
     }
@@ -177,12 +179,12 @@ impl Mailbox {
         self.inner.lock().unsynced += 1;
     }
 
-    /// A watcher is no longer behind, or gone.
+    /// Records that an unsynced watcher has caught up or was cancelled.
     pub(crate) fn sub_unsynced(&self) {
         let mut inner = self.inner.lock();
         inner.unsynced -= 1;
         if inner.unsynced == 0 {
-            // Progress may have been waiting for it.
+            // A progress request may have been waiting for this watcher.
             wake(inner);
         }
     }
@@ -191,7 +193,7 @@ impl Mailbox {
         wake(self.inner.lock());
     }
 
-    /// The node stops, or the stream has ended: nothing goes in any more.
+    /// Drops pending events and accepts no more: the member is stopping or the stream has ended.
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         self.closed.store(true, Ordering::SeqCst);
@@ -205,7 +207,7 @@ impl Mailbox {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Takes all that waits, or leaves the waker and says how far the watchers are.
+    /// Takes all pending deliveries, or registers the waker if there are none.
     pub(crate) fn poll_take(&self, cx: &mut Context<'_>, into: &mut Vec<Delivery>) -> Poll<()> {
         let mut inner = self.inner.lock();
         if inner.deliveries.is_empty() {
@@ -222,7 +224,7 @@ impl Mailbox {
         Poll::Ready(())
     }
 
-    /// None while deliveries wait.
+    /// Returns `None` while deliveries are pending.
     pub(crate) fn standing(&self) -> Option<Standing> {
         let inner = self.inner.lock();
         inner.deliveries.is_empty().then_some(Standing {
@@ -239,7 +241,7 @@ impl Mailbox {
         self.bytes.fetch_add(events.bytes(), Ordering::SeqCst);
     }
 
-    /// What was taken has been written. True when watchers set aside should be taken on again.
+    /// Frees the room of events that have been written. Returns true if catch-up should resume.
     pub(crate) fn sent(&self, events: &Events) -> bool {
         self.pending.sub(events.entries.len() as i64);
         self.entries
@@ -251,7 +253,7 @@ impl Mailbox {
     }
 }
 
-/// Wakes after the lock is released, so that the woken task does not run into it.
+/// Releases the lock before waking, so that the woken task does not block on it.
 fn wake(mut inner: parking_lot::MutexGuard<'_, Inner>) {
     let waker = inner.waker.take();
     drop(inner);

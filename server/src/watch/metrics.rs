@@ -1,15 +1,15 @@
-//! Counters of watching, under the names that etcd's dashboards look for.
+//! Defines the watch metrics, under etcd's names.
 //!
-//! Not here: the registry (`crate::metrics` takes these by [`WatchMetrics::register`]).
+//! Not here: the registry, which is passed to [`WatchMetrics::register`].
 
 use prometheus::{IntCounter, IntGauge, Registry};
 
-/// Cheap to clone; all clones count together.
+/// Cheap to clone; clones share their counters.
 #[derive(Clone, Debug)]
 pub struct WatchMetrics {
     pub watchers: IntGauge,
     pub streams: IntGauge,
-    /// Watchers that are behind: unsynced ones and those of slow streams.
+    /// Unsynced watchers, including those whose stream is slow.
     pub slow_watchers: IntGauge,
     /// Events in mailboxes, counted once for each watcher.
     pub pending_events: IntGauge,

@@ -1,18 +1,21 @@
-//! From committed events to clients.
+//! Delivers committed events to watchers.
 //!
 //!     apply --notify--> ring --> dispatcher --(synced watchers)--> mailboxes --> rpc/watch.rs
 //!                        |                                            ^
 //!                        +--> catch-up <-- View::events (history) ----+
 //!
-//! `hub.rs` knows the watchers, `catch_up.rs` those that are behind, `mailbox.rs` what waits for one stream, `commit.rs` and
-//! `ring.rs` the events that all of them share, `watcher_set.rs` who watches a key, `read_progress.rs` the watchers whose range was
-//! just read, `frame.rs` the bytes of a response.
+//! - `hub.rs` registers watchers and dispatches commits; `catch_up.rs` serves unsynced watchers.
+//! - `watcher_set.rs` finds the watchers of a key; `mailbox.rs` queues events for one stream.
+//! - `commit.rs` and `ring.rs` hold the shared events; `frame.rs` encodes a response.
+//! - `read_progress.rs` triggers progress notifications after a read.
 //!
-//! Promises: a watcher gets every event of its range from its start revision on, once, in order (invariant 4), or is told that
-//! history is gone; a commit waits for no watcher; what waits for one stream is bounded.
-//! Not here: the stream's requests and its life (`rpc/watch.rs`).
+//! Promises: a watcher receives every event of its range from its start revision on, once and in
+//! order (invariant 4), or is cancelled as compacted. A commit never waits for a watcher. Each
+//! stream's queue is bounded.
+//! Not here: the gRPC stream and its requests (`rpc/watch.rs`).
 //!
-//! etcd: server/storage/mvcc/watchable_store.go, as objects beside the store instead of around it.
+//! etcd: server/storage/mvcc/watchable_store.go, which wraps the store. The hub is separate from
+//! it.
 
 mod catch_up;
 mod commit;

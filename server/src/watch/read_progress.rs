@@ -1,12 +1,15 @@
-//! Tells watchers their progress as soon as a client has read the key where their range begins.
+//! Triggers a watcher's progress notification when a client reads the first key of its range.
 //!
-//! kube-apiserver answers a consistent LIST from its watch cache: it reads the store's revision, by a range that begins where the cache's
-//! watch begins, and waits until that watch has reached it. When nothing of that kind was written meanwhile, only progress can tell, and
-//! kube-apiserver asks for it at most every 100 ms. Here it comes right after the read.
+//! kube-apiserver serves a consistent LIST from its watch cache. It learns the store's revision
+//! from a range request that starts where the cache's watch starts, then waits for the watch to
+//! reach that revision. If the resource has not changed, only a progress notification advances the
+//! watch, and kube-apiserver requests one at most every 100 ms. Ballast sends it right after the
+//! read.
 //!
-//! Promises: a read looks up one key, whatever the number of watchers; a group of watchers is told once in an interval that grows with its
-//! size, and always the newest revision that was read.
-//! Not here: what may be told at which moment (`rpc/watch/session.rs`, as for any other progress).
+//! Promises: a read costs one lookup, however many watchers there are. A group of watchers is
+//! notified at most once per interval, which grows with its size, and always of the newest revision
+//! read.
+//! Not here: when a progress notification is safe to send (`rpc/watch/session.rs`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -20,16 +23,17 @@ use super::hub::WatcherId;
 use super::mailbox::Mailbox;
 use crate::clock::Clock;
 
-/// A group of watchers is told at most once in this time,
+/// The minimum time between two notifications of a group.
 const INTERVAL: Duration = Duration::from_millis(1);
-/// and this much later for each of them: one client may have thousands, and a read must not cost a response to each.
+/// Added to the interval for each watcher: a client may have thousands, and not every read may cost
+/// a response to each.
 const INTERVAL_PER_WATCHER: Duration = Duration::from_micros(50);
 
-/// Watchers that want progress, by where their range begins.
+/// Watchers with `progress_notify`, grouped by the first key of their range.
 #[derive(Debug, Default)]
 pub(super) struct ReadProgress {
     groups: RwLock<HashMap<Bytes, Arc<Group>>>,
-    /// Of `groups`: without any, a read takes no lock.
+    /// The number of groups. While it is zero, a read takes no lock.
     len: AtomicUsize,
 }
 
@@ -39,14 +43,14 @@ struct Group(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     watchers: BTreeMap<WatcherId, (u32, Arc<Mailbox>)>,
-    /// The newest revision that was read, and told to the watchers or about to be.
+    /// The newest revision read. Its notification has been queued or is scheduled.
     read: i64,
     told_at: Option<Instant>,
-    /// A task waits for the end of the interval and tells `read` then.
+    /// A task will notify the watchers at the end of the interval.
     scheduled: bool,
 }
 
-/// The API server reads `/registry/pods` and watches from `/registry/pods/` on.
+/// Ignores a trailing slash: kube-apiserver reads `/registry/pods` but watches `/registry/pods/`.
 fn group_of(key: &[u8]) -> &[u8] {
     key.strip_suffix(b"/").unwrap_or(key)
 }
@@ -61,7 +65,7 @@ impl ReadProgress {
         self.len.store(groups.len(), Ordering::SeqCst);
         let mut state = group.0.lock();
         state.watchers.insert(id, (slot, Arc::clone(mailbox)));
-        // The new watcher has been told nothing yet.
+        // The new watcher needs a notification even if the next read is at the same revision.
         if !state.scheduled {
             state.read = 0;
         }
@@ -82,7 +86,7 @@ impl ReadProgress {
         }
     }
 
-    /// A linearizable read that begins at `key` was answered at `revision`. To be called from within the runtime.
+    /// Reports a linearizable read that starts at `key`. Must be called within the runtime.
     pub(super) fn key_was_read(&self, key: &[u8], revision: i64) {
         if self.len.load(Ordering::SeqCst) == 0 {
             return;

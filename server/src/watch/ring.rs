@@ -1,22 +1,22 @@
-//! The last few thousand commits, so that who is a little behind reads no disk.
+//! Keeps the most recent commits in memory, so that a slightly lagging watcher needs no disk read.
 //!
-//! Promises: the revisions in it follow each other without a gap; it is bounded by number and by bytes.
+//! Promises: its revisions are consecutive; it is bounded in commits and in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::commit::Commit;
 
-/// Commits kept: a watcher that reconnects after a network hiccup should find all it missed.
+/// Enough that a watcher reconnecting after a brief network fault finds all the commits it missed.
 const RING_COMMITS_MAX: usize = 8192;
-/// Bytes pinned by them.
+/// Memory that the ring's commits may keep alive.
 const RING_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     commits: VecDeque<Arc<Commit>>,
     bytes: usize,
-    /// The newest revision heard of, in the ring or not.
+    /// The newest revision pushed, even if its commit has been evicted.
     head: i64,
 }
 
@@ -30,7 +30,7 @@ impl Ring {
 
     pub(crate) fn push(&mut self, commit: Arc<Commit>) {
         if commit.revision != self.head + 1 {
-            // The state was replaced by a snapshot: what is in between stands in history only.
+            // Lookups rely on consecutive revisions. Skipped ones are read from the store.
             self.commits.clear();
             self.bytes = 0;
         }
@@ -38,7 +38,7 @@ impl Ring {
         self.bytes += commit.bytes;
         self.commits.push_back(commit);
         while self.commits.len() > RING_COMMITS_MAX || self.bytes > RING_BYTES_MAX {
-            // One commit may be larger than the whole ring; it is read from history then.
+            // A commit larger than the whole ring is evicted too, and read from the store.
             let Some(old) = self.commits.pop_front() else {
                 break;
             };
@@ -62,7 +62,8 @@ impl Ring {
         start > self.head || self.commits.front().is_some_and(|c| c.revision <= start)
     }
 
-    /// Commits from `start` on, as many as wanted; None when `start` is no longer here.
+    /// Returns the commits from `start` on, up to the limits, or `None` if `start` has been
+    /// evicted.
     pub(crate) fn from(
         &self,
         start: i64,

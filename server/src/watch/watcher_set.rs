@@ -1,10 +1,10 @@
-//! Who watches a key: a map for single keys and a tree of intervals for ranges.
+//! Finds the watchers of a key, using a map for single keys and an interval tree for ranges.
 //!
-//! The tree is a treap ordered by (start, end); each node knows the greatest end below it, so that a lookup visits only
-//! nodes that may hold the key.
+//! The tree is a treap ordered by (start, end). Each node stores the greatest end in its subtree,
+//! so a lookup visits only subtrees that may contain the key.
 //!
 //!     start       [----------)            node: its own interval
-//!     max_end     [-------------------)   the furthest that anything in its subtree reaches
+//!     max_end     [-------------------)   the greatest end in its subtree
 //!
 //! etcd: watcherGroup in server/storage/mvcc/watcher_group.go, pkg/adt/interval_tree.go.
 
@@ -15,7 +15,8 @@ use bytes::Bytes;
 
 use super::hub::WatcherId;
 
-/// What a watcher watches, in etcd's form: no end = the key alone, an end of one zero byte = to the end of the key space.
+/// A watched range in etcd's form: an empty `end` means the key alone, and a single zero byte means
+/// every key from `key` on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct KeyRange {
     pub(crate) key: Bytes,
@@ -27,7 +28,7 @@ impl KeyRange {
         self.end.is_empty()
     }
 
-    /// A range that can hold no key.
+    /// Whether no key can be in the range.
     pub(crate) fn is_empty(&self) -> bool {
         !self.is_single() && !self.is_open() && self.key >= self.end
     }
@@ -45,21 +46,21 @@ impl KeyRange {
     }
 }
 
-/// A watcher as the dispatcher meets it: everything needed to decide on an event without another lookup.
+/// The part of a watcher that the dispatcher needs to route an event without another lookup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target {
     pub(crate) id: WatcherId,
     pub(crate) stream: u32,
-    /// The watcher within its stream.
+    /// Identifies the watcher within its stream.
     pub(crate) slot: u32,
-    /// Older events are not for it, or have been delivered.
+    /// Earlier events precede the watcher's start revision or have been delivered.
     pub(crate) min_revision: i64,
     pub(crate) no_put: bool,
     pub(crate) no_delete: bool,
     pub(crate) prev_kv: bool,
 }
 
-/// Where an interval ends; `Open` is greater than all.
+/// The exclusive end of an interval. `Open` sorts last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
@@ -96,7 +97,7 @@ impl WatcherSet {
         }
     }
 
-    /// Removes the range's watchers that `gone` names; says how many there were.
+    /// Removes the watchers of exactly this range that match `selected`, and returns their number.
     pub(crate) fn remove(&mut self, range: &KeyRange, gone: impl Fn(&Target) -> bool) -> usize {
         let removed = if range.is_single() {
             let Some(targets) = self.keys.get_mut(&range.key) else {
@@ -124,7 +125,7 @@ impl WatcherSet {
         self.ranges.visit(self.ranges.root, key, &mut visit);
     }
 
-    /// Takes every watcher out.
+    /// Empties the set and returns the ids of its watchers.
     pub(crate) fn drain_ids(&mut self) -> Vec<WatcherId> {
         let set = std::mem::take(self);
         let keyed = set.keys.into_values().flatten();
@@ -160,7 +161,7 @@ impl Default for Treap {
             nodes: Vec::new(),
             free: Vec::new(),
             root: NIL,
-            // Any seed but zero: priorities need no secrecy, only spread.
+            // Any non-zero seed works: priorities must be well spread, not secret.
             seed: 0x9e37_79b9,
         }
     }
@@ -239,7 +240,7 @@ impl Treap {
         at
     }
 
-    /// Splits into what is below and what is above an interval that is not in the tree.
+    /// Splits a subtree into the nodes before and after an interval that it does not contain.
     fn split(&mut self, at: u32, start: &Bytes, end: &End) -> (u32, u32) {
         if at == NIL {
             return (NIL, NIL);

@@ -1,8 +1,8 @@
-//! What was taken from the mailbox, on its way into responses: a watcher's events are packed into as few as may be.
+//! Packs deliveries from the mailbox into as few responses per watcher as possible.
 //!
-//! Live events of many revisions share a response up to a size that any client accepts (a revision is never cut); events of
-//! catch-up share it up to etcd's thousand revisions, whatever their size. Only who asked for fragments gets pieces of a
-//! revision.
+//! Live events of many revisions share a response up to a size that every client accepts. Catch-up
+//! events share one up to etcd's 1,000 revisions, whatever their size. A revision is split only for
+//! a watcher that requested fragments.
 //!
 //! etcd: sendFragments in server/etcdserver/api/v3rpc/watch.go; batches in watcher_group.go.
 
@@ -14,12 +14,14 @@ use super::session::Watchers;
 use crate::watch::frame::{self, Head, Speaker};
 use crate::watch::{Commit, Delivery, Events};
 
-/// A response of live events is closed beyond this: well below the 4 MiB that gRPC libraries accept by default.
+/// A response of live events takes no further revision beyond this size, well below the 4 MiB that
+/// gRPC libraries accept by default.
 const LIVE_BYTES_MAX: usize = 1 << 20;
 /// Revisions in one response, as in etcd.
 const REVISIONS_MAX: usize = 1000;
 
-/// Frame, header and watch id: ids of members and clusters take ten bytes each.
+/// Estimated size of the frame prefix, header and watch id. Member and cluster ids take ten bytes
+/// each.
 const HEAD_BYTES_GUESS: usize = 48;
 
 const NIL: u32 = u32::MAX;
@@ -28,17 +30,17 @@ const NIL: u32 = u32::MAX;
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) sources: Vec<Events>,
-    /// For events of history: the revision their headers tell.
+    /// For catch-up events, the revision in the response headers.
     history: Option<i64>,
     links: Vec<Link>,
-    /// First link of each watcher (by slot), in order of first event.
+    /// Each watcher's slot and first link, ordered by first event.
     order: Vec<(u32, u32)>,
     at: usize,
-    /// Where the current watcher's next response begins.
+    /// The link at which the current watcher's next response starts.
     cursor: u32,
 }
 
-/// An entry and the next one of the same watcher.
+/// A node in the linked list of one watcher's entries.
 #[derive(Debug)]
 struct Link {
     source: u32,
@@ -46,7 +48,7 @@ struct Link {
     next: u32,
 }
 
-/// What a response says beside its events.
+/// The settings that all responses of a batch share.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Voice {
     pub(super) speaker: Speaker,
@@ -61,7 +63,7 @@ impl Run {
         let mut order = Vec::new();
         for (source, events) in sources.iter().enumerate() {
             for (index, entry) in events.entries.iter().enumerate() {
-                // Cancelled since.
+                // The watcher may have been cancelled since the event was queued.
                 let Some(watcher) = watchers.by_slot_mut(entry.slot) else {
                     continue;
                 };
@@ -95,7 +97,7 @@ impl Run {
         }
     }
 
-    /// Takes what can be written together from the front: neighbours of live events, or one step of history.
+    /// Takes consecutive live deliveries, or one catch-up delivery, from the front of `inbox`.
     pub(super) fn take(
         inbox: &mut std::collections::VecDeque<Delivery>,
         watchers: &mut Watchers,
@@ -120,12 +122,12 @@ impl Run {
         }
     }
 
-    /// How many get something: at least as many responses.
+    /// The number of watchers with events, a lower bound on the number of responses.
     pub(super) fn watchers(&self) -> usize {
         self.order.len()
     }
 
-    /// Writes responses until `out` holds `bytes_max`. True when the run is done.
+    /// Writes responses until `out` holds `bytes_max`. Returns true when the batch is complete.
     pub(super) fn write(
         &mut self,
         out: &mut BytesMut,
@@ -144,7 +146,7 @@ impl Run {
                     (watcher.watch_id, watcher.prev_kv, watcher.fragment);
                 self.cursor = self.write_response(out, voice, watch_id, prev_kv, fragment);
             } else {
-                // Cancelled between two chunks.
+                // The watcher was cancelled between two chunks.
                 self.cursor = NIL;
             }
             if self.cursor == NIL {
@@ -155,7 +157,7 @@ impl Run {
         true
     }
 
-    /// Room for what is likely to be written: watchers of one stream mostly get events of one size.
+    /// Reserves the expected space. The watchers of one stream mostly get events of the same size.
     fn reserve(&self, out: &mut BytesMut, bytes_max: usize) {
         if self.cursor != NIL {
             let watchers = self.order.len() - self.at;
@@ -179,7 +181,7 @@ impl Run {
         }
     }
 
-    /// One response from the cursor on; gives the link that the next one begins with.
+    /// Writes the response that starts at the cursor. Returns the first link of the next one.
     fn write_response(
         &self,
         out: &mut BytesMut,
@@ -215,7 +217,7 @@ impl Run {
         end
     }
 
-    /// The links from one to before another.
+    /// Iterates over the links from `start` up to but excluding `end`.
     fn chain(&self, start: u32, end: u32) -> impl Iterator<Item = u32> + '_ {
         let mut at = start;
         std::iter::from_fn(move || {
@@ -228,7 +230,8 @@ impl Run {
         })
     }
 
-    /// How far the response goes that begins at the cursor: (link behind it, last revision, bytes of events).
+    /// Sizes the response that starts at the cursor. Returns the link after it, its last revision
+    /// and the bytes of its events.
     fn measure(&self, prev_kv: bool) -> (u32, i64, usize) {
         let mut at = self.cursor;
         let mut last_revision = 0;
@@ -251,7 +254,8 @@ impl Run {
         (at, last_revision, bytes)
     }
 
-    /// Where a fragment ends: before the event that would bring it to the limit, but never empty.
+    /// Returns the link of the event that would bring the fragment to the limit. A fragment has at
+    /// least one event.
     fn cut(&self, start: u32, end: u32, prev_kv: bool, voice: Voice, head: &Head) -> u32 {
         let mut size = frame::head_len(voice.speaker, head);
         for link in self.chain(start, end) {

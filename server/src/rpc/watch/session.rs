@@ -1,7 +1,7 @@
-//! One stream: its watchers by id, what its client asks, and in which order things are written.
+//! Runs one watch stream: handles its requests and orders its responses.
 //!
-//! Order: a `created` is written before its watcher's events, since both happen in this one task; progress is written only
-//! when everything taken from the mailbox has been.
+//! Promises: `created` precedes the watcher's events, because one task writes both. Progress is
+//! written only after every event taken from the mailbox.
 //!
 //! etcd: serverWatchStream in server/etcdserver/api/v3rpc/watch.go.
 
@@ -30,23 +30,24 @@ use crate::rpc::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
 
-/// Bytes after which a chunk goes out; requests are not read while so much waits, which bounds control responses.
+/// The size at which a chunk is sent. No request is read while a full chunk is pending, which
+/// bounds the control responses.
 const CHUNK_BYTES: usize = 32 << 10;
-/// A run of so many responses is followed by a rest, so that what comes meanwhile shares a response a watcher: a client of that many
-/// watchers spends more on responses than on their events.
+/// After a batch of this many responses the stream pauses, so that events arriving meanwhile share
+/// one response per watcher. A client with that many watchers spends more time on responses than on
+/// their events.
 const REST_RESPONSES_MIN: usize = 64;
-/// For each response of the run.
 const REST: Duration = Duration::from_micros(100);
 const REST_MAX: Duration = Duration::from_millis(20);
-/// Progress requests that are remembered while they cannot be answered.
+/// Progress requests that may be pending on one stream.
 const PROGRESS_REQUESTS_MAX: u32 = 16;
-/// The id that speaks for a whole stream, and for watchers that never were.
+/// The watch id of stream-wide progress notifications and of rejected create requests.
 const INVALID_WATCH_ID: i64 = -1;
 
-/// One watcher as its stream knows it.
+/// The stream's state for one watcher.
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "three are the client's own flags, one for one"
+    reason = "independent flags, two of them straight from the request"
 )]
 #[derive(Debug)]
 pub(super) struct Watcher {
@@ -55,13 +56,13 @@ pub(super) struct Watcher {
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
     start_revision: i64,
-    /// Where its range begins, if it wants progress.
+    /// The first key of the range, if the watcher requested progress notifications.
     progress_notify: Option<Bytes>,
-    /// No events since the last tick: the next one tells progress.
+    /// No event was sent since the last tick, so the next tick sends a progress notification.
     pub(super) quiet: bool,
     /// Cancelled as compacted. The id stays taken until the client cancels it, as in etcd.
     gone: bool,
-    /// Scratch of `Run::new`.
+    /// Scratch space for `Batch::new`.
     pub(super) last_link: u32,
 }
 
@@ -74,7 +75,7 @@ pub(super) struct Watchers {
     next_id: i64,
 }
 
-/// Slots are consecutive numbers of our own: spreading them is enough.
+/// A cheap hasher. The server assigns slots consecutively, so it needs no collision resistance.
 #[derive(Debug, Default)]
 struct SlotHasher(u64);
 
@@ -99,7 +100,7 @@ impl Watchers {
         self.slots.get_mut(&slot)
     }
 
-    /// The id for a new watcher: the wanted one, or the next free one.
+    /// Returns the requested id, or the next free one for 0. Returns `None` if the id is in use.
     fn choose_id(&mut self, wanted: i64) -> Option<i64> {
         if wanted != 0 {
             return (!self.ids.contains_key(&wanted)).then_some(wanted);
@@ -124,7 +125,7 @@ impl Watchers {
 pub(super) struct Session {
     shared: Arc<Shared>,
     metadata: HeaderMap,
-    /// None once the client has said all it will; events go on.
+    /// `None` once the client has half-closed the stream. Events are still sent.
     inbound: Option<Streaming<pb::WatchRequest>>,
     stream: StreamHandle,
     watchers: Watchers,
@@ -132,14 +133,15 @@ pub(super) struct Session {
     inbox: VecDeque<Delivery>,
     run: Option<Run>,
     rest: Option<Pin<Box<Sleep>>>,
-    /// Progress requests not yet answered, and the revision that an answer must reach.
+    /// The number of pending progress requests, and the revision that their responses must reach.
     progress_requests: u32,
     progress_target: i64,
-    /// Slots that are to be told progress, by a tick or since their range was read, and the revision that it must reach.
+    /// The slots that are due a progress notification, after a tick or a read of their range, and
+    /// the revision that it must reach.
     due: BTreeSet<u32>,
     due_target: i64,
     ticker: Option<(Duration, Pin<Box<Sleep>>)>,
-    /// Of a stream that requires a leader.
+    /// Set if the stream requires a leader.
     leader_lost: Option<BoxFuture<'static, ()>>,
 }
 
@@ -183,7 +185,8 @@ impl Session {
         }
     }
 
-    /// Appends what there is to write, about a chunk of it; nothing means pending. An error ends the stream after that.
+    /// Appends about one chunk of responses to `out`; appending nothing means pending. An error
+    /// ends the stream after `out` is sent.
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -213,7 +216,7 @@ impl Session {
                 self.inbox.extend(self.taken.drain(..));
                 continue;
             }
-            // After the waker is left, or the close between the two would go unseen.
+            // Check after registering the waker, or a close between the two would be missed.
             if self.stream.mailbox.is_closed() {
                 return Err(Error::Stopped.into());
             }
@@ -267,18 +270,18 @@ impl Session {
                 self.progress_requests = (self.progress_requests + 1).min(PROGRESS_REQUESTS_MAX);
                 self.progress_target = self.stream.hub().revision();
             }
-            // etcd ignores what it does not know, too.
-            None => tracing::info!("watch request without content"),
+            // etcd also ignores unknown request types.
+            None => tracing::info!("ignoring watch request of unknown type"),
         }
     }
 
-    /// Registers a watcher; an error is the reason told to the client.
+    /// Registers a watcher. The error is the `cancel_reason` for the client.
     fn create(&mut self, request: pb::WatchCreateRequest) -> Result<Head, String> {
         if request.start_revision < 0 {
             return Err(Error::Compacted.text().to_owned());
         }
         let key = if request.key.is_empty() {
-            // The smallest key: with an end of one zero byte, everything.
+            // An empty key means the smallest key, so with an open end it covers all keys.
             Bytes::from_static(&[0])
         } else {
             request.key
@@ -364,7 +367,7 @@ impl Session {
         false
     }
 
-    /// Writes what was taken from the mailbox, up to a chunk.
+    /// Writes up to one chunk of the deliveries taken from the mailbox.
     fn write_events(&mut self, out: &mut BytesMut) {
         let voice = self.voice();
         while out.len() < CHUNK_BYTES {
@@ -403,7 +406,7 @@ impl Session {
             return;
         };
         watcher.gone = true;
-        // No revision and no reason, as etcd.
+        // As in etcd, the response has no revision and no reason.
         let head = Head {
             watch_id: watcher.watch_id,
             canceled: true,
@@ -421,7 +424,7 @@ impl Session {
             sleep.set(tokio::time::sleep(*period));
             for (slot, watcher) in &mut self.watchers.slots {
                 if watcher.progress_notify.is_some() && !watcher.gone {
-                    // Events since the last tick have told as much.
+                    // A watcher that received events since the last tick needs no notification.
                     if watcher.quiet {
                         self.due.insert(*slot);
                     }
@@ -431,12 +434,13 @@ impl Session {
         }
     }
 
-    /// Everything taken has been written: time for progress, asked for or due.
+    /// Writes requested and due progress notifications. All deliveries must have been written.
     fn write_progress(&mut self, out: &mut BytesMut) {
         if self.progress_requests > 0
             && let Some(revision) = self.stream.progress(self.progress_target, true)
         {
-            // Neither an empty stream nor one with a watch of the future is told, as in etcd: its client would resume there.
+            // As in etcd, send nothing if the stream has no watcher, or has one that starts at a
+            // future revision: the client would resume that watcher too early.
             let tell = self.watchers.living().next().is_some()
                 && self.watchers.living().all(|w| w.start_revision <= revision);
             let requests = std::mem::take(&mut self.progress_requests);
@@ -455,7 +459,8 @@ impl Session {
     }
 
     fn write_due_progress(&mut self, out: &mut BytesMut) {
-        // A watcher that is synced before and after, and was not set aside between, has been told all up to the revision.
+        // A watcher has received all events up to `revision` only if it stayed synced while
+        // `revision` was read. Compare its state before and after.
         let before: Vec<_> = self
             .due
             .iter()
@@ -473,7 +478,7 @@ impl Session {
         self.due_target = 0;
         for (slot, id, watch_id, start_revision, synced_from) in before {
             if synced_from.is_none() || self.stream.synced_from(id) != synced_from {
-                // Told once it has caught up, which wakes the stream.
+                // Retry once the watcher has caught up, which wakes the stream.
                 self.due.insert(slot);
             } else if start_revision <= revision {
                 self.write_progress_of(out, watch_id, revision);

@@ -1,4 +1,4 @@
-//! Streams over a real store, without a network: requests in, response bytes out, decoded by the ordinary decoder.
+//! Tests watch streams over a real store, without a network, decoding the responses with prost.
 
 mod basics;
 mod harness;

@@ -1,4 +1,4 @@
-//! Each rule of the protocol on its own.
+//! Tests each rule of the watch protocol separately.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ async fn ids_are_chosen_wanted_or_refused_as_in_etcd() {
         (canceled.watch_id, canceled.canceled, canceled.created),
         (7, true, false)
     );
-    // An unknown id is not answered: the next answer is that of the create.
+    // Cancelling an unknown id gets no response, so the next response belongs to the create.
     client.cancel(99);
     assert_eq!(client.created(wanted(7)).await.watch_id, 7);
 }
@@ -89,7 +89,7 @@ async fn bad_ranges_and_revisions_are_created_and_canceled() {
     }
 }
 
-/// P04: an empty key with an open end is everything; alone it is the smallest key.
+/// P04: an empty key means the smallest key; with an open end it covers all keys.
 #[tokio::test]
 async fn p04_empty_key_and_open_end() {
     let server = Server::start();
@@ -111,7 +111,7 @@ async fn p04_empty_key_and_open_end() {
     assert_eq!(seen[2], ["p\u{7f}", "q"]);
 }
 
-/// P07 (etcd-io/etcd#18089): the event at the compacted revision itself is still told.
+/// P07 (etcd-io/etcd#18089).
 #[tokio::test]
 async fn p07_a_delete_at_the_compacted_revision_is_told_also_after_a_restart() {
     let mut server = Server::start();
@@ -130,7 +130,8 @@ async fn p07_a_delete_at_the_compacted_revision_is_told_also_after_a_restart() {
     }
 }
 
-/// P12: below the compacted revision a watch is created, then canceled; a future one waits.
+/// P12: a watch below the compacted revision is created, then cancelled. A watch of a future
+/// revision waits.
 #[tokio::test]
 async fn p12_boundaries_of_compaction() {
     let server = Server::start();
@@ -152,7 +153,7 @@ async fn p12_boundaries_of_compaction() {
     );
     assert_eq!(canceled.cancel_reason, "");
     assert_eq!(canceled.header.unwrap().revision, 0);
-    // The client's own cancel is answered once more, as in etcd, and frees the id.
+    // As in etcd, the client's own cancel gets a second response and frees the id.
     client.cancel(0);
     assert!(client.next().await.canceled);
 
@@ -288,7 +289,7 @@ async fn p09_progress_agrees_with_events() {
     });
 }
 
-/// What kube-apiserver's consistent reads from its cache rest on: a revision read before is reached by the next reply.
+/// kube-apiserver relies on this for consistent reads from its cache.
 #[tokio::test]
 async fn progress_reaches_what_was_committed_before_it_was_asked() {
     let server = Server::start();
@@ -326,7 +327,7 @@ async fn progress_notify_ticks_when_nothing_happens() {
         .await;
     client.created(watch_range("k", "", 0)).await;
     server.put("elsewhere", b"v");
-    // Ticks may come before the dispatcher has seen the put, but none goes back.
+    // A tick may precede the dispatch of the put, but the revision never decreases.
     let mut revisions = Vec::new();
     let started = Clock::default().now();
     while !revisions.ends_with(&[2, 2]) {
@@ -340,7 +341,8 @@ async fn progress_notify_ticks_when_nothing_happens() {
     }
 }
 
-/// kube-apiserver reads `/registry/pods` and then waits for its watch of `/registry/pods/` to reach the revision of the answer.
+/// kube-apiserver reads `/registry/pods`, then waits for its watch of `/registry/pods/` to reach
+/// the revision of that read.
 #[tokio::test]
 async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
     let server = Server::start_with(TICKS_NEVER);
@@ -352,7 +354,7 @@ async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
     client.created(notified("r/pods/", "r/pods0")).await;
     client.created(watch_range("r/pods/", "r/pods0", 0)).await;
     client.created(notified("r/secrets/", "r/secrets0")).await;
-    // More than one round: those that come within the interval of the last one are told at its end.
+    // Repeat, so that some reads fall within the interval and are notified at its end.
     for _ in 0..50 {
         let revision = server.put("r/nodes/a", b"v");
         server.hub.key_was_read(b"r/pods", revision);
@@ -360,7 +362,7 @@ async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
         assert_eq!((told.watch_id, told.events.len()), (0, 0));
         assert_eq!(told.header.unwrap().revision, revision);
     }
-    // No watcher is told a revision twice, and watchers of other ranges are not told at all.
+    // No revision is notified twice, and watchers of other ranges are not notified.
     let revision = server.hub.revision();
     server.hub.key_was_read(b"r/pods", revision);
     server.hub.key_was_read(b"r", revision);
@@ -380,7 +382,7 @@ async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
     assert_eq!(client.next().await.watch_id, 2);
 }
 
-/// A client with thousands of watchers from one key must not be able to multiply each of its reads by them.
+/// With thousands of watchers on one key, not every read may cost a response to each.
 #[tokio::test]
 async fn reads_of_a_key_that_thousands_watch_tell_them_together() {
     let server = Server::start_with(TICKS_NEVER);
@@ -406,12 +408,13 @@ async fn reads_of_a_key_that_thousands_watch_tell_them_together() {
         responses += 1;
         up_to_date += usize::from(told.header.unwrap().revision == last);
     }
-    // At once, at the end of the interval, and again for each interval that the reads took.
+    // One notification at once, one after the last read, and one for each interval in between.
     let intervals = 2 + started.elapsed().as_millis() as usize / 100;
     assert!(responses <= watchers * intervals, "{responses} responses");
 }
 
-/// P10 (etcd-io/etcd#19441): without fragments one large response; with them pieces below the limit, nothing lost.
+/// P10 (etcd-io/etcd#19441): the same events arrive in one large response or, on request, in
+/// fragments below the limit.
 #[tokio::test]
 async fn p10_fragments_stay_below_the_limit() {
     let server = Server::start();
@@ -449,7 +452,8 @@ async fn p10_fragments_stay_below_the_limit() {
     assert_eq!(events, response.events);
 }
 
-/// P11: a stream that requires a leader is refused without one, and ends when there has been none for long.
+/// P11: without a leader, a new stream that requires one is rejected, and an open one ends after
+/// three election timeouts.
 #[tokio::test]
 async fn p11_streams_that_require_a_leader() {
     let server = Server::start();
@@ -536,7 +540,8 @@ async fn streams_end_when_the_hub_closes_and_leave_no_counts_behind() {
     );
 }
 
-/// P08 (etcd-io/etcd#17529): a client that stops reading costs bounded memory, and is told everything or of the compaction.
+/// P08 (etcd-io/etcd#17529): a client that stops reading costs bounded memory, and receives every
+/// event until it is cancelled as compacted.
 #[tokio::test]
 async fn p08_a_slow_reader_is_never_skipped() {
     const WATCHERS: usize = 200;
@@ -557,7 +562,7 @@ async fn p08_a_slow_reader_is_never_skipped() {
     }
     let head = 1 + REVISIONS;
     server.wait_until(|| server.metrics.slow_watchers.get() == WATCHERS as i64);
-    // The bound of a mailbox is 4 MiB of commits, of which each weighs 8 KiB here; one dispatch may go beyond.
+    // A mailbox holds 4 MiB of commits, 8 KiB each here. One dispatch may exceed that.
     assert!(server.metrics.pending_events.get() < (WATCHERS * 700) as i64);
     server.compact(head - 5);
 
@@ -584,7 +589,6 @@ async fn p08_a_slow_reader_is_never_skipped() {
     assert_eq!(told(&client.next().await).len(), 6);
 }
 
-/// The leader's snapshot replaced the state: what happened in between is told from history.
 #[tokio::test]
 async fn a_restored_state_is_caught_up_by_history() {
     let server = Server::start();
@@ -606,7 +610,8 @@ async fn a_restored_state_is_caught_up_by_history() {
     assert_eq!(client.next().await.header.unwrap().revision, 5);
 }
 
-/// Where the commits are no longer in memory, the dispatcher went on to where the only one that was left waited.
+/// When the dispatcher falls behind a compaction, all watchers go through catch-up. The dispatcher
+/// must not then skip ahead to the start revision of the only remaining watcher.
 #[tokio::test]
 async fn a_watch_of_the_far_future_silences_no_other() {
     let server = Server::start();
@@ -630,7 +635,8 @@ async fn a_watch_of_the_far_future_silences_no_other() {
     assert_eq!(told(&event), [("k".to_owned(), revision, false)]);
 }
 
-/// A client spends more on a response than on an event: what many watchers of a stream get in quick succession shares a response each.
+/// A response costs a client more than an event, so events in quick succession share one response
+/// per watcher.
 #[tokio::test(start_paused = true)]
 async fn a_stream_of_many_watchers_rests_between_their_responses() {
     const WATCHERS: usize = 100;
@@ -640,7 +646,7 @@ async fn a_stream_of_many_watchers_rests_between_their_responses() {
     for _ in 0..WATCHERS {
         client.created(watch_range("a", "", 0)).await;
     }
-    // Nobody waits for the first event after a pause.
+    // The first event on an idle stream is not delayed.
     server.put("a", b"1");
     pending_is(&server, all);
     for _ in 0..WATCHERS {
@@ -654,7 +660,7 @@ async fn a_stream_of_many_watchers_rests_between_their_responses() {
     for _ in 0..WATCHERS {
         assert_eq!(client.next().await.events.len(), 2);
     }
-    // Few are never made to wait.
+    // A stream with few watchers never pauses.
     let mut other = server.connect();
     other.created(watch_range("b", "", 0)).await;
     for _ in 0..2 {
@@ -664,7 +670,7 @@ async fn a_stream_of_many_watchers_rests_between_their_responses() {
     }
 }
 
-/// Waits until so many events wait for a client.
+/// Waits until `count` events are pending in mailboxes.
 fn pending_is(server: &Server, count: i64) {
     server.wait_until(|| server.metrics.pending_events.get() == count);
 }

@@ -1,4 +1,4 @@
-//! A store with its hub, and clients that speak to the service in memory.
+//! Sets up a store with its hub, and clients that call the Watch service in memory.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::watch::{Hub, Speaker, WatchMetrics};
 pub(super) const PATIENCE: Duration = Duration::from_mins(1);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// For tests that wait for progress of another kind.
+/// A progress interval that never elapses, for tests of other progress notifications.
 pub(super) const TICKS_NEVER: Duration = Duration::from_hours(1);
 
 pub(super) struct Server {
@@ -112,7 +112,7 @@ impl Server {
         Self::open(dir, index, PROGRESS_INTERVAL)
     }
 
-    /// One transaction, told to the hub as apply does.
+    /// Commits one transaction and notifies the hub, as apply does.
     pub(super) fn write(
         &self,
         fill: impl FnOnce(&mut ballast_storage::mvcc::WriteTxn<'_>),
@@ -123,7 +123,8 @@ impl Server {
         committed
     }
 
-    /// The hub is told nothing of it, as while a snapshot is installed.
+    /// Commits without notifying the hub. After the next `write`, the dispatcher finds this commit
+    /// missing from the ring, as if it had been evicted.
     pub(super) fn write_untold(
         &self,
         fill: impl FnOnce(&mut ballast_storage::mvcc::WriteTxn<'_>),
@@ -160,7 +161,7 @@ impl Server {
         compaction.unwrap().wait().unwrap();
     }
 
-    /// Waits for what the hub's threads bring about.
+    /// Waits until the hub's threads have made the condition true.
     pub(super) fn wait_until(&self, reached: impl Fn() -> bool) {
         let started = Clock::default().now();
         while !reached() {
@@ -226,7 +227,7 @@ impl Client {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     }
 
-    /// Creates a watcher and takes its `created`.
+    /// Creates a watcher and returns its `created` response.
     pub(super) async fn created(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.create(request);
         let response = self.next().await;
@@ -238,7 +239,7 @@ impl Client {
         self.next_sized().await.0
     }
 
-    /// The next response and its size on the wire, less the frame.
+    /// Returns the next response and its encoded size, without the frame prefix.
     pub(super) async fn next_sized(&mut self) -> (pb::WatchResponse, usize) {
         tokio::time::timeout(PATIENCE, self.next_or_end())
             .await
@@ -246,7 +247,7 @@ impl Client {
             .expect("the stream goes on")
     }
 
-    /// The status that the stream ends with.
+    /// Reads to the end of the stream and returns its status.
     pub(super) async fn end(&mut self) -> Status {
         loop {
             match tokio::time::timeout(PATIENCE, self.next_or_end())
@@ -302,7 +303,7 @@ pub(super) fn watch_range(key: &str, end: &str, start_revision: i64) -> pb::Watc
     }
 }
 
-/// Key, value, revision and whether it is a delete, for comparing.
+/// Returns each event's key, its revision, and whether it is a delete.
 pub(super) fn told(response: &pb::WatchResponse) -> Vec<(String, i64, bool)> {
     response
         .events

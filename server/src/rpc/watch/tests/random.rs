@@ -1,5 +1,7 @@
-//! Many watchers join at random revisions while a writer writes, deletes and compacts; some read late. Each must be told
-//! exactly the events of its range, in order, or that its history is gone.
+//! Tests watchers that start at random revisions while a writer puts, deletes and compacts.
+//!
+//! Some clients read late. Each watcher must receive exactly the events of its range, in order,
+//! unless it is cancelled as compacted.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -14,7 +16,7 @@ use super::harness::{Client, PATIENCE, Server, told, watch_range};
 
 type Told = (String, i64, bool);
 
-/// What was written, as the model of all streams.
+/// The writer's history, against which every stream is checked.
 #[derive(Default)]
 struct Script {
     events: Mutex<Vec<Told>>,
@@ -65,10 +67,10 @@ fn write_all(server: &Server, script: &Script, plan: &Plan, mut rng: StdRng) {
     script.finished.store(true, Ordering::SeqCst);
 }
 
-/// One watcher's request and what it has been told.
+/// One watcher's request and the responses it has received.
 struct Seen {
     request: pb::WatchCreateRequest,
-    /// 0 until created, then the first revision it is owed.
+    /// The first revision that the watcher must receive; 0 until it is created.
     from: i64,
     events: Vec<Told>,
     compacted: i64,
@@ -97,7 +99,7 @@ fn random_request(rng: &mut StdRng, head: i64) -> pb::WatchCreateRequest {
     }
 }
 
-/// Opens watchers as the writer moves on, then reads until all that is owed has come.
+/// Creates watchers while the writer runs, then reads until all expected events have arrived.
 async fn follow(mut client: Client, script: &Script, late: bool, mut rng: StdRng) -> Vec<Seen> {
     let mut watchers: HashMap<i64, Seen> = HashMap::new();
     for id in 0..rng.random_range(1..12) {
@@ -111,7 +113,7 @@ async fn follow(mut client: Client, script: &Script, late: bool, mut rng: StdRng
             compacted: 0,
         };
         watchers.insert(id, seen);
-        // Some join at once, some only when the writer has gone on.
+        // Create the next watcher either at once or after the writer has advanced.
         let wait_for = head + rng.random_range(0..2) * rng.random_range(0..200);
         while script.head.load(Ordering::SeqCst) < wait_for
             && !script.finished.load(Ordering::SeqCst)
@@ -132,7 +134,7 @@ async fn follow(mut client: Client, script: &Script, late: bool, mut rng: StdRng
     };
     tokio::time::timeout(PATIENCE, all_told)
         .await
-        .expect("everything owed comes");
+        .expect("all expected events arrive");
     watchers.into_values().collect()
 }
 
@@ -159,7 +161,7 @@ fn owed(seen: &Seen, all: &[Told]) -> Vec<Told> {
         .collect()
 }
 
-/// Takes a response if one comes soon.
+/// Records the next response, if one arrives soon.
 async fn take(client: &mut Client, watchers: &mut HashMap<i64, Seen>) {
     let Ok(response) = tokio::time::timeout(Duration::from_millis(20), client.next()).await else {
         return;
@@ -198,7 +200,7 @@ fn check(seen: &Seen, all: &[Told]) {
         return;
     }
     assert_eq!(seen.events, owed[..seen.events.len()], "{:?}", seen.request);
-    // Who was cancelled had not yet been told something below the compacted revision, or asked for less.
+    // A watcher may be cancelled only if its start or its next event was compacted.
     let next = owed.get(seen.events.len()).map_or(seen.from, |e| e.1);
     assert!(seen.from.min(next) < seen.compacted);
 }
@@ -269,7 +271,7 @@ fn random_joins_while_writing_and_compacting() {
     }
 }
 
-/// Values so large that late readers overflow their mailboxes and the ring.
+/// The values are large enough that late readers overflow their mailboxes and the ring.
 #[test]
 fn slow_readers_are_caught_up_without_a_gap() {
     for seed in 20..22 {
