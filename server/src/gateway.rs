@@ -76,21 +76,21 @@ impl Gateway {
 
         let Ok(answer) = self.grpc.answer(call, remote).await;
         let (head, body) = answer.into_parts();
-        let mut answers = Answers {
+        let mut responses = JsonResponses {
             reader: Reader::new(body, usize::MAX),
             method,
         };
         // The first message decides the HTTP status, even for a stream.
-        let first = match outcome(&head.headers) {
-            Ok(()) => answers.next().await,
+        let first = match check_status(&head.headers) {
+            Ok(()) => responses.next().await,
             Err(status) => Err(status),
         };
         if method.is_server_streaming() {
-            return Ok(answers.into_stream(first));
+            return Ok(responses.into_stream(first));
         }
         let json =
             first?.ok_or_else(|| Status::internal("ballast: the call ended without a response"))?;
-        let mut response = whole(Code::Ok, json);
+        let mut response = full_response(Code::Ok, json);
         *response.extensions_mut() = head.extensions;
         Ok(within_budget(response))
     }
@@ -146,7 +146,7 @@ fn metadata(headers: &HeaderMap) -> Result<HeaderMap, Status> {
 }
 
 /// Returns the gRPC error in the headers or trailers, if any.
-fn outcome(headers: &HeaderMap) -> Result<(), Status> {
+fn check_status(headers: &HeaderMap) -> Result<(), Status> {
     match Status::from_header_map(headers) {
         Some(status) if status.code() != Code::Ok => Err(status),
         _ => Ok(()),
@@ -154,12 +154,12 @@ fn outcome(headers: &HeaderMap) -> Result<(), Status> {
 }
 
 /// Reads a call's response messages as JSON.
-struct Answers {
+struct JsonResponses {
     reader: Reader,
     method: &'static MethodDescriptor,
 }
 
-impl Answers {
+impl JsonResponses {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let method = self.method;
         match self.reader.next().await? {
@@ -168,7 +168,7 @@ impl Answers {
                     .await
                     .map(Some)
             }
-            Some(Part::Trailers(trailers)) => outcome(&trailers).map(|()| None),
+            Some(Part::Trailers(trailers)) => check_status(&trailers).map(|()| None),
             None => Ok(None),
         }
     }
@@ -177,11 +177,11 @@ impl Answers {
     fn into_stream(self, first: Result<Option<Bytes>, Status>) -> Response<Body> {
         let first = match first {
             Ok(Some(line)) => line,
-            Ok(None) => return whole(Code::Ok, Bytes::new()),
-            Err(status) => return whole(status.code(), json::error_line(&status)),
+            Ok(None) => return full_response(Code::Ok, Bytes::new()),
+            Err(status) => return full_response(status.code(), json::error_line(&status)),
         };
-        let rest = stream::try_unfold(self, |mut answers| async {
-            Ok(answers.next().await?.map(|line| (line, answers)))
+        let rest = stream::try_unfold(self, |mut responses| async {
+            Ok(responses.next().await?.map(|line| (line, responses)))
         });
         let rest = rest.map(|line| line.unwrap_or_else(|status: Status| json::error_line(&status)));
         let lines = stream::iter([first]).chain(rest);
@@ -192,10 +192,10 @@ impl Answers {
 
 /// Builds the gateway's JSON response for an error.
 pub fn refusal(status: &Status) -> Response<Body> {
-    whole(status.code(), json::error(status).into())
+    full_response(status.code(), json::error(status).into())
 }
 
-fn whole(code: Code, json: Bytes) -> Response<Body> {
+fn full_response(code: Code, json: Bytes) -> Response<Body> {
     let length = json.len().into();
     let mut response = respond(code, Body::new(Full::new(json)));
     response.headers_mut().insert(CONTENT_LENGTH, length);

@@ -44,11 +44,11 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = Exact<T>;
+    type Encoder = ExactSizeEncoder<T>;
     type Decoder = ProstDecoder<U>;
 
-    fn encoder(&mut self) -> Exact<T> {
-        Exact(PhantomData)
+    fn encoder(&mut self) -> ExactSizeEncoder<T> {
+        ExactSizeEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
@@ -58,9 +58,9 @@ where
 
 /// Reserves the message's exact size before encoding it.
 #[derive(Debug)]
-pub struct Exact<T>(PhantomData<T>);
+pub struct ExactSizeEncoder<T>(PhantomData<T>);
 
-impl<T: Message> Encoder for Exact<T> {
+impl<T: Message> Encoder for ExactSizeEncoder<T> {
     type Item = T;
     type Error = Status;
 

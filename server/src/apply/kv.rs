@@ -49,7 +49,7 @@ pub(super) fn put(
         }
     }
     let touched = txn.put(request.key.clone(), value, lease)?;
-    lessor.moved(&touched.key, touched.old_lease, lease);
+    lessor.move_key(&touched.key, touched.old_lease, lease);
     crate::metrics::PUTS.inc();
     crate::metrics::PUT_BYTES.add((request.key.len() + request.value.len()) as i64);
     Ok(pb::PutResponse {
@@ -72,7 +72,7 @@ pub(super) fn delete_range(
     };
     let touched = txn.delete_range(&request.key, &request.range_end)?;
     for one in &touched {
-        lessor.moved(&one.key, one.old_lease, 0);
+        lessor.move_key(&one.key, one.old_lease, 0);
     }
     crate::metrics::DELETES.inc();
     Ok(pb::DeleteRangeResponse {

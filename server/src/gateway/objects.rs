@@ -37,11 +37,11 @@ impl Objects {
             let last = self.unread.iter().position(|&byte| nesting.ends_with(byte));
             let length = last.map_or(self.unread.len(), |last| last + 1);
             if object.len() + length > self.bytes_max {
-                let why = format!(
+                let message = format!(
                     "ballast: JSON request is larger than {} bytes",
                     self.bytes_max
                 );
-                return Err(Status::resource_exhausted(why));
+                return Err(Status::resource_exhausted(message));
             }
             object.extend_from_slice(&self.unread.split_to(length));
             if last.is_some() {
@@ -95,16 +95,16 @@ impl Objects {
 #[derive(Default)]
 struct Nesting {
     depth: usize,
-    in_text: bool,
+    in_string: bool,
     escaped: bool,
 }
 
 impl Nesting {
     fn ends_with(&mut self, byte: u8) -> bool {
-        match (self.in_text, byte) {
+        match (self.in_string, byte) {
             _ if self.escaped => self.escaped = false,
             (true, b'\\') => self.escaped = true,
-            (_, b'"') => self.in_text = !self.in_text,
+            (_, b'"') => self.in_string = !self.in_string,
             (false, b'{') => self.depth += 1,
             (false, b'}') => self.depth -= 1,
             _ => {}
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn objects_are_found_however_the_body_is_cut_and_limited_one_by_one() {
+    async fn objects_are_found_across_frames_and_limited_individually() {
         let expected = [r#"{"a":{"b":[{}]}}"#, "{}", r#"{"}\"{":"\\"}"#];
         let [a, b, c] = expected;
         let sent = format!("\u{feff} {a}{b}\r\n{c}\n{{\"long\":12345678}}");

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_for_clients_has_a_path_but_range_stream_as_in_etcd() {
+    fn every_client_method_except_range_stream_has_a_path() {
         let pool = find("/v3/watch").unwrap().method.parent_pool();
         let mut without = Vec::new();
         for service in pool

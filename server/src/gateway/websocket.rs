@@ -38,7 +38,7 @@ type Socket = WebSocketStream<TokioIo<Upgraded>>;
 type Outbound = Mutex<SplitSink<Socket, Message>>;
 
 /// Whether the request asks for an upgrade to WebSocket.
-pub fn is_asked<B>(request: &Request<B>) -> bool {
+pub fn is_requested<B>(request: &Request<B>) -> bool {
     let upgrade = request.headers().get(UPGRADE);
     upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }

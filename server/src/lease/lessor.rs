@@ -30,7 +30,7 @@ pub const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
 /// etcd's rate limit for revoking expired leases.
 pub const REVOKES_PER_SECOND_MAX: usize = 1000;
 /// If an expired lease still exists after this time, its revocation is proposed again.
-const EXPIRED_RETRY: Duration = Duration::from_secs(3);
+const REVOKE_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Timers that a heap may hold beyond two per lease before the stale ones are dropped.
 const STALE_TIMERS_MAX: usize = 1024;
 
@@ -45,10 +45,10 @@ struct Lease {
     /// stale.
     checkpoint_at: Option<Instant>,
     /// A checkpoint is proposed but not yet applied. It would undo a renewal made now.
-    checkpoint_under_way: bool,
+    checkpoint_in_flight: bool,
     /// The term in which this member proposed the revocation. The proposal may commit at any time
     /// during that term, so the lease must not be renewed.
-    revoked_in: Option<u64>,
+    revoke_term: Option<u64>,
     keys: BTreeSet<Bytes>,
 }
 
@@ -59,8 +59,8 @@ impl Lease {
             remaining_secs,
             deadline: None,
             checkpoint_at: None,
-            checkpoint_under_way: false,
-            revoked_in: None,
+            checkpoint_in_flight: false,
+            revoke_term: None,
             keys: BTreeSet::new(),
         }
     }
@@ -81,21 +81,21 @@ type Timers = BinaryHeap<Reverse<(Instant, i64)>>;
 struct Leases {
     by_id: HashMap<i64, Lease>,
     /// When to check each lease for expiry: no later than its deadline.
-    heap: Timers,
+    expiries: Timers,
     /// When the next checkpoint of each long lease is due.
     checkpoints: Timers,
     /// The term in which this member is the leader, if it is.
-    leads_in: Option<u64>,
+    leader_term: Option<u64>,
 }
 
 impl Leases {
     /// Schedules the next checkpoint of a lease that has more than `interval` left.
-    fn plan_checkpoint(&mut self, id: i64, now: Instant, interval: Option<Duration>) {
+    fn schedule_checkpoint(&mut self, id: i64, now: Instant, interval: Option<Duration>) {
         let (Some(interval), Some(lease)) = (interval, self.by_id.get_mut(&id)) else {
             return;
         };
         lease.checkpoint_at = None;
-        if self.leads_in.is_some() && lease.effective_ttl() > interval {
+        if self.leader_term.is_some() && lease.effective_ttl() > interval {
             let at = now + interval;
             lease.checkpoint_at = Some(at);
             self.checkpoints.push(Reverse((at, id)));
@@ -105,12 +105,13 @@ impl Leases {
     /// Drops stale timers once there are too many. Otherwise a removed lease's timer would stay
     /// until it fires, which may be in 285 years.
     fn drop_stale_timers(&mut self) {
-        let enough = 2 * self.by_id.len() + STALE_TIMERS_MAX;
+        let limit = 2 * self.by_id.len() + STALE_TIMERS_MAX;
         let by_id = &self.by_id;
-        if self.heap.len() > enough {
-            self.heap.retain(|Reverse((_, id))| by_id.contains_key(id));
+        if self.expiries.len() > limit {
+            self.expiries
+                .retain(|Reverse((_, id))| by_id.contains_key(id));
         }
-        if self.checkpoints.len() > enough {
+        if self.checkpoints.len() > limit {
             self.checkpoints.retain(|Reverse((at, id))| {
                 by_id
                     .get(id)
@@ -135,7 +136,7 @@ pub enum Renewal {
 
 /// The contents of a LeaseTimeToLive response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
+pub struct LeaseInfo {
     /// `None` unless this member is the leader.
     pub remaining_secs: Option<i64>,
     pub granted_secs: i64,
@@ -165,7 +166,7 @@ impl Lessor {
     /// Replaces all leases and their keys with those read from the store.
     pub fn load(&self, stored: Vec<leasepb::Lease>, keys: Vec<(Bytes, i64)>) {
         let mut leases = self.leases.lock();
-        leases.heap.clear();
+        leases.expiries.clear();
         leases.checkpoints.clear();
         leases.by_id = stored
             .into_iter()
@@ -176,7 +177,7 @@ impl Lessor {
                 lease.keys.insert(key);
             }
         }
-        if leases.leads_in.is_some() {
+        if leases.leader_term.is_some() {
             self.schedule_all(&mut leases, Duration::ZERO);
         }
     }
@@ -198,13 +199,13 @@ impl Lessor {
             return Err(GrantError::Exists);
         }
         let mut lease = Lease::new(ttl_secs, 0);
-        if leases.leads_in.is_some() {
+        if leases.leader_term.is_some() {
             let now = self.clock.now();
             let deadline = now + lease.effective_ttl();
             lease.deadline = Some(deadline);
             leases.by_id.insert(id, lease);
-            leases.heap.push(Reverse((deadline, id)));
-            leases.plan_checkpoint(id, now, self.checkpoint_interval);
+            leases.expiries.push(Reverse((deadline, id)));
+            leases.schedule_checkpoint(id, now, self.checkpoint_interval);
         } else {
             leases.by_id.insert(id, lease);
         }
@@ -231,7 +232,7 @@ impl Lessor {
     }
 
     /// Detaches `key` from one lease and attaches it to another. 0 means no lease.
-    pub fn moved(&self, key: &Bytes, from: i64, to: i64) {
+    pub fn move_key(&self, key: &Bytes, from: i64, to: i64) {
         if from == to {
             return;
         }
@@ -250,13 +251,13 @@ impl Lessor {
         let lease = leases.by_id.get_mut(&id)?;
         lease.remaining_secs = remaining_secs;
         // A checkpoint of 0 comes from a renewal, and may have overtaken the one in flight.
-        lease.checkpoint_under_way &= remaining_secs == 0;
+        lease.checkpoint_in_flight &= remaining_secs == 0;
         let record = leasepb::Lease {
             id,
             ttl: lease.ttl_secs,
             remaining_ttl: remaining_secs,
         };
-        leases.plan_checkpoint(id, self.clock.now(), self.checkpoint_interval);
+        leases.schedule_checkpoint(id, self.clock.now(), self.checkpoint_interval);
         leases.drop_stale_timers();
         Some(record)
     }
@@ -266,8 +267,8 @@ impl Lessor {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
         let mut due = Vec::new();
-        let mut again = Vec::new();
-        while again.len() < count_max {
+        let mut reschedule = Vec::new();
+        while reschedule.len() < count_max {
             match leases.checkpoints.peek() {
                 Some(Reverse((at, _))) if *at <= now => {}
                 _ => break,
@@ -285,17 +286,17 @@ impl Lessor {
             if lease.checkpoint_at != Some(at) {
                 continue;
             }
-            again.push(id);
+            reschedule.push(id);
             let remaining_ttl = (end - now).as_secs_f64().ceil() as i64;
             // A lease that was just renewed needs no checkpoint.
             if remaining_ttl < lease.ttl_secs {
-                lease.checkpoint_under_way = true;
+                lease.checkpoint_in_flight = true;
                 due.push(pb::LeaseCheckpoint { id, remaining_ttl });
             }
         }
         // A lost proposal is not retried: the next checkpoint supersedes it.
-        for id in again {
-            leases.plan_checkpoint(id, now, self.checkpoint_interval);
+        for id in reschedule {
+            leases.schedule_checkpoint(id, now, self.checkpoint_interval);
         }
         due
     }
@@ -306,7 +307,7 @@ impl Lessor {
         let mut leases = self.leases.lock();
         for checkpoint in lost {
             if let Some(lease) = leases.by_id.get_mut(&checkpoint.id) {
-                lease.checkpoint_under_way = false;
+                lease.checkpoint_in_flight = false;
             }
         }
     }
@@ -315,7 +316,7 @@ impl Lessor {
     /// `extend`. Leases that would expire together are spread out, so that revocation keeps up.
     pub fn promote(&self, term: u64, extend: Duration) {
         let mut leases = self.leases.lock();
-        leases.leads_in = Some(term);
+        leases.leader_term = Some(term);
         self.schedule_all(&mut leases, extend);
         drop(leases);
         self.changed.notify_waiters();
@@ -324,13 +325,13 @@ impl Lessor {
     /// Stops the timers when this member loses leadership.
     pub fn demote(&self) {
         let mut leases = self.leases.lock();
-        leases.leads_in = None;
-        leases.heap.clear();
+        leases.leader_term = None;
+        leases.expiries.clear();
         leases.checkpoints.clear();
         for lease in leases.by_id.values_mut() {
             lease.deadline = None;
             lease.checkpoint_at = None;
-            lease.checkpoint_under_way = false;
+            lease.checkpoint_in_flight = false;
         }
         drop(leases);
         self.changed.notify_waiters();
@@ -339,7 +340,7 @@ impl Lessor {
     pub fn renew(&self, id: i64) -> Renewal {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
-        if leases.leads_in.is_none() {
+        if leases.leader_term.is_none() {
             return Renewal::NotLeading;
         }
         let Some(lease) = leases.by_id.get_mut(&id) else {
@@ -348,7 +349,7 @@ impl Lessor {
         if lease.deadline.is_some_and(|deadline| deadline <= now) {
             return Renewal::Expired;
         }
-        if lease.remaining_secs > 0 || lease.checkpoint_under_way {
+        if lease.remaining_secs > 0 || lease.checkpoint_in_flight {
             return Renewal::Checkpointed;
         }
         lease.deadline = Some(now + lease.effective_ttl());
@@ -360,7 +361,7 @@ impl Lessor {
         self.changed.notified()
     }
 
-    pub fn describe(&self, id: i64, with_keys: bool) -> Option<Described> {
+    pub fn describe(&self, id: i64, with_keys: bool) -> Option<LeaseInfo> {
         let now = self.clock.now();
         let leases = self.leases.lock();
         let lease = leases.by_id.get(&id)?;
@@ -371,7 +372,7 @@ impl Lessor {
                 -((now - deadline).as_secs() as i64)
             }
         });
-        Some(Described {
+        Some(LeaseInfo {
             remaining_secs,
             granted_secs: lease.ttl_secs,
             keys: if with_keys {
@@ -402,20 +403,22 @@ impl Lessor {
         let mut leases = self.leases.lock();
         let mut expired = Vec::new();
         while expired.len() < count_max {
-            match leases.heap.peek() {
+            match leases.expiries.peek() {
                 Some(Reverse((at, _))) if *at <= now => {}
                 _ => break,
             }
-            let Some(Reverse((_, id))) = leases.heap.pop() else {
+            let Some(Reverse((_, id))) = leases.expiries.pop() else {
                 break;
             };
             let Some(deadline) = leases.by_id.get(&id).and_then(|lease| lease.deadline) else {
                 continue;
             };
             if deadline > now {
-                leases.heap.push(Reverse((deadline, id)));
+                leases.expiries.push(Reverse((deadline, id)));
             } else {
-                leases.heap.push(Reverse((now + EXPIRED_RETRY, id)));
+                leases
+                    .expiries
+                    .push(Reverse((now + REVOKE_RETRY_INTERVAL, id)));
                 expired.push(id);
             }
         }
@@ -427,7 +430,7 @@ impl Lessor {
     pub fn begin_revoke(&self, id: i64, term: u64) -> bool {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
-        if leases.leads_in != Some(term) {
+        if leases.leader_term != Some(term) {
             return false;
         }
         let Some(lease) = leases.by_id.get_mut(&id) else {
@@ -435,7 +438,7 @@ impl Lessor {
         };
         let expired = lease.deadline.is_some_and(|deadline| deadline <= now);
         if expired {
-            lease.revoked_in = Some(term);
+            lease.revoke_term = Some(term);
         }
         expired
     }
@@ -443,7 +446,7 @@ impl Lessor {
     /// Gives every lease a deadline and rebuilds the heaps.
     fn schedule_all(&self, leases: &mut Leases, extend: Duration) {
         let now = self.clock.now();
-        leases.heap.clear();
+        leases.expiries.clear();
         leases.checkpoints.clear();
         let mut order: Vec<(Duration, i64)> = leases
             .by_id
@@ -456,7 +459,7 @@ impl Lessor {
         let step = Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(1);
         let spread = order.len() >= REVOKES_PER_SECOND_MAX;
         let mut earliest = Duration::ZERO;
-        let term = leases.leads_in;
+        let term = leases.leader_term;
         for (after, id) in order {
             let after = if spread { after.max(earliest) } else { after };
             earliest = after + step;
@@ -464,15 +467,15 @@ impl Lessor {
             if let Some(lease) = leases.by_id.get_mut(&id) {
                 // Same term: the leader only lost quorum for a while, and the revocation that it
                 // proposed is still in its log.
-                if lease.revoked_in.is_some() && lease.revoked_in == term {
+                if lease.revoke_term.is_some() && lease.revoke_term == term {
                     deadline = now;
                 } else {
-                    lease.revoked_in = None;
+                    lease.revoke_term = None;
                 }
                 lease.deadline = Some(deadline);
             }
-            leases.heap.push(Reverse((deadline, id)));
-            leases.plan_checkpoint(id, now, self.checkpoint_interval);
+            leases.expiries.push(Reverse((deadline, id)));
+            leases.schedule_checkpoint(id, now, self.checkpoint_interval);
         }
     }
 }
@@ -491,17 +494,17 @@ mod tests {
         lessor.grant(1, 10).unwrap();
         lessor.grant(2, 10).unwrap();
         let key = Bytes::from_static(b"k");
-        lessor.moved(&key, 0, 1);
-        lessor.moved(&key, 1, 2);
+        lessor.move_key(&key, 0, 1);
+        lessor.move_key(&key, 1, 2);
         assert_eq!(lessor.keys(1), Some(vec![]));
         assert_eq!(lessor.keys(2), Some(vec![key.clone()]));
-        lessor.moved(&key, 2, 0);
+        lessor.move_key(&key, 2, 0);
         assert_eq!(lessor.keys(2), Some(vec![]));
         assert_eq!(lessor.keys(3), None);
     }
 
     #[test]
-    fn bounds_of_grant_are_answers() {
+    fn grant_rejects_a_zero_id_a_huge_ttl_and_a_duplicate() {
         let lessor = lessor();
         assert_eq!(lessor.grant(0, 1), Err(GrantError::ZeroId));
         assert_eq!(
@@ -529,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_has_its_majority_again_revokes_what_it_had_begun_to_and_nothing_else() {
+    fn a_leader_that_regains_quorum_keeps_only_the_revocations_it_proposed() {
         let lessor = lessor();
         lessor.grant(1, 0).unwrap();
         lessor.grant(2, 0).unwrap();
@@ -537,11 +540,11 @@ mod tests {
         assert_eq!(lessor.expired(10), vec![1, 2]);
         assert!(lessor.begin_revoke(1, 1));
         lessor.demote();
-        let while_away = lessor.begin_revoke(2, 1);
+        let while_demoted = lessor.begin_revoke(2, 1);
         lessor.promote(1, Duration::from_secs(60));
         // Lease 1's revocation may commit at any moment. Lease 2's was never proposed, so it gets a
         // new deadline.
-        assert!(!while_away && !lessor.begin_revoke(2, 1));
+        assert!(!while_demoted && !lessor.begin_revoke(2, 1));
         assert_eq!(lessor.renew(1), Renewal::Expired);
         assert_eq!(lessor.renew(2), Renewal::Renewed(0));
         lessor.demote();
@@ -556,16 +559,16 @@ mod tests {
         lessor.promote(1, Duration::ZERO);
         lessor.grant(1, 100).unwrap();
         assert_eq!(lessor.renew(1), Renewal::Renewed(100));
-        let described = lessor.describe(1, true).unwrap();
+        let info = lessor.describe(1, true).unwrap();
         assert!(
-            (98..=100).contains(&described.remaining_secs.unwrap()),
-            "{described:?}"
+            (98..=100).contains(&info.remaining_secs.unwrap()),
+            "{info:?}"
         );
         assert!(lessor.expired(10).is_empty());
     }
 
     #[test]
-    fn a_pile_of_equal_leases_is_spread_at_promotion() {
+    fn promotion_spreads_leases_that_would_expire_together() {
         let lessor = lessor();
         for id in 1..=3000 {
             lessor.grant(id, 1).unwrap();
@@ -583,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn what_remained_survives_loading() {
+    fn load_restores_the_remaining_ttl() {
         let lessor = lessor();
         lessor.load(
             vec![leasepb::Lease {
@@ -596,10 +599,10 @@ mod tests {
         let before_it_leads = lessor.describe(7, false).unwrap();
         assert_eq!(before_it_leads.remaining_secs, None);
         lessor.promote(1, Duration::ZERO);
-        let described = lessor.describe(7, true).unwrap();
-        assert!(described.remaining_secs.unwrap() <= 20);
-        assert_eq!(described.granted_secs, 600);
-        assert_eq!(described.keys, vec![Bytes::from_static(b"a")]);
+        let info = lessor.describe(7, true).unwrap();
+        assert!(info.remaining_secs.unwrap() <= 20);
+        assert_eq!(info.granted_secs, 600);
+        assert_eq!(info.keys, vec![Bytes::from_static(b"a")]);
     }
 
     /// A leader's lessor whose checkpoints are always due.
@@ -610,7 +613,7 @@ mod tests {
     }
 
     #[test]
-    fn what_remains_is_noted_and_a_renewal_takes_it_back() {
+    fn a_checkpoint_records_the_remaining_ttl_and_a_renewal_clears_it() {
         let lessor = eager();
         lessor.grant(1, 600).unwrap();
         // A quarter of the TTL has elapsed.
@@ -624,10 +627,10 @@ mod tests {
         );
         let due = lessor.due_checkpoints(10);
         assert_eq!(due.len(), 1);
-        let noted = due[0].remaining_ttl;
-        assert!((449..=450).contains(&noted), "{noted}");
-        let record = lessor.checkpoint(1, noted).unwrap();
-        assert_eq!((record.ttl, record.remaining_ttl), (600, noted));
+        let remaining = due[0].remaining_ttl;
+        assert!((449..=450).contains(&remaining), "{remaining}");
+        let record = lessor.checkpoint(1, remaining).unwrap();
+        assert_eq!((record.ttl, record.remaining_ttl), (600, remaining));
 
         assert_eq!(lessor.renew(1), Renewal::Checkpointed);
         let record = lessor.checkpoint(1, 0).unwrap();
@@ -640,7 +643,7 @@ mod tests {
     /// Otherwise the client would be promised the full TTL, and the checkpoint would then shorten
     /// it.
     #[test]
-    fn a_renewal_waits_for_a_checkpoint_that_is_under_way() {
+    fn a_renewal_waits_for_an_in_flight_checkpoint() {
         let lessor = eager();
         for (id, is_lost) in [(1, false), (2, true)] {
             let lease = leasepb::Lease {
@@ -666,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn short_leases_followers_and_a_lessor_without_an_interval_note_nothing() {
+    fn checkpoints_need_a_long_lease_a_leader_and_an_interval() {
         for interval in [None, Some(Duration::from_secs(300))] {
             let lessor = Lessor::new(Clock::default(), interval);
             lessor.promote(1, Duration::ZERO);
@@ -681,7 +684,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_of_leases_that_are_gone_do_not_pile_up() {
+    fn timers_of_removed_leases_do_not_accumulate() {
         let lessor = eager();
         for id in 1..=20_000 {
             lessor.grant(id, LEASE_TTL_SECS_MAX).unwrap();
@@ -689,7 +692,7 @@ mod tests {
             lessor.remove(id);
         }
         let leases = lessor.leases.lock();
-        assert!(leases.heap.len() <= 2 * STALE_TIMERS_MAX);
+        assert!(leases.expiries.len() <= 2 * STALE_TIMERS_MAX);
         assert!(leases.checkpoints.len() <= 2 * STALE_TIMERS_MAX);
     }
 }

@@ -19,7 +19,7 @@ const NO_USERS: &str = "ballast: this release has no users and roles";
 #[derive(Clone, Debug)]
 pub struct AuthService(pub Arc<Context>);
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AuthService {
     fn header(&self) -> pb::ResponseHeader {
@@ -32,14 +32,14 @@ impl Auth for AuthService {
     async fn auth_enable(
         &self,
         _: Request<pb::AuthEnableRequest>,
-    ) -> Answer<pb::AuthEnableResponse> {
+    ) -> RpcResult<pb::AuthEnableResponse> {
         Err(Error::RootUserNotExist.into())
     }
 
     async fn auth_disable(
         &self,
         _: Request<pb::AuthDisableRequest>,
-    ) -> Answer<pb::AuthDisableResponse> {
+    ) -> RpcResult<pb::AuthDisableResponse> {
         Ok(Response::new(pb::AuthDisableResponse {
             header: Some(self.header()),
         }))
@@ -48,7 +48,7 @@ impl Auth for AuthService {
     async fn auth_status(
         &self,
         _: Request<pb::AuthStatusRequest>,
-    ) -> Answer<pb::AuthStatusResponse> {
+    ) -> RpcResult<pb::AuthStatusResponse> {
         Ok(Response::new(pb::AuthStatusResponse {
             header: Some(self.header()),
             enabled: false,
@@ -59,14 +59,14 @@ impl Auth for AuthService {
     async fn authenticate(
         &self,
         _: Request<pb::AuthenticateRequest>,
-    ) -> Answer<pb::AuthenticateResponse> {
+    ) -> RpcResult<pb::AuthenticateResponse> {
         Err(Error::AuthNotEnabled.into())
     }
 
     async fn user_add(
         &self,
         request: Request<pb::AuthUserAddRequest>,
-    ) -> Answer<pb::AuthUserAddResponse> {
+    ) -> RpcResult<pb::AuthUserAddResponse> {
         if request.get_ref().name.is_empty() {
             return Err(Error::UserEmpty.into());
         }
@@ -76,14 +76,14 @@ impl Auth for AuthService {
     async fn user_get(
         &self,
         _: Request<pb::AuthUserGetRequest>,
-    ) -> Answer<pb::AuthUserGetResponse> {
+    ) -> RpcResult<pb::AuthUserGetResponse> {
         Err(Error::UserNotFound.into())
     }
 
     async fn user_list(
         &self,
         _: Request<pb::AuthUserListRequest>,
-    ) -> Answer<pb::AuthUserListResponse> {
+    ) -> RpcResult<pb::AuthUserListResponse> {
         Ok(Response::new(pb::AuthUserListResponse {
             header: Some(self.header()),
             ..Default::default()
@@ -93,35 +93,35 @@ impl Auth for AuthService {
     async fn user_delete(
         &self,
         _: Request<pb::AuthUserDeleteRequest>,
-    ) -> Answer<pb::AuthUserDeleteResponse> {
+    ) -> RpcResult<pb::AuthUserDeleteResponse> {
         Err(Error::UserNotFound.into())
     }
 
     async fn user_change_password(
         &self,
         _: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answer<pb::AuthUserChangePasswordResponse> {
+    ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
         Err(Error::UserNotFound.into())
     }
 
     async fn user_grant_role(
         &self,
         _: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Answer<pb::AuthUserGrantRoleResponse> {
+    ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
         Err(Error::UserNotFound.into())
     }
 
     async fn user_revoke_role(
         &self,
         _: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Answer<pb::AuthUserRevokeRoleResponse> {
+    ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
         Err(Error::UserNotFound.into())
     }
 
     async fn role_add(
         &self,
         request: Request<pb::AuthRoleAddRequest>,
-    ) -> Answer<pb::AuthRoleAddResponse> {
+    ) -> RpcResult<pb::AuthRoleAddResponse> {
         if request.get_ref().name.is_empty() {
             return Err(Error::RoleEmpty.into());
         }
@@ -131,14 +131,14 @@ impl Auth for AuthService {
     async fn role_get(
         &self,
         _: Request<pb::AuthRoleGetRequest>,
-    ) -> Answer<pb::AuthRoleGetResponse> {
+    ) -> RpcResult<pb::AuthRoleGetResponse> {
         Err(Error::RoleNotFound.into())
     }
 
     async fn role_list(
         &self,
         _: Request<pb::AuthRoleListRequest>,
-    ) -> Answer<pb::AuthRoleListResponse> {
+    ) -> RpcResult<pb::AuthRoleListResponse> {
         Ok(Response::new(pb::AuthRoleListResponse {
             header: Some(self.header()),
             ..Default::default()
@@ -148,21 +148,21 @@ impl Auth for AuthService {
     async fn role_delete(
         &self,
         _: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Answer<pb::AuthRoleDeleteResponse> {
+    ) -> RpcResult<pb::AuthRoleDeleteResponse> {
         Err(Error::RoleNotFound.into())
     }
 
     async fn role_grant_permission(
         &self,
         _: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
         Err(Error::RoleNotFound.into())
     }
 
     async fn role_revoke_permission(
         &self,
         _: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
         Err(Error::RoleNotFound.into())
     }
 }

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn one_path_writes_a_key_once() {
+    fn a_txn_path_may_write_a_key_only_once() {
         for (ops, expected) in [
             (vec![put_op("a"), put_op("b")], Ok(())),
             (vec![put_op("a"), put_op("a")], Err(Error::DuplicateKey)),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_consumes_the_operations_allowed() {
+    fn nested_txns_share_the_operation_limit() {
         let deep = of(vec![nested(vec![put_op("a"), put_op("b")], vec![])], vec![]);
         assert_eq!(txn(&deep, 3), Ok(()));
         assert_eq!(txn(&deep, 2), Err(Error::TooManyOps));

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use ballast_api::ballastpeerpb::change_members_request::Change as Asked;
+use ballast_api::ballastpeerpb::change_members_request::Change as ChangeRequest;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use pb::cluster_server::Cluster;
@@ -41,7 +41,7 @@ impl Cluster for ClusterService {
         {
             return Err(Error::MemberBadURLs.into());
         }
-        let reply = members::change(&self.0, Asked::Add(request)).await?;
+        let reply = members::change(&self.0, ChangeRequest::Add(request)).await?;
         Ok(Response::new(pb::MemberAddResponse {
             header: Some(self.header()),
             member: reply.member,
@@ -53,7 +53,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let reply = members::change(&self.0, Asked::Remove(request.into_inner())).await?;
+        let reply = members::change(&self.0, ChangeRequest::Remove(request.into_inner())).await?;
         Ok(Response::new(pb::MemberRemoveResponse {
             header: Some(self.header()),
             members: reply.members,
@@ -64,7 +64,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let reply = members::change(&self.0, Asked::Update(request.into_inner())).await?;
+        let reply = members::change(&self.0, ChangeRequest::Update(request.into_inner())).await?;
         Ok(Response::new(pb::MemberUpdateResponse {
             header: Some(self.header()),
             members: reply.members,
@@ -89,7 +89,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let reply = members::change(&self.0, Asked::Promote(request.into_inner())).await?;
+        let reply = members::change(&self.0, ChangeRequest::Promote(request.into_inner())).await?;
         Ok(Response::new(pb::MemberPromoteResponse {
             header: Some(self.header()),
             members: reply.members,

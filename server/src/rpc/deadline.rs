@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::mux::Answering;
+use super::mux::ResponseFuture;
 use crate::clock::Clock;
 
 pub static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -34,10 +34,10 @@ pub fn parse(value: &HeaderValue) -> Option<Duration> {
 }
 
 /// Applies the timeout to the handler and, if the call `streams`, to the response body too.
-pub(super) fn limit(answering: Answering, timeout: Duration, streams: bool) -> Answering {
+pub(super) fn limit(handler: ResponseFuture, timeout: Duration, streams: bool) -> ResponseFuture {
     let end = Instant::from_std(Clock::default().now()) + timeout;
     Box::pin(async move {
-        Ok(match tokio::time::timeout_at(end, answering).await {
+        Ok(match tokio::time::timeout_at(end, handler).await {
             Ok(Ok(response)) if streams && !response.body().is_end_stream() => {
                 let end = Box::pin(tokio::time::sleep_until(end));
                 response.map(|body| {

@@ -111,9 +111,9 @@ impl Kv for KvService {
         let physical = request.physical;
         let (response, compaction) = self.0.propose(request).await?;
         if physical {
-            let (told, done) = oneshot::channel();
+            let (sender, done) = oneshot::channel();
             // The send fails only if the caller has gone away.
-            compaction.on_done(Box::new(move |result| drop(told.send(result))));
+            compaction.on_done(Box::new(move |result| drop(sender.send(result))));
             done.await
                 .map_err(|_| Error::Stopped)?
                 .map_err(|_| Error::Stopped)?;

@@ -25,9 +25,9 @@ use crate::peer::{Client, Purpose};
 use crate::spans;
 
 /// How long a keepalive waits for an expired lease's revocation, or for the lessor's promotion.
-const REVOKE_WAIT: Duration = Duration::from_secs(7);
+const LESSOR_TIMEOUT: Duration = Duration::from_secs(7);
 
-const LEADER_RETRY: Duration = Duration::from_millis(50);
+const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The Lease service.
 #[derive(Clone, Debug)]
@@ -67,18 +67,18 @@ impl Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let context = Arc::clone(&self.0);
-        let needs_leader = require_leader::is_asked(request.metadata().as_ref());
+        let needs_leader = require_leader::is_requested(request.metadata().as_ref());
         let mut lost = needs_leader.then(|| {
             Box::pin(require_leader::lost(
                 context.raft.changes(),
                 context.watch.election_timeout,
             ))
         });
-        let mut answers = Box::pin(request.into_inner().then(move |request| {
+        let mut responses = Box::pin(request.into_inner().then(move |request| {
             let context = Arc::clone(&context);
             async move { keep_alive(&context, request?.id).await }
         }));
-        let answers = futures::stream::poll_fn(move |cx| {
+        let responses = futures::stream::poll_fn(move |cx| {
             // Checked even during a keepalive: the client must reach another member before its
             // lease expires.
             if lost
@@ -87,19 +87,17 @@ impl Lease for LeaseService {
             {
                 return Poll::Ready(Some(Err(Error::NoLeader.into())));
             }
-            answers.poll_next_unpin(cx)
+            responses.poll_next_unpin(cx)
         });
-        Ok(Response::new(Box::pin(ending_with_the_first_error(
-            answers,
-        ))))
+        Ok(Response::new(Box::pin(until_first_error(responses))))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let answer = time_to_live(&self.0, request.into_inner()).await?;
-        Ok(Response::new(answer))
+        let response = time_to_live(&self.0, request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 
     async fn lease_leases(
@@ -109,8 +107,8 @@ impl Lease for LeaseService {
         // etcd responds from local state. Try a read barrier first, and fall back to local state if
         // the leader does not confirm it soon.
         if self.0.raft.status().leader != 0 {
-            let patience = self.0.watch.election_timeout / 2;
-            let _ = tokio::time::timeout(patience, self.0.raft.read_barrier()).await;
+            let timeout = self.0.watch.election_timeout / 2;
+            let _ = tokio::time::timeout(timeout, self.0.raft.read_barrier()).await;
         }
         let leases = self.0.lessor.ids();
         Ok(Response::new(pb::LeaseLeasesResponse {
@@ -125,52 +123,52 @@ impl Lease for LeaseService {
 
 /// Runs a call on the leader, which alone has the deadlines: `local` on this member, `remote` on
 /// another. Retries until the request timeout if the leader is unreachable or changes.
-async fn ask_leader<T, Here, There>(
+async fn call_leader<T, Local, Remote>(
     context: &Context,
-    here: impl Fn() -> Here,
-    there: impl Fn(Client) -> There,
+    local: impl Fn() -> Local,
+    remote: impl Fn(Client) -> Remote,
 ) -> Result<T, Status>
 where
-    Here: Future<Output = Result<T, Status>>,
-    There: Future<Output = Result<T, Status>>,
+    Local: Future<Output = Result<T, Status>>,
+    Remote: Future<Output = Result<T, Status>>,
 {
     if context.raft.is_leader() {
-        match here().await {
-            Err(status) if may_ask_again(&status) => {}
-            answer => return answer,
+        match local().await {
+            Err(status) if is_retryable(&status) => {}
+            response => return response,
         }
     }
-    let asked = async {
+    let retries = async {
         loop {
             let leader = context.raft.wait_for_leader().await;
             let leader = leader.map_err(status::from_propose)?;
-            let answer = if leader == context.cluster.member_id {
-                here().await
+            let response = if leader == context.cluster.member_id {
+                local().await
             } else if let Some(client) = context.raft.peers().client(leader, Purpose::Forward) {
                 let mut changes = context.raft.changes();
                 tokio::select! {
-                    answer = there(client) => answer,
+                    response = remote(client) => response,
                     _ = changes.wait_for(|now| now.leader != leader) => Err(Error::LeaderChanged.into()),
                 }
             } else {
                 Err(Error::NotLeader.into())
             };
-            match answer {
-                Err(status) if may_ask_again(&status) => {
-                    tokio::time::sleep(LEADER_RETRY).await;
+            match response {
+                Err(status) if is_retryable(&status) => {
+                    tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     };
     // Boxed because the future is large and the leader rarely needs it.
-    tokio::time::timeout(context.limits.request_timeout, Box::pin(asked))
+    tokio::time::timeout(context.limits.request_timeout, Box::pin(retries))
         .await
         .map_err(|_| status::waited_for_leader(&context.raft))?
 }
 
 /// Whether a retry, possibly on another leader, may succeed.
-fn may_ask_again(status: &Status) -> bool {
+fn is_retryable(status: &Status) -> bool {
     let is = |error: Error| status.message() == error.text();
     // Only a local transport error has a source.
     status.source().is_some()
@@ -184,7 +182,7 @@ async fn keep_alive(context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResp
     // Build the header before renewing, so that its revision is lower than that of any revocation
     // that follows the renewal.
     let header = Some(context.headers.at(context.store.view().revision()));
-    let answer = ask_leader(
+    let response = call_leader(
         context,
         || keep_alive_as_leader(context, id),
         |mut client| async move {
@@ -193,7 +191,7 @@ async fn keep_alive(context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResp
         },
     )
     .await?;
-    Ok(pb::LeaseKeepAliveResponse { header, ..answer })
+    Ok(pb::LeaseKeepAliveResponse { header, ..response })
 }
 
 /// Renews one lease, on the leader.
@@ -222,13 +220,13 @@ pub(super) async fn keep_alive_as_leader(
             }
             // This member was just elected, and its lessor is about to be promoted.
             Renewal::NotLeading if context.raft.is_leader() => {
-                if tokio::time::timeout(REVOKE_WAIT, changed).await.is_err() {
+                if tokio::time::timeout(LESSOR_TIMEOUT, changed).await.is_err() {
                     return Err(Error::LeaderChanged.into());
                 }
             }
             Renewal::NotLeading => return Err(Error::LeaderChanged.into()),
             Renewal::Expired => {
-                if tokio::time::timeout(REVOKE_WAIT, changed).await.is_err() {
+                if tokio::time::timeout(LESSOR_TIMEOUT, changed).await.is_err() {
                     return Err(Error::Timeout.into());
                 }
             }
@@ -245,14 +243,14 @@ async fn time_to_live(
     context: &Context,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
-    let answer = ask_leader(
+    let response = call_leader(
         context,
         || time_to_live_as_leader(context, request),
         |mut client| async move { Ok(client.lease_time_to_live(request).await?.into_inner()) },
     )
     .await?;
     let header = Some(context.headers.at(context.store.view().revision()));
-    Ok(pb::LeaseTimeToLiveResponse { header, ..answer })
+    Ok(pb::LeaseTimeToLiveResponse { header, ..response })
 }
 
 /// Returns a lease's remaining TTL, on the leader.
@@ -280,13 +278,13 @@ pub(super) async fn time_to_live_as_leader(
 }
 
 /// Ends the stream after its first error.
-fn ending_with_the_first_error<T, S>(answers: S) -> impl Stream<Item = Result<T, Status>>
+fn until_first_error<T, S>(responses: S) -> impl Stream<Item = Result<T, Status>>
 where
     S: Stream<Item = Result<T, Status>>,
 {
-    answers.scan(false, |ended, answer| {
+    responses.scan(false, |ended, response| {
         let pass = !*ended;
-        *ended = answer.is_err();
-        futures::future::ready(pass.then_some(answer))
+        *ended = response.is_err();
+        futures::future::ready(pass.then_some(response))
     })
 }

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_followed_across_any_cut() {
+    fn messages_within_the_limit_pass_however_the_body_is_split() {
         let stream = [message(10), message(0), message(3)].concat();
         for size in 1..=stream.len() {
             let mut body = LimitedBody::new((), 10, None);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_message_is_refused_in_etcds_words() {
+    fn an_oversized_message_is_rejected_with_etcds_error() {
         let mut body = LimitedBody::new((), 10, None);
         body.follow(&message(10)).unwrap();
         let status = body.follow(&message(11)[..5]).unwrap_err();

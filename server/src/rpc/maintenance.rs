@@ -110,10 +110,10 @@ impl Maintenance for MaintenanceService {
         _request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
         let store = Arc::clone(&self.0.store);
-        let turn = self.0.full_scans.acquire().await?;
+        let permit = self.0.full_scans.acquire().await?;
         let started = Clock::default().now();
         let (hash, revision) = super::blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             store.hash()
         })
         .await?;
@@ -146,9 +146,9 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let store = Arc::clone(&self.0.store);
         let version = self.0.cluster.storage_version();
-        let turn = self.0.full_scans.acquire().await?;
+        let permit = self.0.full_scans.acquire().await?;
         Ok(Response::new(Box::pin(snapshot::stream(
-            store, version, turn,
+            store, version, permit,
         ))))
     }
 
@@ -246,10 +246,10 @@ impl Context {
         revision: i64,
     ) -> Result<ballast_storage::mvcc::HashKv, Status> {
         let store = Arc::clone(&self.store);
-        let turn = self.full_scans.acquire().await?;
+        let permit = self.full_scans.acquire().await?;
         let started = Clock::default().now();
         let hashed = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             store.hash_kv(revision)
         });
         let hash = hashed
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_reads_as_in_protobufs_text_form() {
+    fn an_alarm_is_formatted_as_protobuf_text() {
         for (member_id, alarm, text) in [
             (7, 1, "memberID:7 alarm:NOSPACE"),
             (0, 2, "alarm:CORRUPT"),

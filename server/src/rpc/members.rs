@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_api::error::Error;
 use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
-use peerpb::change_members_request::Change as Asked;
+use peerpb::change_members_request::Change as ChangeRequest;
 use tonic::Status;
 
 use crate::clock::Clock;
@@ -24,56 +24,57 @@ use crate::raft::members::Change;
 use crate::{cluster, metrics};
 
 /// How long a member must have been reachable to count as healthy (etcd: HealthInterval).
-const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// The share of the leader's log that a learner needs for promotion (etcd: readyPercentThreshold).
 const READY_SHARE: f64 = 0.9;
-const RETRY: Duration = Duration::from_millis(50);
+const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Has the leader make a change, and waits until it is applied locally. As in etcd, only a
 /// promotion times out while waiting for a leader; other changes wait as long as the client does.
 pub(super) async fn change(
     context: &Context,
-    asked: Asked,
+    requested: ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
-    let patience = context.limits.request_timeout;
-    let made = ask_leader(context, &asked);
-    let reply = if matches!(asked, Asked::Promote(_)) {
-        let made = tokio::time::timeout(patience, made).await;
-        made.map_err(|_| status::waited_for_leader(&context.raft))??
+    let timeout = context.limits.request_timeout;
+    let changed = call_leader(context, &requested);
+    let reply = if matches!(requested, ChangeRequest::Promote(_)) {
+        let changed = tokio::time::timeout(timeout, changed).await;
+        changed.map_err(|_| status::waited_for_leader(&context.raft))??
     } else {
-        made.await?
+        changed.await?
     };
     let mut applied = context.raft.applied();
-    let here = applied.wait_for(|applied| *applied >= reply.index);
-    let here = tokio::time::timeout(patience, here).await;
-    here.map_err(|_| Error::Timeout)?
+    let caught_up = applied.wait_for(|applied| *applied >= reply.index);
+    let caught_up = tokio::time::timeout(timeout, caught_up).await;
+    caught_up
+        .map_err(|_| Error::Timeout)?
         .map_err(|_| Error::Stopped)?;
     Ok(reply)
 }
 
 /// Retries until a leader has made the change or rejected it.
-async fn ask_leader(
+async fn call_leader(
     context: &Context,
-    asked: &Asked,
+    requested: &ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     loop {
         if context.raft.status().leader == 0 {
             // This member's view of its peers may be enough to reject the change without waiting
             // for a leader.
             let members = context.cluster.members();
-            match asked {
-                Asked::Add(add) => may_add(context, &members, add.is_learner)?,
-                Asked::Remove(remove) => may_remove(context, &members, remove.id)?,
-                Asked::Update(_) | Asked::Promote(_) => {}
+            match requested {
+                ChangeRequest::Add(add) => may_add(context, &members, add.is_learner)?,
+                ChangeRequest::Remove(remove) => may_remove(context, &members, remove.id)?,
+                ChangeRequest::Update(_) | ChangeRequest::Promote(_) => {}
             }
         }
         let leader = context.raft.wait_for_leader().await;
         let leader = leader.map_err(status::from_propose)?;
         let answer = if leader == context.cluster.member_id {
-            change_as_leader(context, asked.clone()).await
+            change_as_leader(context, requested.clone()).await
         } else if let Some(mut client) = context.raft.peers().client(leader, Purpose::Forward) {
             let request = peerpb::ChangeMembersRequest {
-                change: Some(asked.clone()),
+                change: Some(requested.clone()),
             };
             let answer = client.change_members(request).await;
             answer.map(tonic::Response::into_inner)
@@ -83,7 +84,7 @@ async fn ask_leader(
         match answer {
             // `NotLeader` guarantees that nothing was changed, so a retry is safe.
             Err(status) if status.message() == Error::NotLeader.text() => {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
             }
             answer => return answer,
         }
@@ -93,7 +94,7 @@ async fn ask_leader(
 /// Validates and proposes a change. `NotLeader` guarantees that nothing was changed.
 pub(super) async fn change_as_leader(
     context: &Context,
-    asked: Asked,
+    requested: ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     let lock = context.raft.lock_changes().await;
     // A quorum timeout also becomes `NotLeader`: nothing has been proposed yet.
@@ -103,8 +104,8 @@ pub(super) async fn change_as_leader(
         .map_err(|_| Error::NotLeader)?;
     let group = context.raft.group(&lock).await;
     let mut group = group.map_err(status::from_propose)?;
-    let promotes = matches!(asked, Asked::Promote(_));
-    let change = match derive(context, asked) {
+    let promotes = matches!(requested, ChangeRequest::Promote(_));
+    let change = match validate(context, requested) {
         Ok(change) => change,
         Err(error) => {
             tracing::warn!(%error, "rejecting membership change");
@@ -120,11 +121,11 @@ pub(super) async fn change_as_leader(
         .into_iter()
         .map(|member| (member.id, member.peer_ur_ls))
         .collect();
-    let made = async {
+    let changed = async {
         context.raft.complete_urls(&mut group, &known).await?;
         context.raft.change(&mut group, &change).await
     };
-    let index = made.await.map_err(|error| match error {
+    let index = changed.await.map_err(|error| match error {
         ProposeError::NoLeader => Error::NotLeader.into(),
         error => status::from_propose(error),
     })?;
@@ -148,11 +149,11 @@ pub(super) async fn change_as_leader(
 }
 
 /// Returns the Raft change for a request, if the request is allowed.
-fn derive(context: &Context, asked: Asked) -> Result<Change, Error> {
+fn validate(context: &Context, requested: ChangeRequest) -> Result<Change, Error> {
     let members = context.cluster.members();
     let find = |id: u64| members.iter().find(|member| member.id == id);
-    match asked {
-        Asked::Add(add) => {
+    match requested {
+        ChangeRequest::Add(add) => {
             let urls = peer_urls(&add.peer_ur_ls)?;
             may_add(context, &members, add.is_learner)?;
             let id = new_id(&urls, context.rules.clock);
@@ -172,7 +173,7 @@ fn derive(context: &Context, asked: Asked) -> Result<Change, Error> {
             }
             Ok(Change::AddLearner { id, urls })
         }
-        Asked::Promote(promote) => {
+        ChangeRequest::Promote(promote) => {
             let id = promote.id;
             check_ready(context, id)?;
             if context.rules.strict && !enough_started(&members, |_| true, 1, 1) {
@@ -184,13 +185,13 @@ fn derive(context: &Context, asked: Asked) -> Result<Change, Error> {
             }
             Ok(Change::Promote { id })
         }
-        Asked::Remove(remove) => {
+        ChangeRequest::Remove(remove) => {
             let id = remove.id;
             may_remove(context, &members, id)?;
             find(id).ok_or(Error::MemberNotFound)?;
             Ok(Change::Remove { id })
         }
-        Asked::Update(update) => {
+        ChangeRequest::Update(update) => {
             let id = update.id;
             find(id).ok_or(Error::MemberNotFound)?;
             let urls = peer_urls(&update.peer_ur_ls)?;
@@ -239,16 +240,16 @@ fn check_urls_are_free(
 /// match `keeps`, and adds `added` voters of which `started` are started.
 fn enough_started(
     members: &[pb::Member],
-    counts: impl Fn(&pb::Member) -> bool,
-    more: usize,
+    keeps: impl Fn(&pb::Member) -> bool,
+    added: usize,
     started: usize,
 ) -> bool {
     let voters = || {
         members
             .iter()
-            .filter(|member| !member.is_learner && counts(member))
+            .filter(|member| !member.is_learner && keeps(member))
     };
-    let all = voters().count() + more;
+    let all = voters().count() + added;
     let running = voters().filter(|member| !member.name.is_empty()).count() + started;
     running > all / 2
 }
@@ -267,7 +268,7 @@ fn may_add(context: &Context, members: &[pb::Member], is_learner: bool) -> Resul
     if !is_learner && !second && !enough_started(members, |_| true, 1, 0) {
         return Err(Error::MemberNotEnoughStarted);
     }
-    if voters > 1 && healthy(context, members) <= voters.div_ceil(2) {
+    if voters > 1 && healthy_voters(context, members) <= voters.div_ceil(2) {
         return Err(Error::Unhealthy);
     }
     Ok(())
@@ -292,18 +293,18 @@ fn may_remove(context: &Context, members: &[pb::Member], id: u64) -> Result<(), 
         return Ok(());
     }
     let voters = members.iter().filter(|member| !member.is_learner).count();
-    if healthy(context, members).saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 {
+    if healthy_voters(context, members).saturating_sub(1) < 1 + voters.saturating_sub(1) / 2 {
         return Err(Error::Unhealthy);
     }
     Ok(())
 }
 
 /// Counts the voters that have been reachable for [`HEALTH_INTERVAL`], including this member.
-fn healthy(context: &Context, members: &[pb::Member]) -> usize {
+fn healthy_voters(context: &Context, members: &[pb::Member]) -> usize {
     let now = context.rules.clock.now();
     let reachable = |id: u64| {
         let since = context.raft.peers().active_since(id);
-        since.is_some_and(|since| now.saturating_duration_since(since) > HEALTHY_AFTER)
+        since.is_some_and(|since| now.saturating_duration_since(since) > HEALTH_INTERVAL)
     };
     members
         .iter()
@@ -342,7 +343,7 @@ mod tests {
 
     /// The rules of etcd's IsReadyToAddVotingMember, ...RemoveVotingMember and ...PromoteMember.
     #[test]
-    fn a_majority_must_run_afterwards() {
+    fn a_change_must_leave_a_majority_of_started_voters() {
         let three = [
             member(1, "a", false),
             member(2, "b", false),
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_free_or_their_owners() {
+    fn peer_urls_must_be_valid_and_unused_by_other_members() {
         let mut owner = member(1, "a", false);
         owner.peer_ur_ls = vec!["http://a:1".to_owned()];
         let members = [owner];

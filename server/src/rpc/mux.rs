@@ -37,19 +37,19 @@ use crate::context::Context;
 use crate::context::call::{Call, Handling};
 use crate::metrics::grpc::Kind;
 use crate::raft::RaftStatus;
-use crate::watch::Speaker;
+use crate::watch::HeaderIds;
 use crate::{metrics, test_seams};
 
 const API_VERSION: &str = "client-api-version";
 
 /// The methods that a learner serves. `kv.rs` further restricts Range to serializable reads.
-const LEARNERS_TOO: [&str; 3] = [
+const LEARNER_METHODS: [&str; 3] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/Snapshot",
 ];
 
-pub(super) type Answering =
+pub(super) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// The client's address; `None` on a Unix socket.
@@ -83,7 +83,7 @@ impl Mux {
             watch: WatchService::new(
                 Arc::clone(&context.hub),
                 context.raft.changes(),
-                Speaker {
+                HeaderIds {
                     cluster_id: context.cluster.cluster_id,
                     member_id: context.cluster.member_id,
                 },
@@ -115,8 +115,8 @@ impl Mux {
                 let limit = self.message_bytes_max;
                 let request =
                     request.map(|body| RequestBody::Right(gzip::inflate(Body::new(body), limit)));
-                let answering = self.answer_plain(request, remote).map_ok(gzip::compress);
-                Handling::new(Box::pin(answering), None)
+                let handler = self.answer_plain(request, remote).map_ok(gzip::compress);
+                Handling::new(Box::pin(handler), None)
             }
             Err(status) => Handling::new(refuse(status), None),
         }
@@ -139,18 +139,18 @@ impl Mux {
             .headers()
             .get(&deadline::TIMEOUT)
             .and_then(deadline::parse);
-        let mut answering = self.serve(request);
+        let mut handler = self.serve(request);
         if let Some(timeout) = timeout {
             let streams = method.is_some_and(|method| method.kind != Kind::Unary);
-            answering = deadline::limit(answering, timeout, streams);
+            handler = deadline::limit(handler, timeout, streams);
         }
-        Handling::new(answering, call)
+        Handling::new(handler, call)
     }
 
-    fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> Answering {
+    fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> ResponseFuture {
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-        let requires_leader = super::require_leader::is_asked(request.headers());
-        if !LEARNERS_TOO.contains(&request.uri().path()) && self.members.is_learner() {
+        let requires_leader = super::require_leader::is_requested(request.headers());
+        if !LEARNER_METHODS.contains(&request.uri().path()) && self.members.is_learner() {
             return refuse(Error::NotSupportedForLearner.into());
         }
         let version = request.headers().get(API_VERSION);
@@ -173,10 +173,10 @@ impl Mux {
     }
 }
 
-fn unknown(text: String) -> Answering {
+fn unknown(text: String) -> ResponseFuture {
     refuse(Status::unimplemented(text))
 }
 
-fn refuse(status: Status) -> Answering {
+fn refuse(status: Status) -> ResponseFuture {
     Box::pin(async move { Ok(status.into_http()) })
 }

@@ -30,7 +30,7 @@ use crate::peer::identity::{self, MemberIdentity};
 use crate::raft::snapshot;
 use crate::version::Version;
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The Peer service.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub struct PeerService(pub Arc<Context>);
 impl PeerService {
     /// Checks the sender's identity and returns the message.
     fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
-        self.who(&request)?;
+        self.check_sender(&request)?;
         Ok(request.into_inner())
     }
 
@@ -47,7 +47,7 @@ impl PeerService {
         &self,
         request: Request<peerpb::VoteRequest>,
     ) -> Result<peerpb::VoteRequest, Status> {
-        let from = self.who(&request)?;
+        let from = self.check_sender(&request)?;
         let request = request.into_inner();
         // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
@@ -56,7 +56,7 @@ impl PeerService {
         Ok(request)
     }
 
-    fn who<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+    fn check_sender<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let cluster = &self.0.cluster;
         let own = MemberIdentity {
             cluster_id: cluster.cluster_id,
@@ -70,13 +70,13 @@ impl PeerService {
 
 #[tonic::async_trait]
 impl Peer for PeerService {
-    type AppendStream = Answers<peerpb::AppendReply>;
+    type AppendStream = ReplyStream<peerpb::AppendReply>;
 
     async fn append(
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let from = self.who(&request)?;
+        let from = self.check_sender(&request)?;
         self.0.raft.check_never_ran(from).await?;
         let peers = Arc::clone(self.0.raft.peers());
         let requests = request.into_inner().inspect(move |request| {
@@ -84,25 +84,25 @@ impl Peer for PeerService {
                 peers.received(from, request.encoded_len());
             }
         });
-        let answers = Arc::clone(&self.0.raft).append_stream(requests);
-        Ok(Response::new(Box::pin(answers)))
+        let replies = Arc::clone(&self.0.raft).append_stream(requests);
+        Ok(Response::new(Box::pin(replies)))
     }
 
-    type HeartbeatStream = Answers<peerpb::AppendReply>;
+    type HeartbeatStream = ReplyStream<peerpb::AppendReply>;
 
     async fn heartbeat(
         &self,
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        let from = self.who(&request)?;
+        let from = self.check_sender(&request)?;
         self.0.raft.check_never_ran(from).await?;
         let requests = request.into_inner();
         let raft = Arc::clone(&self.0.raft);
-        let answers = requests.then(move |request| {
+        let replies = requests.then(move |request| {
             let raft = Arc::clone(&raft);
             async move { raft.heartbeat(request?).await }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn vote(
@@ -133,7 +133,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
-        let from = self.who(&request)?;
+        let from = self.check_sender(&request)?;
         self.0.raft.check_never_ran(from).await?;
         let timed = SnapshotTimer::receiving(&format!("{from:x}"));
         let received = self
@@ -153,7 +153,7 @@ impl Peer for PeerService {
         }
     }
 
-    type ProposeStream = Answers<peerpb::Refusal>;
+    type ProposeStream = ReplyStream<peerpb::Refusal>;
 
     async fn propose(
         &self,
@@ -197,10 +197,10 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::ChangeMembersRequest>,
     ) -> Result<Response<peerpb::ChangeMembersReply>, Status> {
-        let asked = self.admit(request)?.change;
-        let asked = asked
+        let change = self.admit(request)?.change;
+        let change = change
             .ok_or_else(|| Status::invalid_argument("the request has no membership change"))?;
-        let reply = members::change_as_leader(&self.0, asked).await?;
+        let reply = members::change_as_leader(&self.0, change).await?;
         Ok(Response::new(reply))
     }
 
@@ -226,19 +226,19 @@ impl Peer for PeerService {
         }))
     }
 
-    type FetchSnapshotStream = Answers<peerpb::SnapshotPart>;
+    type FetchSnapshotStream = ReplyStream<peerpb::SnapshotPart>;
 
     async fn fetch_snapshot(
         &self,
         request: Request<peerpb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let known = self.admit(request)?.format;
+        let format_max = self.admit(request)?.format;
         // Confirm leadership with a quorum: this member may have been deposed without knowing.
         if self.0.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
         let store = Arc::clone(&self.0.store);
-        let parts = self.0.raft.snapshot_for_rebuild(store, known);
+        let parts = self.0.raft.snapshot_for_rebuild(store, format_max);
         Ok(Response::new(Box::pin(parts)))
     }
 

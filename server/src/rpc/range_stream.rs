@@ -23,7 +23,7 @@ pub(super) async fn send_parts(
     let mut reading = Parts::new(request);
     loop {
         let part = match context.large_ranges.acquire().await {
-            Ok(_turn) => tokio::task::block_in_place(|| reading.next(context)),
+            Ok(_permit) => tokio::task::block_in_place(|| reading.next(context)),
             Err(error) => Err(error),
         };
         let Some(part) = part.transpose() else { return };

@@ -13,7 +13,7 @@ use crate::raft::RaftStatus;
 const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// Whether the call's metadata requires a leader.
-pub(super) fn is_asked(metadata: &HeaderMap) -> bool {
+pub(super) fn is_requested(metadata: &HeaderMap) -> bool {
     metadata
         .get("hasleader")
         .is_some_and(|value| value == "true")

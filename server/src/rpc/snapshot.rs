@@ -20,42 +20,44 @@ use crate::clock::Clock;
 use crate::spool::{self, GivenUp};
 
 /// Many database pages per message, to keep the number of messages low.
-const PIECE_BYTES: usize = 128 * 1024;
+const CHUNK_BYTES: usize = 128 * 1024;
 /// Chunks generated ahead of the client.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 
-type Piece = Result<pb::SnapshotResponse, Status>;
+type Chunk = Result<pb::SnapshotResponse, Status>;
 
 /// Starts a snapshot whose chunks carry the storage `version`. Holds `permit` until the last chunk
 /// is taken. Must be called within a runtime.
 pub(super) fn stream(
     store: Arc<Store>,
     version: String,
-    turn: OwnedSemaphorePermit,
-) -> impl Stream<Item = Piece> + Send + use<> {
-    let (pieces, made) = mpsc::channel(PIECES_MAX);
-    let (stream, relayed) = spool::relay(Arc::clone(&store), made);
-    let making = tokio::task::spawn_blocking(move || send_snapshot(&store, &version, &pieces));
+    permit: OwnedSemaphorePermit,
+) -> impl Stream<Item = Chunk> + Send + use<> {
+    let (chunks, produced) = mpsc::channel(CHUNKS_MAX);
+    let (stream, relayed) = spool::relay(Arc::clone(&store), produced);
+    let producer = tokio::task::spawn_blocking(move || send_snapshot(&store, &version, &chunks));
     let (ended, end) = oneshot::channel();
     tokio::spawn(async move {
-        let _turn = turn;
-        let relayed = relayed.await.inspect_err(|why| match why {
+        let _permit = permit;
+        let relayed = relayed.await.inspect_err(|error| match error {
             GivenUp::Gone => tracing::info!("client disconnected during database snapshot"),
-            why => tracing::warn!(error = %why, "failed to send database snapshot to client"),
+            error => tracing::warn!(error = %error, "failed to send database snapshot to client"),
         });
-        let made = making.await.unwrap_or_else(|_| Err(Error::Stopped.into()));
+        let produced = producer
+            .await
+            .unwrap_or_else(|_| Err(Error::Stopped.into()));
         // The send fails only if the client has disconnected.
-        let _ = ended.send(made.and(relayed.map_err(Status::from)));
+        let _ = ended.send(produced.and(relayed.map_err(Status::from)));
     });
-    whole(stream, end)
+    with_outcome(stream, end)
 }
 
 /// Appends the producer's error to the chunks, so that a client cannot mistake a partial snapshot
 /// for a complete one. A producer that ends without a result, as at shutdown, has failed too.
-fn whole(
-    pieces: mpsc::Receiver<pb::SnapshotResponse>,
+fn with_outcome(
+    chunks: mpsc::Receiver<pb::SnapshotResponse>,
     end: oneshot::Receiver<Result<(), Status>>,
-) -> impl Stream<Item = Piece> + Send + use<> {
+) -> impl Stream<Item = Chunk> + Send + use<> {
     let failure = futures::stream::once(end).filter_map(|end| {
         std::future::ready(match end {
             Ok(Ok(())) => None,
@@ -63,7 +65,7 @@ fn whole(
             Err(_) => Some(Err(Error::Stopped.into())),
         })
     });
-    ReceiverStream::new(pieces).map(Ok).chain(failure)
+    ReceiverStream::new(chunks).map(Ok).chain(failure)
 }
 
 /// Generates chunks until the file is complete or the receiver closes. The last chunk is the hash.
@@ -71,7 +73,7 @@ fn whole(
 fn send_snapshot(
     store: &Store,
     version: &str,
-    pieces: &mpsc::Sender<pb::SnapshotResponse>,
+    chunks: &mpsc::Sender<pb::SnapshotResponse>,
 ) -> Result<(), Status> {
     let failed = |error: StorageError| {
         tracing::error!(error = %error, "failed to create database snapshot");
@@ -79,7 +81,7 @@ fn send_snapshot(
         Status::unknown(error.to_string())
     };
     let started = Clock::default().now();
-    let Some(mut snapshot) = store.snapshot(&|| !pieces.is_closed()).map_err(failed)? else {
+    let Some(mut snapshot) = store.snapshot(&|| !chunks.is_closed()).map_err(failed)? else {
         return Ok(());
     };
     let total = snapshot.size();
@@ -89,15 +91,15 @@ fn send_snapshot(
         "sending database snapshot to client"
     );
     let mut sent = 0;
-    while let Some(blob) = snapshot.next_chunk(PIECE_BYTES).map_err(failed)? {
+    while let Some(blob) = snapshot.next_chunk(CHUNK_BYTES).map_err(failed)? {
         sent += blob.len() as u64;
-        let piece = pb::SnapshotResponse {
+        let chunk = pb::SnapshotResponse {
             header: None,
             remaining_bytes: total.saturating_sub(sent),
             blob,
             version: version.to_owned(),
         };
-        if pieces.blocking_send(piece).is_err() {
+        if chunks.blocking_send(chunk).is_err() {
             return Ok(());
         }
     }
@@ -142,34 +144,37 @@ mod tests {
         store
     }
 
-    fn turn() -> OwnedSemaphorePermit {
-        let turns = Arc::new(tokio::sync::Semaphore::new(1));
-        turns.try_acquire_owned().unwrap()
+    fn permit() -> OwnedSemaphorePermit {
+        let permits = Arc::new(tokio::sync::Semaphore::new(1));
+        permits.try_acquire_owned().unwrap()
     }
 
     #[tokio::test]
-    async fn a_snapshot_whose_maker_goes_away_ends_with_an_error() {
+    async fn a_snapshot_whose_producer_is_dropped_ends_with_an_error() {
         for ended in [true, false] {
-            let (pieces, stream) = mpsc::channel(4);
+            let (chunks, stream) = mpsc::channel(4);
             let (end, ending) = oneshot::channel();
-            pieces.send(pb::SnapshotResponse::default()).await.unwrap();
+            chunks.send(pb::SnapshotResponse::default()).await.unwrap();
             if ended {
                 end.send(Ok(())).unwrap();
             } else {
                 drop(end);
             }
-            drop(pieces);
-            let heard: Vec<Piece> = whole(stream, ending).collect().await;
-            let complete = heard.iter().all(Result::is_ok);
-            assert_eq!((heard.len(), complete), (if ended { 1 } else { 2 }, ended));
+            drop(chunks);
+            let received: Vec<Chunk> = with_outcome(stream, ending).collect().await;
+            let complete = received.iter().all(Result::is_ok);
+            assert_eq!(
+                (received.len(), complete),
+                (if ended { 1 } else { 2 }, ended)
+            );
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_that_nobody_reads_is_given_up_and_does_not_end_as_if_whole() {
+    async fn a_stalled_snapshot_unblocks_compaction_and_ends_with_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(&dir);
-        let mut stream = Box::pin(stream(Arc::clone(&store), VERSION.to_owned(), turn()));
+        let mut stream = Box::pin(stream(Arc::clone(&store), VERSION.to_owned(), permit()));
         assert!(stream.next().await.unwrap().is_ok());
         // Compaction must wait for the snapshot, whose client has stopped reading.
         let index = VALUES + 1;
@@ -184,7 +189,7 @@ mod tests {
         }
         waiting.await.unwrap().unwrap();
         tokio::time::sleep(2 * spool::STALL_MAX).await;
-        let rest: Vec<Piece> = stream.collect().await;
+        let rest: Vec<Chunk> = stream.collect().await;
         let (last, before) = rest.split_last().unwrap();
         assert!(before.iter().all(Result::is_ok));
         assert_eq!(
@@ -196,10 +201,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_snapshot_that_is_read_ends_with_nothing_remaining() {
         let dir = tempfile::tempdir().unwrap();
-        let pieces: Vec<Piece> = stream(store(&dir), VERSION.to_owned(), turn())
+        let chunks: Vec<Chunk> = stream(store(&dir), VERSION.to_owned(), permit())
             .collect()
             .await;
-        let last = pieces.last().unwrap().as_ref().unwrap();
+        let last = chunks.last().unwrap().as_ref().unwrap();
         assert_eq!(last.remaining_bytes, 0);
     }
 }

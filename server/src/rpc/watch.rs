@@ -11,7 +11,7 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/watch.go.
 
-mod run;
+mod batch;
 mod session;
 
 use std::convert::Infallible;
@@ -36,7 +36,7 @@ use tonic::{Status, Streaming};
 
 use crate::config::options::WatchConfig;
 use crate::raft::RaftStatus;
-use crate::watch::{Hub, Speaker};
+use crate::watch::{HeaderIds, Hub};
 use session::Session;
 
 /// The shortest progress notification interval, as in etcd.
@@ -57,7 +57,7 @@ pub struct WatchService {
 struct Shared {
     hub: Arc<Hub>,
     leadership: tokio::sync::watch::Receiver<RaftStatus>,
-    speaker: Speaker,
+    ids: HeaderIds,
     config: WatchConfig,
     permission: Option<Arc<dyn WatchPermission>>,
 }
@@ -66,7 +66,7 @@ impl WatchService {
     pub fn new(
         hub: Arc<Hub>,
         leadership: tokio::sync::watch::Receiver<RaftStatus>,
-        speaker: Speaker,
+        ids: HeaderIds,
         config: WatchConfig,
     ) -> Self {
         let config = WatchConfig {
@@ -77,7 +77,7 @@ impl WatchService {
             shared: Arc::new(Shared {
                 hub,
                 leadership,
-                speaker,
+                ids,
                 config,
                 permission: None,
             }),
@@ -92,7 +92,7 @@ impl WatchService {
             shared: Arc::new(Shared {
                 hub: shared.hub.clone(),
                 leadership: shared.leadership.clone(),
-                speaker: shared.speaker,
+                ids: shared.ids,
                 config: shared.config,
                 permission: Some(permission),
             }),
@@ -134,7 +134,7 @@ impl WatchService {
             return Err(Error::NotSupportedForLearner.into());
         }
         let (parts, body) = request.into_parts();
-        let needs_leader = super::require_leader::is_asked(&parts.headers);
+        let needs_leader = super::require_leader::is_requested(&parts.headers);
         if needs_leader && status.leader == 0 {
             return Err(Error::NoLeader.into());
         }

@@ -101,7 +101,7 @@ impl Routes {
         if let Some(why) = self.gateway_refuses(&request, client) {
             return gateway::refusal(&Status::permission_denied(why));
         }
-        if !websocket::is_asked(&request) {
+        if !websocket::is_requested(&request) {
             return gateway.answer(request.map(Body::new), client.remote).await;
         }
         match websocket::accept(gateway.clone(), request.map(drop), client.remote) {

@@ -31,7 +31,7 @@ const HISTORY_BYTES_MAX: usize = 8 << 20;
 const RING_COMMITS_MAX: usize = 4096;
 /// Mailbox entries created in one round for the whole group. Bounds memory when many watchers share
 /// keys.
-const STEP_ENTRIES_MAX: usize = 256 << 10;
+const ROUND_ENTRIES_MAX: usize = 256 << 10;
 /// Commits that a hand-over may match under the lock to close the last gap. Without this, a watcher
 /// would never catch up with a busy store.
 const HANDOVER_COMMITS_MAX: i64 = 32;
@@ -45,7 +45,7 @@ struct History {
 }
 
 /// A watcher of the group, and the (commit, event) indexes that this round found for it.
-struct Member {
+struct CatchingUp {
     range: KeyRange,
     target: Target,
     found: Vec<(u32, u32)>,
@@ -63,7 +63,7 @@ impl Hub {
     /// Runs one round. Returns false when the thread should sleep until the next signal.
     fn catch_up_once(&self) -> bool {
         let view = self.store.load().view();
-        let Some(from) = self.begin_turn(view.compact_revision()) else {
+        let Some(from) = self.begin_round(view.compact_revision()) else {
             return false;
         };
         let history = match self.read_history(from) {
@@ -88,16 +88,16 @@ impl Hub {
 
     /// Cancels the watchers whose next revision is compacted. Returns the next revision of the
     /// watcher that has waited longest.
-    fn begin_turn(&self, compact_revision: i64) -> Option<i64> {
+    fn begin_round(&self, compact_revision: i64) -> Option<i64> {
         let mut core = self.core.lock();
-        core.turn += 1;
-        let gone: Vec<_> = core
+        core.round += 1;
+        let compacted: Vec<_> = core
             .unsynced
             .iter()
             .filter(|id| core.watchers[id].target.min_revision < compact_revision)
             .copied()
             .collect();
-        for id in gone {
+        for id in compacted {
             core.unsynced.remove(&id);
             if let Some(watcher) = core.watchers.remove(&id) {
                 let mailbox = core.mailbox(watcher.target.stream);
@@ -110,7 +110,7 @@ impl Hub {
             .iter()
             .map(|id| &core.watchers[id])
             .filter(|w| has_room(&core, w.target.stream))
-            .min_by_key(|w| (w.served, w.target.min_revision))
+            .min_by_key(|w| (w.last_round, w.target.min_revision))
             .map(|w| w.target.min_revision)
     }
 
@@ -118,7 +118,9 @@ impl Hub {
         let view = self.store.load().view();
         let (recent, head) = {
             let state = self.ring.lock();
-            let recent = state.ring.from(from, RING_COMMITS_MAX, HISTORY_BYTES_MAX);
+            let recent = state
+                .ring
+                .commits_from(from, RING_COMMITS_MAX, HISTORY_BYTES_MAX);
             (recent, state.ring.head())
         };
         // An event at the compacted revision is sent without `prev_kv`. The ring's copy may already
@@ -147,7 +149,7 @@ impl Hub {
     }
 
     /// Returns the unsynced watchers that can use the revisions `from..=read_to`.
-    fn group(&self, from: i64, read_to: i64) -> Vec<(WatcherId, Member)> {
+    fn group(&self, from: i64, read_to: i64) -> Vec<(WatcherId, CatchingUp)> {
         let core = self.core.lock();
         core.unsynced
             .iter()
@@ -157,12 +159,12 @@ impl Hub {
                 // `read_to + 1` includes a watcher of a future revision, whose read is empty.
                 let fits = min >= from && min <= read_to + 1;
                 (fits && has_room(&core, watcher.target.stream)).then(|| {
-                    let member = Member {
+                    let catching_up = CatchingUp {
                         range: watcher.range.clone(),
                         target: watcher.target,
                         found: Vec::new(),
                     };
-                    (*id, member)
+                    (*id, catching_up)
                 })
             })
             .collect()
@@ -172,15 +174,15 @@ impl Hub {
     /// two revisions once [`ROUND_ENTRIES_MAX`] is exceeded.
     fn find_events(
         &self,
-        mut group: Vec<(WatcherId, Member)>,
+        mut group: Vec<(WatcherId, CatchingUp)>,
         history: &History,
-    ) -> (Vec<(WatcherId, Member)>, i64) {
+    ) -> (Vec<(WatcherId, CatchingUp)>, i64) {
         let set = local_set(&group);
         let view = self.store.load().view();
         let mut entries = 0;
         for (ci, commit) in history.commits.iter().enumerate() {
-            entries += find_in(&set, &mut group, commit, ci, &view);
-            if entries > STEP_ENTRIES_MAX {
+            entries += match_commit(&set, &mut group, commit, ci, &view);
+            if entries > ROUND_ENTRIES_MAX {
                 return (group, commit.revision);
             }
         }
@@ -188,7 +190,7 @@ impl Hub {
     }
 
     /// Fills the mailboxes and advances the watchers. A watcher that has caught up becomes synced.
-    fn hand_over(&self, mut group: Vec<(WatcherId, Member)>, history: &History, read_to: i64) {
+    fn hand_over(&self, mut group: Vec<(WatcherId, CatchingUp)>, history: &History, read_to: i64) {
         let mut core = self.core.lock();
         // For a watcher of a future revision, `read_to` is in the future too. Skipping that far
         // would drop other watchers' events.
@@ -196,7 +198,7 @@ impl Hub {
         let mut commits = history.commits.clone();
         let mut read_to = read_to;
         if (1..=HANDOVER_COMMITS_MAX).contains(&(core.matched - read_to)) {
-            let rest = self.ring.lock().ring.from(
+            let rest = self.ring.lock().ring.commits_from(
                 read_to + 1,
                 (core.matched - read_to) as usize,
                 HISTORY_BYTES_MAX,
@@ -204,7 +206,7 @@ impl Hub {
             let set = local_set(&group);
             let view = self.store.load().view();
             for commit in rest.into_iter().flatten() {
-                find_in(&set, &mut group, &commit, commits.len(), &view);
+                match_commit(&set, &mut group, &commit, commits.len(), &view);
                 read_to = commit.revision;
                 commits.push(commit);
             }
@@ -216,26 +218,26 @@ impl Hub {
             matched,
             watchers,
             unsynced,
-            turn,
+            round,
             ..
         } = &mut *core;
-        for (id, member) in group {
+        for (id, catching_up) in group {
             // The watcher may have been cancelled during the read.
             let Some(watcher) = watchers.get_mut(&id) else {
                 continue;
             };
-            watcher.served = *turn;
+            watcher.last_round = *round;
             let target = &mut watcher.target;
             target.min_revision = target.min_revision.max(read_to + 1);
             if target.min_revision > *matched {
                 watcher.synced = true;
                 unsynced.remove(&id);
-                set.insert(&member.range, *target);
+                set.insert(&catching_up.range, *target);
                 synced.push(target.stream);
             }
-            if !member.found.is_empty() {
+            if !catching_up.found.is_empty() {
                 let events = by_stream.entry(target.stream).or_default();
-                for (commit, event) in member.found {
+                for (commit, event) in catching_up.found {
                     events.push(target.slot, &commits[commit as usize], event as usize);
                 }
             }
@@ -263,23 +265,23 @@ fn has_room(core: &Core, stream: u32) -> bool {
 }
 
 /// Builds a set of the group's watchers in which `slot` is the index into the group.
-fn local_set(group: &[(WatcherId, Member)]) -> WatcherSet {
+fn local_set(group: &[(WatcherId, CatchingUp)]) -> WatcherSet {
     let mut set = WatcherSet::default();
-    for (place, (_, member)) in group.iter().enumerate() {
+    for (index, (_, catching_up)) in group.iter().enumerate() {
         let target = Target {
-            slot: place as u32,
-            ..member.target
+            slot: index as u32,
+            ..catching_up.target
         };
-        set.insert(&member.range, target);
+        set.insert(&catching_up.range, target);
     }
     set
 }
 
 /// Records each event of the commit with the watchers that want it, and loads `prev_kv` where
 /// requested. Returns the number of matches.
-fn find_in(
+fn match_commit(
     set: &WatcherSet,
-    group: &mut [(WatcherId, Member)],
+    group: &mut [(WatcherId, CatchingUp)],
     commit: &Commit,
     ci: usize,
     view: &View,

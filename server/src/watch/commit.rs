@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_cut_at_revisions() {
+    fn history_is_grouped_by_revision() {
         let events = [4, 4, 5, 7].map(|r| event(EventKind::Put, r)).to_vec();
         let commits = Commit::from_history(events);
         let shape: Vec<_> = commits

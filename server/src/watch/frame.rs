@@ -12,7 +12,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// The ids in every response header. They are constant for the life of the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Speaker {
+pub struct HeaderIds {
     pub cluster_id: u64,
     pub member_id: u64,
 }
@@ -33,13 +33,13 @@ pub(crate) struct Head {
 /// Appends one framed response.
 pub(crate) fn write<'a>(
     out: &mut BytesMut,
-    speaker: Speaker,
+    ids: HeaderIds,
     head: &Head,
     events: impl Iterator<Item = &'a Bytes>,
 ) {
     let start = out.len();
     out.put_bytes(0, PREFIX_BYTES);
-    put_head(out, speaker, head);
+    put_head(out, ids, head);
     for event in events {
         out.extend_from_slice(event);
     }
@@ -48,8 +48,8 @@ pub(crate) fn write<'a>(
 }
 
 /// The encoded size of the message without its events.
-pub(crate) fn head_len(speaker: Speaker, head: &Head) -> usize {
-    let header = header_len(speaker, head);
+pub(crate) fn head_len(ids: HeaderIds, head: &Head) -> usize {
+    let header = header_len(ids, head);
     let varint = |value: u64| {
         if value == 0 {
             0
@@ -70,10 +70,10 @@ pub(crate) fn head_len(speaker: Speaker, head: &Head) -> usize {
         + reason
 }
 
-fn header_len(speaker: Speaker, head: &Head) -> usize {
+fn header_len(ids: HeaderIds, head: &Head) -> usize {
     [
-        speaker.cluster_id,
-        speaker.member_id,
+        ids.cluster_id,
+        ids.member_id,
         head.revision as u64,
         head.term,
     ]
@@ -83,12 +83,12 @@ fn header_len(speaker: Speaker, head: &Head) -> usize {
     .sum()
 }
 
-fn put_head(out: &mut BytesMut, speaker: Speaker, head: &Head) {
-    let header = header_len(speaker, head);
+fn put_head(out: &mut BytesMut, ids: HeaderIds, head: &Head) {
+    let header = header_len(ids, head);
     out.put_u8(0x0a);
     encode_varint(header as u64, out);
-    put_varint(out, 0x08, speaker.cluster_id);
-    put_varint(out, 0x10, speaker.member_id);
+    put_varint(out, 0x08, ids.cluster_id);
+    put_varint(out, 0x10, ids.member_id);
     put_varint(out, 0x18, head.revision as u64);
     put_varint(out, 0x20, head.term);
     put_varint(out, 0x10, head.watch_id as u64);
@@ -118,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_those_of_the_ordinary_encoder() {
-        let speaker = Speaker {
+    fn a_response_has_the_same_bytes_as_with_prost() {
+        let ids = HeaderIds {
             cluster_id: u64::MAX - 5,
             member_id: 300,
         };
@@ -138,11 +138,11 @@ mod tests {
         ];
         for head in heads {
             let mut out = BytesMut::new();
-            write(&mut out, speaker, &head, std::iter::empty());
+            write(&mut out, ids, &head, std::iter::empty());
             let expected = pb::WatchResponse {
                 header: Some(pb::ResponseHeader {
-                    cluster_id: speaker.cluster_id,
-                    member_id: speaker.member_id,
+                    cluster_id: ids.cluster_id,
+                    member_id: ids.member_id,
                     revision: head.revision,
                     raft_term: head.term,
                 }),
@@ -159,7 +159,7 @@ mod tests {
                 out[..PREFIX_BYTES],
                 [&[0], &(expected.encoded_len() as u32).to_be_bytes()[..]].concat()
             );
-            assert_eq!(head_len(speaker, &head), expected.encoded_len());
+            assert_eq!(head_len(ids, &head), expected.encoded_len());
         }
     }
 }

@@ -117,7 +117,7 @@ pub(super) struct Core {
     free_streams: Vec<u32>,
     next_watcher: u64,
     /// Counts catch-up rounds, for fairness among unsynced watchers.
-    pub(super) turn: u64,
+    pub(super) round: u64,
 }
 
 #[derive(Debug)]
@@ -137,7 +137,7 @@ pub(super) struct Watcher {
     pub(super) target: Target,
     pub(super) synced: bool,
     /// The catch-up round that last served this watcher.
-    pub(super) served: u64,
+    pub(super) last_round: u64,
 }
 
 impl Core {
@@ -170,7 +170,7 @@ struct Matched {
     deliveries: Vec<(Arc<Mailbox>, Events)>,
     /// The (commit, event) indexes for which a watcher wants `prev_kv`.
     prevs: Vec<(usize, usize)>,
-    upto: i64,
+    up_to: i64,
     demoted: bool,
 }
 
@@ -193,7 +193,7 @@ impl Hub {
                 streams: Vec::new(),
                 free_streams: Vec::new(),
                 next_watcher: 1,
-                turn: 0,
+                round: 0,
             }),
             synced: AtomicUsize::new(0),
             dispatched: AtomicI64::new(revision),
@@ -314,16 +314,16 @@ impl Hub {
 
     fn dispatch_once(&self) {
         let from = self.core.lock().matched + 1;
-        let recent = self
-            .ring
-            .lock()
-            .ring
-            .from(from, DISPATCH_COMMITS_MAX, DISPATCH_BYTES_MAX);
+        let recent =
+            self.ring
+                .lock()
+                .ring
+                .commits_from(from, DISPATCH_COMMITS_MAX, DISPATCH_BYTES_MAX);
         let commits = match recent {
             Some(commits) => commits,
             None => match self.store.load().view().events(from, DISPATCH_BYTES_MAX) {
                 Ok((events, _)) => Commit::from_history(events),
-                Err(error) => return self.give_up_to_catch_up(from, &error),
+                Err(error) => return self.demote_all(from, &error),
             },
         };
         let matched = self.match_commits(&commits);
@@ -337,9 +337,9 @@ impl Hub {
             }
         }
         for (mailbox, events) in matched.deliveries {
-            mailbox.put_live(events, matched.upto);
+            mailbox.put_live(events, matched.up_to);
         }
-        self.dispatched.fetch_max(matched.upto, Ordering::SeqCst);
+        self.dispatched.fetch_max(matched.up_to, Ordering::SeqCst);
         let waiters = std::mem::take(&mut *self.progress_waiters.lock());
         for mailbox in waiters {
             mailbox.wake();
@@ -393,7 +393,7 @@ impl Hub {
             }
             *matched = commit.revision;
         }
-        out.upto = *matched;
+        out.up_to = *matched;
         for stream in touched {
             if let Some(entry) = &mut streams[stream as usize]
                 && entry.full.take() == Some(false)
@@ -414,7 +414,7 @@ impl Hub {
 
     /// Makes every watcher unsynced because the next commit is neither in the ring nor readable
     /// from the store. Catch-up then resumes or cancels each watcher.
-    fn give_up_to_catch_up(&self, from: i64, error: &ReadError) {
+    fn demote_all(&self, from: i64, error: &ReadError) {
         if !matches!(error, ReadError::Mvcc(MvccError::Compacted { .. })) {
             // Catch-up repeats the read, and stops the member if the data is damaged.
             tracing::error!(%error, from, "failed to read events for synced watchers");
@@ -462,7 +462,7 @@ impl Hub {
                 range: create.range,
                 target,
                 synced,
-                served: 0,
+                last_round: 0,
             },
         );
         self.metrics.watchers.inc();
@@ -620,12 +620,12 @@ impl StreamHandle {
     pub(crate) fn progress(&self, target: i64, all: bool) -> Option<i64> {
         // Load this first: later events may be dispatched after the mailbox was seen empty.
         let dispatched = self.hub.dispatched.load(Ordering::SeqCst);
-        let standing = self.mailbox.standing()?;
-        if all && standing.unsynced > 0 {
+        let position = self.mailbox.position()?;
+        if all && position.unsynced > 0 {
             return None;
         }
-        let revision = standing.upto.max(dispatched);
-        if revision >= target.max(standing.floor) {
+        let revision = position.up_to.max(dispatched);
+        if revision >= target.max(position.floor) {
             return Some(revision);
         }
         let mut waiters = self.hub.progress_waiters.lock();

@@ -84,7 +84,7 @@ pub(crate) struct Mailbox {
 struct Inner {
     deliveries: Vec<Delivery>,
     /// All events of the stream's synced watchers up to this revision have been queued.
-    upto: i64,
+    up_to: i64,
     /// Catch-up has queued events up to this revision, so progress must not report a lower one.
     floor: i64,
     /// The number of the stream's unsynced watchers.
@@ -96,8 +96,8 @@ struct Inner {
 
 /// The position of the stream's watchers when its mailbox is empty. See [`Inner`] for the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
-    pub(crate) upto: i64,
+pub(crate) struct Position {
+    pub(crate) up_to: i64,
     pub(crate) floor: i64,
     pub(crate) unsynced: usize,
 }
@@ -126,14 +126,14 @@ impl Mailbox {
             && self.bytes.load(Ordering::SeqCst) < PENDING_BYTES_MAX / 2
     }
 
-    /// Queues events from the dispatcher, which has now queued all of this stream's up to `upto`.
-    pub(crate) fn put_live(&self, events: Events, upto: i64) {
+    /// Queues events from the dispatcher, which has now queued all of this stream's up to `up_to`.
+    pub(crate) fn put_live(&self, events: Events, up_to: i64) {
         let mut inner = self.inner.lock();
         if self.is_closed() {
             return;
         }
         self.account(&events);
-        inner.upto = inner.upto.max(upto);
+        inner.up_to = inner.up_to.max(up_to);
         inner.deliveries.push(Delivery::Live(events));
         wake(inner);
     }
@@ -225,10 +225,10 @@ impl Mailbox {
     }
 
     /// Returns `None` while deliveries are pending.
-    pub(crate) fn standing(&self) -> Option<Standing> {
+    pub(crate) fn position(&self) -> Option<Position> {
         let inner = self.inner.lock();
-        inner.deliveries.is_empty().then_some(Standing {
-            upto: inner.upto,
+        inner.deliveries.is_empty().then_some(Position {
+            up_to: inner.up_to,
             floor: inner.floor,
             unsynced: inner.unsynced,
         })

@@ -28,7 +28,7 @@ mod ring;
 mod watcher_set;
 
 pub(crate) use commit::Commit;
-pub use frame::Speaker;
+pub use frame::HeaderIds;
 pub use hub::Hub;
 pub(crate) use hub::{CreateWatch, StreamHandle, WatcherId};
 pub(crate) use mailbox::{Delivery, Events};

@@ -45,7 +45,7 @@ struct State {
     watchers: BTreeMap<WatcherId, (u32, Arc<Mailbox>)>,
     /// The newest revision read. Its notification has been queued or is scheduled.
     read: i64,
-    told_at: Option<Instant>,
+    notified_at: Option<Instant>,
     /// A task will notify the watchers at the end of the interval.
     scheduled: bool,
 }
@@ -110,11 +110,11 @@ impl Group {
         }
         let now = Clock::default().now();
         let interval = INTERVAL + INTERVAL_PER_WATCHER * state.watchers.len() as u32;
-        let wait = state.told_at.map_or(Duration::ZERO, |told_at| {
-            (told_at + interval).saturating_duration_since(now)
+        let wait = state.notified_at.map_or(Duration::ZERO, |notified_at| {
+            (notified_at + interval).saturating_duration_since(now)
         });
         if wait.is_zero() {
-            state.tell(now);
+            state.notify(now);
             return;
         }
         state.scheduled = true;
@@ -123,14 +123,14 @@ impl Group {
             tokio::time::sleep(wait).await;
             let mut state = self.0.lock();
             state.scheduled = false;
-            state.tell(Clock::default().now());
+            state.notify(Clock::default().now());
         });
     }
 }
 
 impl State {
-    fn tell(&mut self, now: Instant) {
-        self.told_at = Some(now);
+    fn notify(&mut self, now: Instant) {
+        self.notified_at = Some(now);
         for (slot, mailbox) in self.watchers.values() {
             mailbox.put_progress(*slot, self.read);
         }

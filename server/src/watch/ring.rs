@@ -64,7 +64,7 @@ impl Ring {
 
     /// Returns the commits from `start` on, up to the limits, or `None` if `start` has been
     /// evicted.
-    pub(crate) fn from(
+    pub(crate) fn commits_from(
         &self,
         start: i64,
         commits_max: usize,
@@ -107,28 +107,38 @@ mod tests {
     }
 
     #[test]
-    fn old_commits_leave_and_the_rest_has_no_gap() {
+    fn old_commits_are_evicted_without_leaving_a_gap() {
         let mut ring = Ring::new(1);
         let last = RING_COMMITS_MAX as i64 + 11;
         for revision in 2..=last {
             ring.push(commit(revision));
         }
-        assert!(ring.from(11, 9, usize::MAX).is_none());
+        assert!(ring.commits_from(11, 9, usize::MAX).is_none());
         assert_eq!(
-            revisions(&ring.from(12, 3, usize::MAX).unwrap()),
+            revisions(&ring.commits_from(12, 3, usize::MAX).unwrap()),
             [12, 13, 14]
         );
-        assert_eq!(revisions(&ring.from(last, 3, usize::MAX).unwrap()), [last]);
-        assert!(ring.from(last + 1, 3, usize::MAX).unwrap().is_empty());
+        assert_eq!(
+            revisions(&ring.commits_from(last, 3, usize::MAX).unwrap()),
+            [last]
+        );
+        assert!(
+            ring.commits_from(last + 1, 3, usize::MAX)
+                .unwrap()
+                .is_empty()
+        );
     }
 
     #[test]
-    fn a_jump_of_revisions_empties_it() {
+    fn a_skipped_revision_empties_the_ring() {
         let mut ring = Ring::new(1);
         ring.push(commit(2));
         ring.push(commit(9));
         assert!(!ring.covers(2));
         assert!(!ring.covers(8));
-        assert_eq!(revisions(&ring.from(9, 3, usize::MAX).unwrap()), [9]);
+        assert_eq!(
+            revisions(&ring.commits_from(9, 3, usize::MAX).unwrap()),
+            [9]
+        );
     }
 }

@@ -98,20 +98,20 @@ impl WatcherSet {
     }
 
     /// Removes the watchers of exactly this range that match `selected`, and returns their number.
-    pub(crate) fn remove(&mut self, range: &KeyRange, gone: impl Fn(&Target) -> bool) -> usize {
+    pub(crate) fn remove(&mut self, range: &KeyRange, selected: impl Fn(&Target) -> bool) -> usize {
         let removed = if range.is_single() {
             let Some(targets) = self.keys.get_mut(&range.key) else {
                 return 0;
             };
             let before = targets.len();
-            targets.retain(|t| !gone(t));
+            targets.retain(|t| !selected(t));
             let removed = before - targets.len();
             if targets.is_empty() {
                 self.keys.remove(&range.key);
             }
             removed
         } else {
-            self.ranges.remove(&range.key, &range.bound(), gone)
+            self.ranges.remove(&range.key, &range.bound(), selected)
         };
         self.len -= removed;
         removed
@@ -278,13 +278,13 @@ impl Treap {
         }
     }
 
-    fn remove(&mut self, start: &Bytes, end: &End, gone: impl Fn(&Target) -> bool) -> usize {
+    fn remove(&mut self, start: &Bytes, end: &End, selected: impl Fn(&Target) -> bool) -> usize {
         let Some(at) = self.find(start, end) else {
             return 0;
         };
         let targets = &mut self.node_mut(at).targets;
         let before = targets.len();
-        targets.retain(|t| !gone(t));
+        targets.retain(|t| !selected(t));
         let removed = before - targets.len();
         if targets.is_empty() {
             self.root = self.unlink(self.root, at);
@@ -298,17 +298,20 @@ impl Treap {
         removed
     }
 
-    fn unlink(&mut self, at: u32, gone: u32) -> u32 {
-        if at == gone {
+    fn unlink(&mut self, at: u32, selected: u32) -> u32 {
+        if at == selected {
             let node = self.node(at);
             return self.merge(node.left, node.right);
         }
-        let (start, end) = (self.node(gone).start.clone(), self.node(gone).end.clone());
+        let (start, end) = (
+            self.node(selected).start.clone(),
+            self.node(selected).end.clone(),
+        );
         if self.compare(&start, &end, at) == Ordering::Less {
-            let left = self.unlink(self.node(at).left, gone);
+            let left = self.unlink(self.node(at).left, selected);
             self.node_mut(at).left = left;
         } else {
-            let right = self.unlink(self.node(at).right, gone);
+            let right = self.unlink(self.node(at).right, selected);
             self.node_mut(at).right = right;
         }
         self.update(at);
@@ -396,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_follow_etcd() {
+    fn range_ends_mean_the_same_as_in_etcd() {
         let mut set = WatcherSet::default();
         set.insert(&range(b"a", b""), target(1));
         set.insert(&range(b"a", b"b"), target(2));
@@ -413,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn random_changes_find_what_a_scan_finds() {
+    fn lookups_match_a_linear_scan_after_random_changes() {
         let mut rng = StdRng::seed_from_u64(7);
         let mut set = WatcherSet::default();
         let mut all: Vec<(KeyRange, u64)> = Vec::new();

@@ -25,7 +25,7 @@ use tokio::time::Sleep;
 use tonic::{Status, Streaming};
 
 use super::Shared;
-use super::run::{Run, Voice};
+use super::batch::{Batch, ResponseSettings};
 use crate::rpc::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
@@ -36,9 +36,9 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// After a batch of this many responses the stream pauses, so that events arriving meanwhile share
 /// one response per watcher. A client with that many watchers spends more time on responses than on
 /// their events.
-const REST_RESPONSES_MIN: usize = 64;
-const REST: Duration = Duration::from_micros(100);
-const REST_MAX: Duration = Duration::from_millis(20);
+const PAUSE_RESPONSES_MIN: usize = 64;
+const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Progress requests that may be pending on one stream.
 const PROGRESS_REQUESTS_MAX: u32 = 16;
 /// The watch id of stream-wide progress notifications and of rejected create requests.
@@ -59,9 +59,9 @@ pub(super) struct Watcher {
     /// The first key of the range, if the watcher requested progress notifications.
     progress_notify: Option<Bytes>,
     /// No event was sent since the last tick, so the next tick sends a progress notification.
-    pub(super) quiet: bool,
+    pub(super) idle: bool,
     /// Cancelled as compacted. The id stays taken until the client cancels it, as in etcd.
-    gone: bool,
+    compacted: bool,
     /// Scratch space for `Batch::new`.
     pub(super) last_link: u32,
 }
@@ -112,8 +112,8 @@ impl Watchers {
         Some(self.next_id - 1)
     }
 
-    fn living(&self) -> impl Iterator<Item = &Watcher> {
-        self.slots.values().filter(|w| !w.gone)
+    fn active(&self) -> impl Iterator<Item = &Watcher> {
+        self.slots.values().filter(|w| !w.compacted)
     }
 
     fn remove(&mut self, watch_id: i64) -> Option<Watcher> {
@@ -131,8 +131,8 @@ pub(super) struct Session {
     watchers: Watchers,
     taken: Vec<Delivery>,
     inbox: VecDeque<Delivery>,
-    run: Option<Run>,
-    rest: Option<Pin<Box<Sleep>>>,
+    batch: Option<Batch>,
+    pause: Option<Pin<Box<Sleep>>>,
     /// The number of pending progress requests, and the revision that their responses must reach.
     progress_requests: u32,
     progress_target: i64,
@@ -175,8 +175,8 @@ impl Session {
             watchers: Watchers::default(),
             taken: Vec::new(),
             inbox: VecDeque::new(),
-            run: None,
-            rest: None,
+            batch: None,
+            pause: None,
             progress_requests: 0,
             progress_target: 0,
             due: BTreeSet::new(),
@@ -200,11 +200,11 @@ impl Session {
         loop {
             self.poll_requests(cx, out)?;
             self.poll_ticker(cx);
-            if self.rests(cx) {
+            if self.is_paused(cx) {
                 return Ok(());
             }
             self.write_events(out);
-            if out.len() >= CHUNK_BYTES || self.rests(cx) {
+            if out.len() >= CHUNK_BYTES || self.is_paused(cx) {
                 return Ok(());
             }
             if self
@@ -333,8 +333,8 @@ impl Session {
                 fragment: request.fragment,
                 start_revision: request.start_revision,
                 progress_notify: start,
-                quiet: true,
-                gone: false,
+                idle: true,
+                compacted: false,
                 last_link: u32::MAX,
             },
         );
@@ -357,35 +357,35 @@ impl Session {
         }
     }
 
-    fn rests(&mut self, cx: &mut Context<'_>) -> bool {
-        if let Some(rest) = &mut self.rest {
-            if rest.as_mut().poll(cx).is_pending() {
+    fn is_paused(&mut self, cx: &mut Context<'_>) -> bool {
+        if let Some(pause) = &mut self.pause {
+            if pause.as_mut().poll(cx).is_pending() {
                 return true;
             }
-            self.rest = None;
+            self.pause = None;
         }
         false
     }
 
     /// Writes up to one chunk of the deliveries taken from the mailbox.
     fn write_events(&mut self, out: &mut BytesMut) {
-        let voice = self.voice();
+        let settings = self.settings();
         while out.len() < CHUNK_BYTES {
-            if self.run.is_none() {
-                self.run = Run::take(&mut self.inbox, &mut self.watchers);
+            if self.batch.is_none() {
+                self.batch = Batch::take(&mut self.inbox, &mut self.watchers);
             }
-            if let Some(run) = &mut self.run {
-                if !run.write(out, CHUNK_BYTES, voice, &mut self.watchers) {
+            if let Some(batch) = &mut self.batch {
+                if !batch.write(out, CHUNK_BYTES, settings, &mut self.watchers) {
                     return;
                 }
-                for events in &run.sources {
+                for events in &batch.sources {
                     self.stream.sent(events);
                 }
-                let responses = run.watchers();
-                self.run = None;
-                if responses >= REST_RESPONSES_MIN {
-                    let rest = (REST * responses as u32).min(REST_MAX);
-                    self.rest = Some(Box::pin(tokio::time::sleep(rest)));
+                let responses = batch.watchers();
+                self.batch = None;
+                if responses >= PAUSE_RESPONSES_MIN {
+                    let pause = (PAUSE_PER_RESPONSE * responses as u32).min(PAUSE_MAX);
+                    self.pause = Some(Box::pin(tokio::time::sleep(pause)));
                     return;
                 }
                 continue;
@@ -405,7 +405,7 @@ impl Session {
         let Some(watcher) = self.watchers.by_slot_mut(slot) else {
             return;
         };
-        watcher.gone = true;
+        watcher.compacted = true;
         // As in etcd, the response has no revision and no reason.
         let head = Head {
             watch_id: watcher.watch_id,
@@ -423,12 +423,12 @@ impl Session {
         while sleep.as_mut().poll(cx).is_ready() {
             sleep.set(tokio::time::sleep(*period));
             for (slot, watcher) in &mut self.watchers.slots {
-                if watcher.progress_notify.is_some() && !watcher.gone {
+                if watcher.progress_notify.is_some() && !watcher.compacted {
                     // A watcher that received events since the last tick needs no notification.
-                    if watcher.quiet {
+                    if watcher.idle {
                         self.due.insert(*slot);
                     }
-                    watcher.quiet = true;
+                    watcher.idle = true;
                 }
             }
         }
@@ -441,10 +441,10 @@ impl Session {
         {
             // As in etcd, send nothing if the stream has no watcher, or has one that starts at a
             // future revision: the client would resume that watcher too early.
-            let tell = self.watchers.living().next().is_some()
-                && self.watchers.living().all(|w| w.start_revision <= revision);
+            let respond = self.watchers.active().next().is_some()
+                && self.watchers.active().all(|w| w.start_revision <= revision);
             let requests = std::mem::take(&mut self.progress_requests);
-            if tell {
+            if respond {
                 for _ in 0..requests {
                     self.write_progress_of(out, INVALID_WATCH_ID, revision);
                 }
@@ -465,7 +465,7 @@ impl Session {
             .due
             .iter()
             .filter_map(|slot| Some((*slot, self.watchers.slots.get(slot)?)))
-            .filter(|(_, watcher)| !watcher.gone)
+            .filter(|(_, watcher)| !watcher.compacted)
             .map(|(slot, w)| {
                 let synced_from = self.stream.synced_from(w.id);
                 (slot, w.id, w.watch_id, w.start_revision, synced_from)
@@ -496,17 +496,17 @@ impl Session {
     }
 
     fn write_control(&self, out: &mut BytesMut, head: Head) {
-        let voice = self.voice();
+        let settings = self.settings();
         let head = Head {
-            term: voice.term,
+            term: settings.term,
             ..head
         };
-        frame::write(out, voice.speaker, &head, std::iter::empty());
+        frame::write(out, settings.ids, &head, std::iter::empty());
     }
 
-    fn voice(&self) -> Voice {
-        Voice {
-            speaker: self.shared.speaker,
+    fn settings(&self) -> ResponseSettings {
+        ResponseSettings {
+            ids: self.shared.ids,
             term: self.shared.leadership.borrow().term,
             fragment_bytes: self.shared.config.fragment_bytes,
         }

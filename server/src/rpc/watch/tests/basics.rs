@@ -5,12 +5,12 @@ use std::time::Duration;
 use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
-use super::harness::{PATIENCE, Server, TICKS_NEVER, told, watch_range};
+use super::harness::{Server, TICKS_NEVER, TIMEOUT, events_of, watch_range};
 use crate::clock::Clock;
 use crate::raft::RaftStatus;
 
 #[tokio::test]
-async fn events_come_in_order_and_only_of_the_range() {
+async fn a_watcher_receives_only_its_range_in_order() {
     let server = Server::start();
     let mut client = server.connect();
     let created = client.created(watch_range("a", "b", 0)).await;
@@ -32,7 +32,7 @@ async fn events_come_in_order_and_only_of_the_range() {
     while seen.len() < 2 {
         let response = client.next().await;
         assert_eq!(response.watch_id, 0);
-        seen.extend(told(&response));
+        seen.extend(events_of(&response));
         assert_eq!(response.header.unwrap().revision, seen.last().unwrap().1);
     }
     assert_eq!(
@@ -42,7 +42,7 @@ async fn events_come_in_order_and_only_of_the_range() {
 }
 
 #[tokio::test]
-async fn ids_are_chosen_wanted_or_refused_as_in_etcd() {
+async fn watch_ids_are_assigned_or_rejected_as_in_etcd() {
     let server = Server::start();
     let mut client = server.connect();
     let wanted = |id| pb::WatchCreateRequest {
@@ -103,7 +103,7 @@ async fn p04_empty_key_and_open_end() {
     let mut seen: [Vec<String>; 3] = Default::default();
     while seen.iter().map(Vec::len).sum::<usize>() < 7 {
         let response = client.next().await;
-        let keys = told(&response).into_iter().map(|(key, ..)| key);
+        let keys = events_of(&response).into_iter().map(|(key, ..)| key);
         seen[response.watch_id as usize].extend(keys);
     }
     assert_eq!(seen[0], ["\0", "o", "p\u{7f}", "q"]);
@@ -113,7 +113,7 @@ async fn p04_empty_key_and_open_end() {
 
 /// P07 (etcd-io/etcd#18089).
 #[tokio::test]
-async fn p07_a_delete_at_the_compacted_revision_is_told_also_after_a_restart() {
+async fn p07_a_delete_at_the_compacted_revision_is_delivered_even_after_a_restart() {
     let mut server = Server::start();
     server.put("w/a", b"1");
     server.put("w/b", b"1");
@@ -123,7 +123,7 @@ async fn p07_a_delete_at_the_compacted_revision_is_told_also_after_a_restart() {
         let mut client = server.connect();
         client.created(watch_range("w/", "w0", revision)).await;
         assert_eq!(
-            told(&client.next().await),
+            events_of(&client.next().await),
             [("w/a".to_owned(), revision, true)]
         );
         server = server.restart();
@@ -158,7 +158,10 @@ async fn p12_boundaries_of_compaction() {
     assert!(client.next().await.canceled);
 
     client.created(watch_range("kb/1", "", 4)).await;
-    let revisions: Vec<_> = told(&client.next().await).iter().map(|e| e.1).collect();
+    let revisions: Vec<_> = events_of(&client.next().await)
+        .iter()
+        .map(|e| e.1)
+        .collect();
     assert_eq!(revisions, [4, 5, 6, 7]);
 
     let mut future = server.connect();
@@ -166,7 +169,7 @@ async fn p12_boundaries_of_compaction() {
     server.put("kb/1", b"too early");
     let revision = server.put("kb/1", b"now");
     assert_eq!(
-        told(&future.next().await),
+        events_of(&future.next().await),
         [("kb/1".to_owned(), revision, false)]
     );
 }
@@ -179,13 +182,13 @@ async fn a_fresh_store_compacted_at_one_can_be_watched_from_one() {
     client.created(watch_range("x", "", 1)).await;
     let revision = server.put("x", b"v");
     assert_eq!(
-        told(&client.next().await),
+        events_of(&client.next().await),
         [("x".to_owned(), revision, false)]
     );
 }
 
 #[tokio::test]
-async fn replaced_records_come_to_those_who_ask_live_and_from_history() {
+async fn prev_kv_is_sent_on_request_both_live_and_from_history() {
     let server = Server::start();
     let with_prev = |start| pb::WatchCreateRequest {
         prev_kv: true,
@@ -240,8 +243,8 @@ async fn filters_leave_out_puts_or_deletes() {
     server.delete("k");
     let mut seen = [client.next().await, client.next().await];
     seen.sort_by_key(|r| r.watch_id);
-    assert_eq!(told(&seen[0]), [("k".to_owned(), 3, true)]);
-    assert_eq!(told(&seen[1]), [("k".to_owned(), 2, false)]);
+    assert_eq!(events_of(&seen[0]), [("k".to_owned(), 3, true)]);
+    assert_eq!(events_of(&seen[1]), [("k".to_owned(), 2, false)]);
 }
 
 /// P09 (etcd-io/etcd#15220): a reply to a progress request never contradicts the events around it.
@@ -259,23 +262,20 @@ async fn p09_progress_agrees_with_events() {
             }
         });
         let read = async {
-            let (mut seen, mut told_progress, mut replies) = (0, 0, 0);
-            client.ask_progress();
-            while seen < last || told_progress < last {
+            let (mut seen, mut progress, mut replies) = (0, 0, 0);
+            client.request_progress();
+            while seen < last || progress < last {
                 let response = client.next().await;
                 let revision = response.header.as_ref().unwrap().revision;
                 if response.events.is_empty() {
                     assert_eq!(response.watch_id, -1);
                     assert!(revision >= seen, "progress {revision} after event {seen}");
-                    told_progress = revision;
+                    progress = revision;
                     replies += 1;
-                    client.ask_progress();
+                    client.request_progress();
                 }
-                for (_, event, _) in told(&response) {
-                    assert!(
-                        event > told_progress,
-                        "event {event} after progress {told_progress}"
-                    );
+                for (_, event, _) in events_of(&response) {
+                    assert!(event > progress, "event {event} after progress {progress}");
                     assert!(event == seen + 1 || seen == 0, "event {event} after {seen}");
                     seen = event;
                 }
@@ -291,13 +291,13 @@ async fn p09_progress_agrees_with_events() {
 
 /// kube-apiserver relies on this for consistent reads from its cache.
 #[tokio::test]
-async fn progress_reaches_what_was_committed_before_it_was_asked() {
+async fn progress_covers_every_commit_before_the_request() {
     let server = Server::start();
     let mut client = server.connect();
     client.created(watch_range("k", "", 0)).await;
     for _ in 0..200 {
         let revision = server.put("elsewhere", b"v");
-        client.ask_progress();
+        client.request_progress();
         let reply = client.next().await;
         assert_eq!((reply.watch_id, reply.events.len()), (-1, 0));
         assert!(reply.header.unwrap().revision >= revision);
@@ -305,12 +305,12 @@ async fn progress_reaches_what_was_committed_before_it_was_asked() {
 }
 
 #[tokio::test]
-async fn an_empty_stream_and_a_watch_of_the_future_are_told_no_progress() {
+async fn an_empty_stream_and_a_future_watcher_receive_no_progress() {
     let server = Server::start();
     let mut client = server.connect();
-    client.ask_progress();
+    client.request_progress();
     client.created(watch_range("k", "", 50)).await;
-    client.ask_progress();
+    client.request_progress();
     client.cancel(0);
     assert!(client.next().await.canceled);
 }
@@ -335,7 +335,7 @@ async fn progress_notify_ticks_when_nothing_happens() {
         assert_eq!((tick.watch_id, tick.events.len()), (0, 0));
         revisions.push(tick.header.unwrap().revision);
         assert!(
-            revisions.is_sorted() && started.elapsed() < PATIENCE,
+            revisions.is_sorted() && started.elapsed() < TIMEOUT,
             "{revisions:?}"
         );
     }
@@ -344,7 +344,7 @@ async fn progress_notify_ticks_when_nothing_happens() {
 /// kube-apiserver reads `/registry/pods`, then waits for its watch of `/registry/pods/` to reach
 /// the revision of that read.
 #[tokio::test]
-async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
+async fn reading_a_watchers_first_key_triggers_progress() {
     let server = Server::start_with(TICKS_NEVER);
     let notified = |key, end| pb::WatchCreateRequest {
         progress_notify: true,
@@ -358,9 +358,9 @@ async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
     for _ in 0..50 {
         let revision = server.put("r/nodes/a", b"v");
         server.hub.key_was_read(b"r/pods", revision);
-        let told = client.next().await;
-        assert_eq!((told.watch_id, told.events.len()), (0, 0));
-        assert_eq!(told.header.unwrap().revision, revision);
+        let progress = client.next().await;
+        assert_eq!((progress.watch_id, progress.events.len()), (0, 0));
+        assert_eq!(progress.header.unwrap().revision, revision);
     }
     // No revision is notified twice, and watchers of other ranges are not notified.
     let revision = server.hub.revision();
@@ -370,7 +370,7 @@ async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
     let event = server.put("r/pods/a", b"v");
     for _ in 0..2 {
         assert_eq!(
-            told(&client.next().await),
+            events_of(&client.next().await),
             [("r/pods/a".to_owned(), event, false)]
         );
     }
@@ -384,7 +384,7 @@ async fn a_read_of_where_a_watch_begins_tells_its_progress_at_once() {
 
 /// With thousands of watchers on one key, not every read may cost a response to each.
 #[tokio::test]
-async fn reads_of_a_key_that_thousands_watch_tell_them_together() {
+async fn progress_after_reads_is_rate_limited_for_many_watchers() {
     let server = Server::start_with(TICKS_NEVER);
     let mut client = server.connect();
     let watchers = 2000;
@@ -404,9 +404,9 @@ async fn reads_of_a_key_that_thousands_watch_tell_them_together() {
     }
     let (mut responses, mut up_to_date) = (0, 0);
     while up_to_date < watchers {
-        let told = client.next().await;
+        let progress = client.next().await;
         responses += 1;
-        up_to_date += usize::from(told.header.unwrap().revision == last);
+        up_to_date += usize::from(progress.header.unwrap().revision == last);
     }
     // One notification at once, one after the last read, and one for each interval in between.
     let intervals = 2 + started.elapsed().as_millis() as usize / 100;
@@ -457,9 +457,9 @@ async fn p10_fragments_stay_below_the_limit() {
 #[tokio::test]
 async fn p11_streams_that_require_a_leader() {
     let server = Server::start();
-    let mut patient = server.connect();
+    let mut lenient = server.connect();
     let mut strict = server.try_connect(true).unwrap();
-    patient.created(watch_range("k", "", 0)).await;
+    lenient.created(watch_range("k", "", 0)).await;
     strict.created(watch_range("k", "", 0)).await;
     let status = *server.leadership.borrow();
     server
@@ -481,7 +481,7 @@ async fn p11_streams_that_require_a_leader() {
     );
     let revision = server.put("k", b"v");
     assert_eq!(
-        told(&patient.next().await),
+        events_of(&lenient.next().await),
         [("k".to_owned(), revision, false)]
     );
 }
@@ -506,13 +506,13 @@ async fn a_leader_that_comes_back_in_time_ends_no_stream() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     let revision = server.put("k", b"v");
     assert_eq!(
-        told(&strict.next().await),
+        events_of(&strict.next().await),
         [("k".to_owned(), revision, false)]
     );
 }
 
 #[tokio::test]
-async fn streams_end_when_the_hub_closes_and_leave_no_counts_behind() {
+async fn closing_the_hub_ends_streams_and_zeroes_the_gauges() {
     let server = Server::start();
     let mut client = server.connect();
     client.created(watch_range("k", "", 0)).await;
@@ -586,44 +586,44 @@ async fn p08_a_slow_reader_is_never_skipped() {
     // The same stream serves the next watch.
     let created = client.created(watch_range("s/", "s0", head - 5)).await;
     assert_eq!(created.watch_id, WATCHERS as i64);
-    assert_eq!(told(&client.next().await).len(), 6);
+    assert_eq!(events_of(&client.next().await).len(), 6);
 }
 
 #[tokio::test]
-async fn a_restored_state_is_caught_up_by_history() {
+async fn commits_missing_from_the_ring_are_read_from_the_store() {
     let server = Server::start();
     let mut client = server.connect();
     client.created(watch_range("k", "", 0)).await;
     server.put("elsewhere", b"v");
     for _ in 0..3 {
-        server.write_untold(|txn| {
+        server.write_without_notify(|txn| {
             txn.put("k".into(), "v".into(), 0).unwrap();
         });
     }
     server.hub.restored(server.store.clone());
     let mut revisions = Vec::new();
     while revisions.len() < 3 {
-        revisions.extend(told(&client.next().await).into_iter().map(|e| e.1));
+        revisions.extend(events_of(&client.next().await).into_iter().map(|e| e.1));
     }
     assert_eq!(revisions, [3, 4, 5]);
-    client.ask_progress();
+    client.request_progress();
     assert_eq!(client.next().await.header.unwrap().revision, 5);
 }
 
 /// When the dispatcher falls behind a compaction, all watchers go through catch-up. The dispatcher
 /// must not then skip ahead to the start revision of the only remaining watcher.
 #[tokio::test]
-async fn a_watch_of_the_far_future_silences_no_other() {
+async fn a_far_future_watcher_does_not_suppress_other_watchers_events() {
     let server = Server::start();
     let mut client = server.connect();
     client.created(watch_range("k", "", 0)).await;
     client.created(watch_range("k", "", 1_000_000)).await;
     for _ in 0..3 {
-        server.write_untold(|txn| {
+        server.write_without_notify(|txn| {
             txn.put("k".into(), "v".into(), 0).unwrap();
         });
     }
-    server.write_untold(|txn| {
+    server.write_without_notify(|txn| {
         txn.compact(3).unwrap();
     });
     server.hub.restored(server.store.clone());
@@ -632,13 +632,13 @@ async fn a_watch_of_the_far_future_silences_no_other() {
     other.created(watch_range("k", "", 0)).await;
     let revision = server.put("k", b"now");
     let event = other.next().await;
-    assert_eq!(told(&event), [("k".to_owned(), revision, false)]);
+    assert_eq!(events_of(&event), [("k".to_owned(), revision, false)]);
 }
 
 /// A response costs a client more than an event, so events in quick succession share one response
 /// per watcher.
 #[tokio::test(start_paused = true)]
-async fn a_stream_of_many_watchers_rests_between_their_responses() {
+async fn a_stream_with_many_watchers_pauses_between_batches() {
     const WATCHERS: usize = 100;
     let server = Server::start();
     let all = WATCHERS as i64;
@@ -648,15 +648,15 @@ async fn a_stream_of_many_watchers_rests_between_their_responses() {
     }
     // The first event on an idle stream is not delayed.
     server.put("a", b"1");
-    pending_is(&server, all);
+    wait_for_pending(&server, all);
     for _ in 0..WATCHERS {
         assert_eq!(client.next().await.events.len(), 1);
     }
     server.put("a", b"2");
-    pending_is(&server, all);
+    wait_for_pending(&server, all);
     assert!(futures::poll!(std::pin::pin!(client.next())).is_pending());
     server.put("a", b"3");
-    pending_is(&server, 2 * all);
+    wait_for_pending(&server, 2 * all);
     for _ in 0..WATCHERS {
         assert_eq!(client.next().await.events.len(), 2);
     }
@@ -665,12 +665,12 @@ async fn a_stream_of_many_watchers_rests_between_their_responses() {
     other.created(watch_range("b", "", 0)).await;
     for _ in 0..2 {
         server.put("b", b"1");
-        pending_is(&server, 1);
+        wait_for_pending(&server, 1);
         assert!(futures::poll!(std::pin::pin!(other.next())).is_ready());
     }
 }
 
 /// Waits until `count` events are pending in mailboxes.
-fn pending_is(server: &Server, count: i64) {
+fn wait_for_pending(server: &Server, count: i64) {
     server.wait_until(|| server.metrics.pending_events.get() == count);
 }

@@ -24,10 +24,10 @@ use crate::clock::Clock;
 use crate::config::options::WatchConfig;
 use crate::raft::RaftStatus;
 use crate::rpc::watch::WatchService;
-use crate::watch::{Hub, Speaker, WatchMetrics};
+use crate::watch::{HeaderIds, Hub, WatchMetrics};
 
 /// Longer than any of these tests takes on a loaded machine.
-pub(super) const PATIENCE: Duration = Duration::from_mins(1);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// A progress interval that never elapses, for tests of other progress notifications.
@@ -80,7 +80,7 @@ impl Server {
         let service = WatchService::new(
             hub.clone(),
             receiver,
-            Speaker {
+            HeaderIds {
                 cluster_id: 11,
                 member_id: 7,
             },
@@ -117,7 +117,7 @@ impl Server {
         &self,
         fill: impl FnOnce(&mut ballast_storage::mvcc::WriteTxn<'_>),
     ) -> Committed {
-        let committed = self.write_untold(fill);
+        let committed = self.write_without_notify(fill);
         self.hub.notify(&committed);
         self.hub.wake();
         committed
@@ -125,7 +125,7 @@ impl Server {
 
     /// Commits without notifying the hub. After the next `write`, the dispatcher finds this commit
     /// missing from the ring, as if it had been evicted.
-    pub(super) fn write_untold(
+    pub(super) fn write_without_notify(
         &self,
         fill: impl FnOnce(&mut ballast_storage::mvcc::WriteTxn<'_>),
     ) -> Committed {
@@ -165,7 +165,7 @@ impl Server {
     pub(super) fn wait_until(&self, reached: impl Fn() -> bool) {
         let started = Clock::default().now();
         while !reached() {
-            assert!(started.elapsed() < PATIENCE, "{:?}", self.metrics);
+            assert!(started.elapsed() < TIMEOUT, "{:?}", self.metrics);
             std::thread::yield_now();
         }
     }
@@ -223,7 +223,7 @@ impl Client {
         }));
     }
 
-    pub(super) fn ask_progress(&self) {
+    pub(super) fn request_progress(&self) {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     }
 
@@ -241,7 +241,7 @@ impl Client {
 
     /// Returns the next response and its encoded size, without the frame prefix.
     pub(super) async fn next_sized(&mut self) -> (pb::WatchResponse, usize) {
-        tokio::time::timeout(PATIENCE, self.next_or_end())
+        tokio::time::timeout(TIMEOUT, self.next_or_end())
             .await
             .expect("a response in time")
             .expect("the stream goes on")
@@ -250,7 +250,7 @@ impl Client {
     /// Reads to the end of the stream and returns its status.
     pub(super) async fn end(&mut self) -> Status {
         loop {
-            match tokio::time::timeout(PATIENCE, self.next_or_end())
+            match tokio::time::timeout(TIMEOUT, self.next_or_end())
                 .await
                 .unwrap()
             {
@@ -304,7 +304,7 @@ pub(super) fn watch_range(key: &str, end: &str, start_revision: i64) -> pb::Watc
 }
 
 /// Returns each event's key, its revision, and whether it is a delete.
-pub(super) fn told(response: &pb::WatchResponse) -> Vec<(String, i64, bool)> {
+pub(super) fn events_of(response: &pb::WatchResponse) -> Vec<(String, i64, bool)> {
     response
         .events
         .iter()

@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::harness::{Client, PATIENCE, Server, told, watch_range};
+use super::harness::{Client, Server, TIMEOUT, events_of, watch_range};
 
-type Told = (String, i64, bool);
+type EventSummary = (String, i64, bool);
 
 /// The writer's history, against which every stream is checked.
 #[derive(Default)]
-struct Script {
-    events: Mutex<Vec<Told>>,
+struct History {
+    events: Mutex<Vec<EventSummary>>,
     head: AtomicI64,
     finished: AtomicBool,
 }
@@ -34,7 +34,7 @@ fn key(rng: &mut StdRng) -> String {
     format!("k{:02}", rng.random_range(0..20))
 }
 
-fn write_all(server: &Server, script: &Script, plan: &Plan, mut rng: StdRng) {
+fn write_all(server: &Server, history: &History, plan: &Plan, mut rng: StdRng) {
     for n in 0..plan.revisions {
         let committed = server.write(|txn| {
             let mut keys: Vec<String> =
@@ -49,14 +49,14 @@ fn write_all(server: &Server, script: &Script, plan: &Plan, mut rng: StdRng) {
                 }
             }
         });
-        script
+        history
             .events
             .lock()
             .extend(committed.events.iter().map(|event| {
                 let key = String::from_utf8(event.kv.key.to_vec()).unwrap();
                 (key, event.kv.mod_revision, event.kv.version == 0)
             }));
-        script.head.store(committed.revision, Ordering::SeqCst);
+        history.head.store(committed.revision, Ordering::SeqCst);
         if plan.compact_every > 0 && n % plan.compact_every == plan.compact_every - 1 {
             let at = committed.revision - rng.random_range(0..plan.compact_every / 2);
             server.write(|txn| {
@@ -64,15 +64,15 @@ fn write_all(server: &Server, script: &Script, plan: &Plan, mut rng: StdRng) {
             });
         }
     }
-    script.finished.store(true, Ordering::SeqCst);
+    history.finished.store(true, Ordering::SeqCst);
 }
 
 /// One watcher's request and the responses it has received.
-struct Seen {
+struct Observed {
     request: pb::WatchCreateRequest,
     /// The first revision that the watcher must receive; 0 until it is created.
     from: i64,
-    events: Vec<Told>,
+    events: Vec<EventSummary>,
     compacted: i64,
 }
 
@@ -100,13 +100,18 @@ fn random_request(rng: &mut StdRng, head: i64) -> pb::WatchCreateRequest {
 }
 
 /// Creates watchers while the writer runs, then reads until all expected events have arrived.
-async fn follow(mut client: Client, script: &Script, late: bool, mut rng: StdRng) -> Vec<Seen> {
-    let mut watchers: HashMap<i64, Seen> = HashMap::new();
+async fn run_client(
+    mut client: Client,
+    history: &History,
+    late: bool,
+    mut rng: StdRng,
+) -> Vec<Observed> {
+    let mut watchers: HashMap<i64, Observed> = HashMap::new();
     for id in 0..rng.random_range(1..12) {
-        let head = script.head.load(Ordering::SeqCst).max(1);
+        let head = history.head.load(Ordering::SeqCst).max(1);
         let request = random_request(&mut rng, head);
         client.create(request.clone());
-        let seen = Seen {
+        let seen = Observed {
             request,
             from: 0,
             events: Vec::new(),
@@ -115,8 +120,8 @@ async fn follow(mut client: Client, script: &Script, late: bool, mut rng: StdRng
         watchers.insert(id, seen);
         // Create the next watcher either at once or after the writer has advanced.
         let wait_for = head + rng.random_range(0..2) * rng.random_range(0..200);
-        while script.head.load(Ordering::SeqCst) < wait_for
-            && !script.finished.load(Ordering::SeqCst)
+        while history.head.load(Ordering::SeqCst) < wait_for
+            && !history.finished.load(Ordering::SeqCst)
         {
             tokio::task::yield_now().await;
         }
@@ -124,28 +129,28 @@ async fn follow(mut client: Client, script: &Script, late: bool, mut rng: StdRng
             take(&mut client, &mut watchers).await;
         }
     }
-    while late && !script.finished.load(Ordering::SeqCst) {
+    while late && !history.finished.load(Ordering::SeqCst) {
         tokio::task::yield_now().await;
     }
-    let all_told = async {
-        while !watchers.values().all(|seen| done(seen, script)) {
+    let all_received = async {
+        while !watchers.values().all(|seen| done(seen, history)) {
             take(&mut client, &mut watchers).await;
         }
     };
-    tokio::time::timeout(PATIENCE, all_told)
+    tokio::time::timeout(TIMEOUT, all_received)
         .await
         .expect("all expected events arrive");
     watchers.into_values().collect()
 }
 
-fn done(seen: &Seen, script: &Script) -> bool {
+fn done(seen: &Observed, history: &History) -> bool {
     seen.compacted > 0
-        || script.finished.load(Ordering::SeqCst)
+        || history.finished.load(Ordering::SeqCst)
             && seen.from > 0
-            && seen.events.len() >= owed(seen, &script.events.lock()).len()
+            && seen.events.len() >= expected(seen, &history.events.lock()).len()
 }
 
-fn owed(seen: &Seen, all: &[Told]) -> Vec<Told> {
+fn expected(seen: &Observed, all: &[EventSummary]) -> Vec<EventSummary> {
     let (start, end) = (&seen.request.key, &seen.request.range_end);
     all.iter()
         .filter(|(key, revision, _)| {
@@ -162,7 +167,7 @@ fn owed(seen: &Seen, all: &[Told]) -> Vec<Told> {
 }
 
 /// Records the next response, if one arrives soon.
-async fn take(client: &mut Client, watchers: &mut HashMap<i64, Seen>) {
+async fn take(client: &mut Client, watchers: &mut HashMap<i64, Observed>) {
     let Ok(response) = tokio::time::timeout(Duration::from_millis(20), client.next()).await else {
         return;
     };
@@ -180,7 +185,7 @@ async fn take(client: &mut Client, watchers: &mut HashMap<i64, Seen>) {
         assert!(seen.compacted > 0);
         return;
     }
-    let events = told(&response);
+    let events = events_of(&response);
     assert!(response.header.unwrap().revision >= events.last().unwrap().1);
     for event in &response.events {
         let kv = event.kv.as_ref().unwrap();
@@ -193,15 +198,20 @@ async fn take(client: &mut Client, watchers: &mut HashMap<i64, Seen>) {
     seen.events.extend(events);
 }
 
-fn check(seen: &Seen, all: &[Told]) {
-    let owed = owed(seen, all);
+fn check(seen: &Observed, all: &[EventSummary]) {
+    let expected = expected(seen, all);
     if seen.compacted == 0 {
-        assert_eq!(seen.events, owed, "{:?}", seen.request);
+        assert_eq!(seen.events, expected, "{:?}", seen.request);
         return;
     }
-    assert_eq!(seen.events, owed[..seen.events.len()], "{:?}", seen.request);
+    assert_eq!(
+        seen.events,
+        expected[..seen.events.len()],
+        "{:?}",
+        seen.request
+    );
     // A watcher may be cancelled only if its start or its next event was compacted.
-    let next = owed.get(seen.events.len()).map_or(seen.from, |e| e.1);
+    let next = expected.get(seen.events.len()).map_or(seen.from, |e| e.1);
     assert!(seen.from.min(next) < seen.compacted);
 }
 
@@ -212,13 +222,13 @@ fn run(seed: u64, plan: &Plan, streams: u64, late_share: f64) {
         .build()
         .unwrap();
     let server = Server::start();
-    let script = Script::default();
+    let history = History::default();
     let mut rng = StdRng::seed_from_u64(seed);
     std::thread::scope(|scope| {
         let writer_rng = StdRng::seed_from_u64(rng.random());
-        let (server, script) = (&server, &script);
-        let writer = scope.spawn(move || write_all(server, script, plan, writer_rng));
-        let followers: Vec<_> = (0..streams)
+        let (server, history) = (&server, &history);
+        let writer = scope.spawn(move || write_all(server, history, plan, writer_rng));
+        let clients: Vec<_> = (0..streams)
             .map(|_| {
                 let rng = StdRng::seed_from_u64(rng.random());
                 let late = rng.clone().random_bool(late_share);
@@ -226,21 +236,21 @@ fn run(seed: u64, plan: &Plan, streams: u64, late_share: f64) {
                 scope.spawn(move || {
                     let _inside = handle.enter();
                     let client = server.connect();
-                    handle.block_on(follow(client, script, late, rng))
+                    handle.block_on(run_client(client, history, late, rng))
                 })
             })
             .collect();
         writer.join().unwrap();
-        for follower in followers {
-            for seen in follower.join().unwrap() {
-                check(&seen, &script.events.lock());
+        for client in clients {
+            for seen in client.join().unwrap() {
+                check(&seen, &history.events.lock());
             }
         }
     });
 }
 
 #[test]
-fn random_joins_while_writing() {
+fn watchers_created_during_writes_miss_nothing() {
     for seed in 0..4 {
         run(
             seed,
@@ -256,7 +266,7 @@ fn random_joins_while_writing() {
 }
 
 #[test]
-fn random_joins_while_writing_and_compacting() {
+fn watchers_created_during_compactions_miss_nothing_or_are_cancelled() {
     for seed in 10..14 {
         run(
             seed,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::session::Watchers;
-use crate::watch::frame::{self, Head, Speaker};
+use crate::watch::frame::{self, Head, HeaderIds};
 use crate::watch::{Commit, Delivery, Events};
 
 /// A response of live events takes no further revision beyond this size, well below the 4 MiB that
@@ -22,13 +22,13 @@ const REVISIONS_MAX: usize = 1000;
 
 /// Estimated size of the frame prefix, header and watch id. Member and cluster ids take ten bytes
 /// each.
-const HEAD_BYTES_GUESS: usize = 48;
+const HEAD_BYTES_ESTIMATE: usize = 48;
 
 const NIL: u32 = u32::MAX;
 
 /// Deliveries that are written together.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct Batch {
     pub(super) sources: Vec<Events>,
     /// For catch-up events, the revision in the response headers.
     history: Option<i64>,
@@ -50,13 +50,13 @@ struct Link {
 
 /// The settings that all responses of a batch share.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Voice {
-    pub(super) speaker: Speaker,
+pub(super) struct ResponseSettings {
+    pub(super) ids: HeaderIds,
     pub(super) term: u64,
     pub(super) fragment_bytes: usize,
 }
 
-impl Run {
+impl Batch {
     pub(super) fn new(sources: Vec<Events>, history: Option<i64>, watchers: &mut Watchers) -> Self {
         let mut links: Vec<Link> =
             Vec::with_capacity(sources.iter().map(|s| s.entries.len()).sum());
@@ -132,7 +132,7 @@ impl Run {
         &mut self,
         out: &mut BytesMut,
         bytes_max: usize,
-        voice: Voice,
+        settings: ResponseSettings,
         watchers: &mut Watchers,
     ) -> bool {
         self.reserve(out, bytes_max);
@@ -141,10 +141,10 @@ impl Run {
                 return false;
             }
             if let Some(watcher) = watchers.by_slot_mut(*slot) {
-                watcher.quiet = false;
+                watcher.idle = false;
                 let (watch_id, prev_kv, fragment) =
                     (watcher.watch_id, watcher.prev_kv, watcher.fragment);
-                self.cursor = self.write_response(out, voice, watch_id, prev_kv, fragment);
+                self.cursor = self.write_response(out, settings, watch_id, prev_kv, fragment);
             } else {
                 // The watcher was cancelled between two chunks.
                 self.cursor = NIL;
@@ -161,7 +161,7 @@ impl Run {
     fn reserve(&self, out: &mut BytesMut, bytes_max: usize) {
         if self.cursor != NIL {
             let watchers = self.order.len() - self.at;
-            let per_watcher = HEAD_BYTES_GUESS + self.bytes(self.cursor, true).len();
+            let per_watcher = HEAD_BYTES_ESTIMATE + self.bytes(self.cursor, true).len();
             out.reserve((watchers * per_watcher).min(bytes_max + per_watcher));
         }
     }
@@ -185,7 +185,7 @@ impl Run {
     fn write_response(
         &self,
         out: &mut BytesMut,
-        voice: Voice,
+        settings: ResponseSettings,
         watch_id: i64,
         prev_kv: bool,
         fragment: bool,
@@ -193,25 +193,25 @@ impl Run {
         let (end, last_revision, bytes) = self.measure(prev_kv);
         let mut head = Head {
             revision: self.history.unwrap_or(0).max(last_revision),
-            term: voice.term,
+            term: settings.term,
             watch_id,
             ..Head::default()
         };
         let single = self.links[self.cursor as usize].next == end;
-        let size = frame::head_len(voice.speaker, &head) + bytes;
-        if !fragment || single || size < voice.fragment_bytes {
+        let size = frame::head_len(settings.ids, &head) + bytes;
+        if !fragment || single || size < settings.fragment_bytes {
             out.reserve(size + 5);
             let events = self.chain(self.cursor, end).map(|l| self.bytes(l, prev_kv));
-            frame::write(out, voice.speaker, &head, events);
+            frame::write(out, settings.ids, &head, events);
             return end;
         }
         head.fragment = true;
         let mut start = self.cursor;
         while start != end {
-            let cut = self.cut(start, end, prev_kv, voice, &head);
+            let cut = self.cut(start, end, prev_kv, settings, &head);
             head.fragment = cut != end;
             let events = self.chain(start, cut).map(|l| self.bytes(l, prev_kv));
-            frame::write(out, voice.speaker, &head, events);
+            frame::write(out, settings.ids, &head, events);
             start = cut;
         }
         end
@@ -241,8 +241,8 @@ impl Run {
             let link = &self.links[at as usize];
             let revision = self.resolve(link).0.revision;
             if revision != last_revision {
-                let heavy = self.history.is_none() && bytes > LIVE_BYTES_MAX;
-                if heavy || revisions == REVISIONS_MAX {
+                let too_large = self.history.is_none() && bytes > LIVE_BYTES_MAX;
+                if too_large || revisions == REVISIONS_MAX {
                     break;
                 }
                 revisions += 1;
@@ -256,11 +256,18 @@ impl Run {
 
     /// Returns the link of the event that would bring the fragment to the limit. A fragment has at
     /// least one event.
-    fn cut(&self, start: u32, end: u32, prev_kv: bool, voice: Voice, head: &Head) -> u32 {
-        let mut size = frame::head_len(voice.speaker, head);
+    fn cut(
+        &self,
+        start: u32,
+        end: u32,
+        prev_kv: bool,
+        settings: ResponseSettings,
+        head: &Head,
+    ) -> u32 {
+        let mut size = frame::head_len(settings.ids, head);
         for link in self.chain(start, end) {
             size += self.bytes(link, prev_kv).len();
-            if link != start && size >= voice.fragment_bytes {
+            if link != start && size >= settings.fragment_bytes {
                 return link;
             }
         }
