@@ -15,7 +15,6 @@ mod batch;
 mod session;
 
 use std::convert::Infallible;
-use std::fmt::Debug;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -42,11 +41,6 @@ use session::Session;
 /// The shortest progress notification interval, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Who may watch what. Asked for each create request, with the metadata that opened the stream.
-pub trait WatchPermission: Debug + Send + Sync {
-    fn check(&self, metadata: &HeaderMap, key: &[u8], range_end: &[u8]) -> Result<(), Error>;
-}
-
 /// `etcdserverpb.Watch`, as an HTTP service.
 #[derive(Clone, Debug)]
 pub struct WatchService {
@@ -59,7 +53,6 @@ struct Shared {
     leadership: tokio::sync::watch::Receiver<RaftStatus>,
     ids: HeaderIds,
     config: WatchConfig,
-    permission: Option<Arc<dyn WatchPermission>>,
 }
 
 impl WatchService {
@@ -79,22 +72,6 @@ impl WatchService {
                 leadership,
                 ids,
                 config,
-                permission: None,
-            }),
-        }
-    }
-
-    /// Without one everybody may watch everything.
-    #[must_use]
-    pub fn with_permission(self, permission: Arc<dyn WatchPermission>) -> Self {
-        let shared = &self.shared;
-        Self {
-            shared: Arc::new(Shared {
-                hub: shared.hub.clone(),
-                leadership: shared.leadership.clone(),
-                ids: shared.ids,
-                config: shared.config,
-                permission: Some(permission),
             }),
         }
     }
@@ -141,7 +118,7 @@ impl WatchService {
         // `limit.rs` has already enforced the size limit, with etcd's error.
         let inbound = Streaming::new_request(RequestDecoder, body, None, Some(usize::MAX));
         Ok(WatchBody {
-            session: Session::new(self.shared.clone(), parts.headers, inbound, needs_leader),
+            session: Session::new(self.shared.clone(), inbound, needs_leader),
             out: BytesMut::new(),
             end: None,
             finished: false,

@@ -21,9 +21,9 @@ use ballast_storage::mvcc::View;
 use ballast_storage::{MvccError, ReadError};
 
 use super::commit::Commit;
-use super::hub::{Core, Hub, WatcherId, wants};
+use super::hub::{Core, Hub, wants};
 use super::mailbox::Events;
-use super::watcher_set::{KeyRange, Target, WatcherSet};
+use super::watcher_set::{KeyRange, Target, WatcherId, WatcherSet};
 
 /// Bytes of history read in one round, and so roughly the largest catch-up response.
 const HISTORY_BYTES_MAX: usize = 8 << 20;
@@ -62,7 +62,7 @@ impl Hub {
 
     /// Runs one round. Returns false when the thread should sleep until the next signal.
     fn catch_up_once(&self) -> bool {
-        let view = self.store.load().view();
+        let view = self.store.view();
         let Some(from) = self.begin_round(view.compact_revision()) else {
             return false;
         };
@@ -115,7 +115,7 @@ impl Hub {
     }
 
     fn read_history(&self, from: i64) -> Result<History, ReadError> {
-        let view = self.store.load().view();
+        let view = self.store.view();
         let (recent, head) = {
             let state = self.ring.lock();
             let recent = state
@@ -178,7 +178,7 @@ impl Hub {
         history: &History,
     ) -> (Vec<(WatcherId, CatchingUp)>, i64) {
         let set = local_set(&group);
-        let view = self.store.load().view();
+        let view = self.store.view();
         let mut entries = 0;
         for (ci, commit) in history.commits.iter().enumerate() {
             entries += match_commit(&set, &mut group, commit, ci, &view);
@@ -204,7 +204,7 @@ impl Hub {
                 HISTORY_BYTES_MAX,
             );
             let set = local_set(&group);
-            let view = self.store.load().view();
+            let view = self.store.view();
             for commit in rest.into_iter().flatten() {
                 match_commit(&set, &mut group, &commit, commits.len(), &view);
                 read_to = commit.revision;

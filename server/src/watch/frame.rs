@@ -7,8 +7,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
-/// Compression flag and length.
-const PREFIX_BYTES: usize = 5;
+use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 
 /// The ids in every response header. They are constant for the life of the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +37,13 @@ pub(crate) fn write<'a>(
     events: impl Iterator<Item = &'a Bytes>,
 ) {
     let start = out.len();
-    out.put_bytes(0, PREFIX_BYTES);
+    out.put_bytes(0, FRAME_HEADER_BYTES);
     put_head(out, ids, head);
     for event in events {
         out.extend_from_slice(event);
     }
-    let len = (out.len() - start - PREFIX_BYTES) as u32;
-    out[start + 1..start + PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+    let len = (out.len() - start - FRAME_HEADER_BYTES) as u32;
+    out[start + 1..start + FRAME_HEADER_BYTES].copy_from_slice(&len.to_be_bytes());
 }
 
 /// The encoded size of the message without its events.
@@ -154,9 +153,9 @@ mod tests {
                 fragment: head.fragment,
                 events: Vec::new(),
             };
-            assert_eq!(out[PREFIX_BYTES..], expected.encode_to_vec());
+            assert_eq!(out[FRAME_HEADER_BYTES..], expected.encode_to_vec());
             assert_eq!(
-                out[..PREFIX_BYTES],
+                out[..FRAME_HEADER_BYTES],
                 [&[0], &(expected.encoded_len() as u32).to_be_bytes()[..]].concat()
             );
             assert_eq!(head_len(ids, &head), expected.encoded_len());

@@ -24,7 +24,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
-use arc_swap::ArcSwap;
 use ballast_storage::mvcc::{Committed, EventKind, Store};
 use ballast_storage::{MvccError, ReadError};
 use bytes::Bytes;
@@ -35,17 +34,13 @@ use super::mailbox::{Events, Mailbox};
 use super::metrics::WatchMetrics;
 use super::read_progress::ReadProgress;
 use super::ring::Ring;
-use super::watcher_set::{KeyRange, Target, WatcherSet};
+use super::watcher_set::{KeyRange, Target, WatcherId, WatcherSet};
 
 /// Commits and bytes that the dispatcher takes at once.
 const DISPATCH_COMMITS_MAX: usize = 128;
 const DISPATCH_BYTES_MAX: usize = 1 << 20;
 /// Matches after which the dispatcher releases `core` (about a millisecond).
 const DISPATCH_MATCHES_MAX: usize = 32 << 10;
-
-/// Identifies a watcher within the hub. Never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct WatcherId(pub(crate) u64);
 
 /// A validated request to create a watcher.
 #[derive(Clone, Debug)]
@@ -61,7 +56,7 @@ pub(crate) struct CreateWatch {
 /// All watchers of this member.
 #[derive(Debug)]
 pub struct Hub {
-    pub(super) store: ArcSwap<Store>,
+    pub(super) store: Arc<Store>,
     pub(super) ring: Mutex<RingState>,
     ring_changed: Condvar,
     pub(super) core: Mutex<Core>,
@@ -179,7 +174,7 @@ impl Hub {
     pub fn new(store: Arc<Store>, metrics: WatchMetrics) -> Arc<Self> {
         let revision = store.view().revision();
         let hub = Arc::new(Self {
-            store: ArcSwap::new(store),
+            store,
             ring: Mutex::new(RingState {
                 ring: Ring::new(revision),
                 dispatcher_sleeps: false,
@@ -226,17 +221,6 @@ impl Hub {
         }
     }
 
-    /// The state was replaced by a snapshot of the leader: watchers go on from where they are, by
-    /// history.
-    pub fn restored(&self, store: Arc<Store>) {
-        let revision = store.view().revision();
-        self.store.store(store);
-        let mut state = self.ring.lock();
-        state.ring.reset(revision);
-        self.wake_dispatcher(state);
-        self.catch_up.raise();
-    }
-
     /// Ends every stream and the threads. Idempotent.
     pub fn close(&self) {
         self.stopping.store(true, Ordering::SeqCst);
@@ -250,7 +234,7 @@ impl Hub {
 
     /// The current revision, for headers of control responses.
     pub(crate) fn revision(&self) -> i64 {
-        self.store.load().view().revision()
+        self.store.view().revision()
     }
 
     /// Reports a linearizable read that starts at `key` and was served at `revision`. Watchers with
@@ -321,7 +305,7 @@ impl Hub {
                 .commits_from(from, DISPATCH_COMMITS_MAX, DISPATCH_BYTES_MAX);
         let commits = match recent {
             Some(commits) => commits,
-            None => match self.store.load().view().events(from, DISPATCH_BYTES_MAX) {
+            None => match self.store.view().events(from, DISPATCH_BYTES_MAX) {
                 Ok((events, _)) => Commit::from_history(events),
                 Err(error) => return self.demote_all(from, &error),
             },
@@ -331,7 +315,7 @@ impl Hub {
             self.catch_up.raise();
         }
         if !matched.prevs.is_empty() {
-            let view = self.store.load().view();
+            let view = self.store.view();
             for (commit, event) in matched.prevs {
                 commits[commit].prepare_prev(event, &view);
             }
@@ -475,10 +459,10 @@ impl Hub {
     }
 
     /// Removes the watcher, unless catch-up has already cancelled it as compacted.
-    fn cancel(&self, id: WatcherId) -> bool {
+    fn cancel(&self, id: WatcherId) {
         let mut core = self.core.lock();
         let Some(watcher) = core.watchers.remove(&id) else {
-            return false;
+            return;
         };
         if watcher.synced {
             core.set.remove(&watcher.range, |t| t.id == id);
@@ -488,7 +472,6 @@ impl Hub {
         }
         self.metrics.watchers.dec();
         self.set_changed(&core);
-        true
     }
 
     fn close_stream(&self, stream: u32, ids: impl Iterator<Item = WatcherId>) {
@@ -579,8 +562,8 @@ impl StreamHandle {
         self.hub.create(self.stream, slot, create)
     }
 
-    pub(crate) fn cancel(&self, id: WatcherId) -> bool {
-        self.hub.cancel(id)
+    pub(crate) fn cancel(&self, id: WatcherId) {
+        self.hub.cancel(id);
     }
 
     /// Requests a progress notification for the watcher whenever `start`, its first key, is read.

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use super::hub::WatcherId;
 use super::mailbox::Mailbox;
+use super::watcher_set::WatcherId;
 use crate::clock::Clock;
 
 /// The minimum time between two notifications of a group.

@@ -50,13 +50,6 @@ impl Ring {
         self.head
     }
 
-    /// Forgets everything: the state was replaced.
-    pub(crate) fn reset(&mut self, head: i64) {
-        self.commits.clear();
-        self.bytes = 0;
-        self.head = head;
-    }
-
     /// Whether every commit from `start` to the head is here.
     pub(crate) fn covers(&self, start: i64) -> bool {
         start > self.head || self.commits.front().is_some_and(|c| c.revision <= start)

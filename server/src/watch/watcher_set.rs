@@ -13,7 +13,9 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use super::hub::WatcherId;
+/// Identifies a watcher within the hub. Never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct WatcherId(pub(crate) u64);
 
 /// A watched range in etcd's form: an empty `end` means the key alone, and a single zero byte means
 /// every key from `key` on.

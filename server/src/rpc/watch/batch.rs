@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::session::Watchers;
+use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 use crate::watch::frame::{self, Head, HeaderIds};
 use crate::watch::{Commit, Delivery, Events};
 
@@ -200,7 +201,7 @@ impl Batch {
         let single = self.links[self.cursor as usize].next == end;
         let size = frame::head_len(settings.ids, &head) + bytes;
         if !fragment || single || size < settings.fragment_bytes {
-            out.reserve(size + 5);
+            out.reserve(FRAME_HEADER_BYTES + size);
             let events = self.chain(self.cursor, end).map(|l| self.bytes(l, prev_kv));
             frame::write(out, settings.ids, &head, events);
             return end;

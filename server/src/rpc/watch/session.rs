@@ -20,7 +20,6 @@ use ballast_api::etcdserverpb::watch_request::RequestUnion;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use http::HeaderMap;
 use tokio::time::Sleep;
 use tonic::{Status, Streaming};
 
@@ -124,7 +123,6 @@ impl Watchers {
 
 pub(super) struct Session {
     shared: Arc<Shared>,
-    metadata: HeaderMap,
     /// `None` once the client has half-closed the stream. Events are still sent.
     inbound: Option<Streaming<pb::WatchRequest>>,
     stream: StreamHandle,
@@ -158,7 +156,6 @@ impl Drop for Session {
 impl Session {
     pub(super) fn new(
         shared: Arc<Shared>,
-        metadata: HeaderMap,
         inbound: Streaming<pb::WatchRequest>,
         needs_leader: bool,
     ) -> Self {
@@ -170,7 +167,6 @@ impl Session {
                     .boxed()
             }),
             shared,
-            metadata,
             inbound: Some(inbound),
             watchers: Watchers::default(),
             taken: Vec::new(),
@@ -286,16 +282,6 @@ impl Session {
         } else {
             request.key
         };
-        if let Some(permission) = &self.shared.permission
-            && let Err(error) = permission.check(&self.metadata, &key, &request.range_end)
-        {
-            // etcd tells these in the form that Go's gRPC prints.
-            return Err(format!(
-                "rpc error: code = {:?} desc = {}",
-                error.code(),
-                error.text()
-            ));
-        }
         let range = KeyRange {
             key,
             end: request.range_end,

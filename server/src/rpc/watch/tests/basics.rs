@@ -600,14 +600,14 @@ async fn commits_missing_from_the_ring_are_read_from_the_store() {
             txn.put("k".into(), "v".into(), 0).unwrap();
         });
     }
-    server.hub.restored(server.store.clone());
+    server.put("elsewhere", b"v");
     let mut revisions = Vec::new();
     while revisions.len() < 3 {
         revisions.extend(events_of(&client.next().await).into_iter().map(|e| e.1));
     }
     assert_eq!(revisions, [3, 4, 5]);
     client.request_progress();
-    assert_eq!(client.next().await.header.unwrap().revision, 5);
+    assert_eq!(client.next().await.header.unwrap().revision, 6);
 }
 
 /// When the dispatcher falls behind a compaction, all watchers go through catch-up. The dispatcher
@@ -626,7 +626,7 @@ async fn a_far_future_watcher_does_not_suppress_other_watchers_events() {
     server.write_without_notify(|txn| {
         txn.compact(3).unwrap();
     });
-    server.hub.restored(server.store.clone());
+    server.put("elsewhere", b"v");
     assert!(client.next().await.canceled, "it is behind the compaction");
     let mut other = server.connect();
     other.created(watch_range("k", "", 0)).await;

@@ -34,7 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const TICKS_NEVER: Duration = Duration::from_hours(1);
 
 pub(super) struct Server {
-    pub(super) store: Arc<Store>,
+    store: Arc<Store>,
     pub(super) hub: Arc<Hub>,
     pub(super) service: WatchService,
     pub(super) leadership: watch::Sender<RaftStatus>,
