@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use ballast_api::ballastpeerpb::change_members_request::Change as ChangeRequest;
-use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use pb::cluster_server::Cluster;
 use tonic::{Request, Response, Status};
@@ -33,14 +32,8 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         let request = request.into_inner();
-        let known = request.peer_ur_ls.iter();
-        if request.peer_ur_ls.is_empty()
-            || known
-                .clone()
-                .any(|url| crate::net::url::Url::parse(url).is_err())
-        {
-            return Err(Error::MemberBadURLs.into());
-        }
+        // Reject bad URLs without waiting for a leader.
+        members::peer_urls(&request.peer_ur_ls)?;
         let reply = members::change(&self.0, ChangeRequest::Add(request)).await?;
         Ok(Response::new(pb::MemberAddResponse {
             header: Some(self.header()),

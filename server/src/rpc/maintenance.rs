@@ -129,13 +129,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let revision = request.into_inner().revision;
-        let hash = self.0.hash_kv(revision).await?;
-        Ok(Response::new(pb::HashKvResponse {
-            header: Some(self.0.headers.at(hash.current_revision)),
-            hash: hash.hash,
-            compact_revision: hash.compact_revision,
-            hash_revision: hash.hash_revision,
-        }))
+        hash_kv(&self.0, revision).await.map(Response::new)
     }
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
@@ -185,12 +179,12 @@ impl Maintenance for MaintenanceService {
             .map_err(|_| Status::unknown("etcdserver: unknown method"))?;
         let context = &self.0;
         match action {
-            DowngradeAction::Cancel => context.cancel_downgrade().await?,
+            DowngradeAction::Cancel => cancel_downgrade(context).await?,
             DowngradeAction::Validate => {
-                context.check_downgrade(&request.version).await?;
+                check_downgrade(context, &request.version).await?;
             }
             DowngradeAction::Enable => {
-                let target = context.check_downgrade(&request.version).await?;
+                let target = check_downgrade(context, &request.version).await?;
                 let enabled = cluster_version::set_downgrade(context, Some(target)).await;
                 enabled.map_err(status::from_propose)?;
             }
@@ -204,61 +198,63 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-impl Context {
-    /// Validates a downgrade: exactly one minor version down, and no other downgrade in progress.
-    async fn check_downgrade(&self, target: &str) -> Result<Version, Status> {
-        let target = Version::parse(target).ok_or(Error::WrongDowngradeVersionFormat)?;
-        let known = self.cluster.version_parsed();
-        known.ok_or(Error::ClusterVersionUnavailable)?;
-        // This member's copy of the cluster version may be stale.
-        let barrier = self.raft.read_barrier().await;
-        barrier.map_err(status::from_propose)?;
-        let current = self.cluster.version_parsed();
-        let current = current.ok_or(Error::ClusterVersionUnavailable)?;
-        if !version::is_downgrade(current, target) {
-            return Err(Error::InvalidDowngradeTargetVersion.into());
-        }
-        if self.cluster.downgrade_target().is_some() {
-            return Err(Error::DowngradeInProcess.into());
-        }
-        Ok(target)
+/// Validates a downgrade: exactly one minor version down, and no other downgrade in progress.
+async fn check_downgrade(context: &Context, target: &str) -> Result<Version, Status> {
+    let target = Version::parse(target).ok_or(Error::WrongDowngradeVersionFormat)?;
+    let known = context.cluster.version_parsed();
+    known.ok_or(Error::ClusterVersionUnavailable)?;
+    // This member's copy of the cluster version may be stale.
+    let barrier = context.raft.read_barrier().await;
+    barrier.map_err(status::from_propose)?;
+    let current = context.cluster.version_parsed();
+    let current = current.ok_or(Error::ClusterVersionUnavailable)?;
+    if !version::is_downgrade(current, target) {
+        return Err(Error::InvalidDowngradeTargetVersion.into());
     }
-
-    /// Succeeds even if no downgrade is in progress, as in etcd.
-    async fn cancel_downgrade(&self) -> Result<(), Status> {
-        let barrier = self.raft.read_barrier().await;
-        barrier.map_err(status::from_propose)?;
-        if self.cluster.downgrade_target().is_none() {
-            tracing::warn!(
-                error = Error::NoInflightDowngrade.text(),
-                "failed to cancel downgrade"
-            );
-            return Ok(());
-        }
-        let cancelled = cluster_version::set_downgrade(self, None).await;
-        cancelled.map_err(status::from_propose)
+    if context.cluster.downgrade_target().is_some() {
+        return Err(Error::DowngradeInProcess.into());
     }
+    Ok(target)
 }
 
-impl Context {
-    pub(super) async fn hash_kv(
-        &self,
-        revision: i64,
-    ) -> Result<ballast_storage::mvcc::HashKv, Status> {
-        let store = Arc::clone(&self.store);
-        let permit = self.full_scans.acquire().await?;
-        let started = Clock::default().now();
-        let hashed = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            store.hash_kv(revision)
-        });
-        let hash = hashed
-            .await
-            .map_err(|_| Error::Stopped)?
-            .map_err(status::from_read)?;
-        metrics::HASH_REV.observe((Clock::default().now() - started).as_secs_f64());
-        Ok(hash)
+/// Succeeds even if no downgrade is in progress, as in etcd.
+async fn cancel_downgrade(context: &Context) -> Result<(), Status> {
+    let barrier = context.raft.read_barrier().await;
+    barrier.map_err(status::from_propose)?;
+    if context.cluster.downgrade_target().is_none() {
+        tracing::warn!(
+            error = Error::NoInflightDowngrade.text(),
+            "failed to cancel downgrade"
+        );
+        return Ok(());
     }
+    let cancelled = cluster_version::set_downgrade(context, None).await;
+    cancelled.map_err(status::from_propose)
+}
+
+/// Serves HashKV, for clients and for other members.
+pub(super) async fn hash_kv(
+    context: &Context,
+    revision: i64,
+) -> Result<pb::HashKvResponse, Status> {
+    let store = Arc::clone(&context.store);
+    let permit = context.full_scans.acquire().await?;
+    let started = Clock::default().now();
+    let hashed = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        store.hash_kv(revision)
+    });
+    let hash = hashed
+        .await
+        .map_err(|_| Error::Stopped)?
+        .map_err(status::from_read)?;
+    metrics::HASH_REV.observe((Clock::default().now() - started).as_secs_f64());
+    Ok(pb::HashKvResponse {
+        header: Some(context.headers.at(hash.current_revision)),
+        hash: hash.hash,
+        compact_revision: hash.compact_revision,
+        hash_revision: hash.hash_revision,
+    })
 }
 
 /// Formats an alarm for `StatusResponse.errors` in protobuf's text format, which omits zeros.

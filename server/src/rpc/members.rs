@@ -202,7 +202,7 @@ fn validate(context: &Context, requested: ChangeRequest) -> Result<Change, Error
 }
 
 /// Validates peer URLs and sorts them, as the flags are sorted.
-fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
+pub(super) fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
     let parsed: Result<Vec<Url>, String> = texts.iter().map(|text| Url::parse(text)).collect();
     let mut urls = parsed.map_err(|_| Error::MemberBadURLs)?;
     if urls.is_empty() {

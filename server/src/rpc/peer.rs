@@ -22,7 +22,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
-use super::{lease, members};
+use super::{lease, maintenance, members};
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
@@ -147,7 +147,11 @@ impl Peer for PeerService {
                 Ok(Response::new(reply))
             }
             Err(status) => {
-                tracing::error!(remote_peer_id = %format!("{from:x}"), error = %status, "failed to receive database snapshot");
+                tracing::error!(
+                    remote_peer_id = %format!("{from:x}"),
+                    error = %status,
+                    "failed to receive database snapshot"
+                );
                 Err(status)
             }
         }
@@ -247,13 +251,8 @@ impl Peer for PeerService {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let request = self.admit(request)?;
-        let hash = self.0.hash_kv(request.revision).await?;
-        Ok(Response::new(pb::HashKvResponse {
-            header: Some(self.0.headers.at(hash.current_revision)),
-            hash: hash.hash,
-            compact_revision: hash.compact_revision,
-            hash_revision: hash.hash_revision,
-        }))
+        let response = maintenance::hash_kv(&self.0, request.revision).await?;
+        Ok(Response::new(response))
     }
 
     async fn members(
