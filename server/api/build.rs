@@ -1,6 +1,6 @@
 //! Compiles the .proto files without protoc.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use protox::prost_reflect::prost::Message;
 
@@ -35,24 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_server(grpc)
         // With `Bytes` fields, decoding and cloning a message do not copy its values.
         .bytes(".")
+        .codec_path("crate::codec::Codec")
         .compile_fds(set)?;
-    if grpc {
-        for services in ["etcdserverpb.rs", "ballastpeerpb.rs"] {
-            use_own_codec(&out.join(services))?;
-        }
-    }
     Ok(())
-}
-
-/// Replaces the codec in generated code: `compile_fds` has no working option for that.
-fn use_own_codec(file: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let generated = std::fs::read_to_string(file)?;
-    let ours = generated.replace(
-        "tonic_prost::ProstCodec::default()",
-        "crate::codec::Codec::default()",
-    );
-    if ours == generated {
-        return Err("generated code does not name ProstCodec; update use_own_codec".into());
-    }
-    Ok(std::fs::write(file, ours)?)
 }
