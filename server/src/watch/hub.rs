@@ -578,6 +578,9 @@ impl StreamHandle {
     pub(crate) fn close(&self, ids: impl Iterator<Item = WatcherId>) {
         self.mailbox.close();
         self.hub.close_stream(self.stream, ids);
+        // The dispatcher empties this list, but it does not run while there is no synced watcher.
+        let mut waiters = self.hub.progress_waiters.lock();
+        waiters.retain(|waiter| !Arc::ptr_eq(waiter, &self.mailbox));
     }
 
     /// Reports that events taken from the mailbox have been written to the stream.

@@ -1,5 +1,6 @@
 //! Tests each rule of the watch protocol separately.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
@@ -8,6 +9,7 @@ use tonic::Code;
 use super::harness::{Server, TICKS_NEVER, TIMEOUT, events_of, watch_range};
 use crate::clock::Clock;
 use crate::raft::RaftStatus;
+use crate::watch::StreamHandle;
 
 #[tokio::test]
 async fn a_watcher_receives_only_its_range_in_order() {
@@ -313,6 +315,16 @@ async fn an_empty_stream_and_a_future_watcher_receive_no_progress() {
     client.request_progress();
     client.cancel(0);
     assert!(client.next().await.canceled);
+}
+
+#[test]
+fn a_stream_that_closes_with_a_pending_progress_request_is_freed() {
+    let server = Server::start();
+    let stream = StreamHandle::open(&server.hub);
+    let revision = server.put("k", b"v");
+    assert_eq!(stream.progress(revision, true), None);
+    stream.close(std::iter::empty());
+    assert_eq!(Arc::strong_count(&stream.mailbox), 1);
 }
 
 #[tokio::test]
