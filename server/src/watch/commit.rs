@@ -116,7 +116,10 @@ impl Commit {
             }
             // Compacted in the meantime. etcd also sends the event without `prev_kv`.
             Ok(None) => {}
-            Err(error) => tracing::error!(%error, ?prev, "failed to read prev_kv of a watch event"),
+            Err(error) => {
+                tracing::error!(%error, ?prev, "failed to read prev_kv of a watch event");
+                crate::fatal::stop_if_damaged(&error);
+            }
         }
     }
 }
