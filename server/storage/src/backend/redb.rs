@@ -44,8 +44,8 @@ use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 use parking_lot::Mutex;
 use redb::{
-    CursorError, Database, Durability, ReadTransaction, ReadableDatabase, Table as Tree,
-    TableDefinition, TableHandle,
+    BackendError, CursorError, Database, Durability, ReadTransaction, ReadableDatabase,
+    ReadableTable, Table as Tree, TableDefinition, TableHandle,
 };
 
 use self::blocks::Fault;
@@ -436,21 +436,21 @@ impl Drop for Redb {
 }
 
 impl redb::StorageBackend for Overlay {
-    fn len(&self) -> std::io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.bytes())
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
-        self.read_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.read_at(offset, out)?)
     }
-    fn set_len(&self, len: u64) -> std::io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.resize(len);
         Ok(())
     }
-    fn sync_data(&self) -> std::io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
-        self.write_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.write_at(offset, data)?)
     }
 }
 
@@ -541,7 +541,7 @@ fn visit_plain(
     mut each: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, Fault> {
     let mut last = Vec::new();
-    for pair in txn.open_table(TABLE)?.range::<&[u8]>(start..end)? {
+    for pair in txn.open_table(TABLE)?.range(start..end)? {
         let (key, stored) = pair?;
         let key = key.value();
         if key <= &last[..] || key < start || key >= end {

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
-use redb::{AccessGuard, CursorMut, ReadOnlyTable, ReadableTable, Table, TableDefinition};
+use redb::{CursorMut, OwnedAccessGuard, ReadOnlyTable, ReadableTable, Table, TableDefinition};
 
 type Id = (&'static [u8], u32);
 type Block = &'static [u8];
@@ -101,7 +101,7 @@ pub(super) struct Reader {
     table: ReadOnlyTable<Id, Block>,
     /// The block in which the last visit ended: keys that are read together were often written
     /// together.
-    last: Option<(AccessGuard<'static, Id>, AccessGuard<'static, Block>)>,
+    last: Option<(OwnedAccessGuard<Id>, OwnedAccessGuard<Block>)>,
 }
 
 impl Reader {
@@ -144,7 +144,7 @@ impl Reader {
     ) -> Result<(), Fault> {
         // The last key seen, and its partial value if that spans blocks.
         let (mut key, mut gathered) = (Vec::new(), Vec::new());
-        for entry in self.table.range((start, 0)..)? {
+        for entry in self.table.range_owned((start, 0)..)? {
             let (id, block) = &*self.last.insert(entry?);
             for piece in pieces(block.value(), id.value().0) {
                 let piece = piece?;

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use parking_lot::Mutex;
+use redb::BackendError;
 use rustix::fs::{Advice, OFlags};
 use rustix::io::Errno;
 
@@ -258,31 +259,31 @@ fn write_all(file: &File, mut at: u64, mut parts: &mut [IoSlice<'_>]) -> Result<
 }
 
 impl redb::StorageBackend for BulkFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.file.metadata()?.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.pages.lock().flush()?;
-        self.file.read_exact_at(out, offset)
+        Ok(self.file.read_exact_at(out, offset)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.pages.lock().flush()?;
-        self.file.set_len(len)
+        Ok(self.file.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut pages = self.pages.lock();
         pages.submit()?;
         if !self.must_sync.load(Ordering::Acquire) {
             return Ok(());
         }
         pages.wait_written()?;
-        self.file.sync_data()
+        Ok(self.file.sync_data()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut pages = self.pages.lock();
         if pages.buffer.overlaps(offset, offset + data.len() as u64) {
             pages.submit()?;
@@ -296,7 +297,7 @@ impl redb::StorageBackend for BulkFile {
         }
         // The page is larger than the whole buffer.
         pages.wait_written()?;
-        self.file.write_all_at(data, offset)
+        Ok(self.file.write_all_at(data, offset)?)
     }
 }
 
