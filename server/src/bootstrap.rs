@@ -1,10 +1,11 @@
-//! Who this member is: from its data, from the flags of a new cluster, or from the members of the cluster it joins.
+//! Determines the cluster id and member id at startup: from the data, the flags or the cluster.
 //!
-//!     data with an identity                       that one, whatever the flags say
-//!     none, --initial-cluster-state=new           a founder: ids derived from the flags, equal on all founders
-//!     none, --initial-cluster-state=existing      the live members are asked who has these peer URLs
+//!     data with an identity                       the stored ids; the flags are ignored
+//!     none, --initial-cluster-state=new           each founder derives the ids from the flags
+//!     none, --initial-cluster-state=existing      looked up in the cluster by peer URL
 //!
-//! Promises: a member that lost its data does not come back as if it had never been; a joining member needs no exact list of the others.
+//! Promises: a member that lost its data does not rejoin under its old id. A joining member does
+//! not need an exact list of the others.
 //!
 //! etcd: server/etcdserver/bootstrap.go, server/etcdserver/cluster_util.go.
 
@@ -30,12 +31,12 @@ use crate::net::url::Url;
 use crate::peer::{Dial, channel};
 use crate::tls::Tls;
 
-/// How often a cluster to join is asked, and how long one answer may take. Names may resolve late, and members start together.
+/// A joining member retries, because names may resolve late and members may start together.
 const JOIN_ATTEMPTS_MAX: u32 = 60;
 const JOIN_RETRY: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Why a member does not know who it is.
+/// Why the member's identity cannot be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error(transparent)]
@@ -62,18 +63,18 @@ pub enum BootstrapError {
     NobodyToAsk,
 }
 
-/// Who this member is.
+/// This member's ids, and how it enters the cluster.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// With the others in the list of members it makes the group, unless there is one.
+    /// If its log is empty, this member initializes the cluster from its member list.
     pub founds: bool,
     /// Members that are known before the first entry is applied.
     pub known: Vec<Member>,
 }
 
-/// From the store, or, for a new member, from elsewhere: then it is written there.
+/// Loads the identity from the store. For a new member, determines it and saves it.
 pub async fn identity(
     config: &Config,
     tls: &Arc<Tls>,
@@ -106,7 +107,7 @@ pub async fn identity(
     Ok(identity)
 }
 
-/// Writes who a new member is, and of a founder also with whom it begins. Blocking.
+/// Saves a new member's ids and, for a founder, the initial member list. Blocking.
 pub fn remember(store: &Store, identity: &Identity) -> Result<(), StorageError> {
     let mut txn = store.begin(LogPosition::default());
     let bytes = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
@@ -145,13 +146,14 @@ fn stored(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapE
     Ok(Some(Identity {
         cluster_id,
         member_id,
-        // One that joins has an empty list until it hears from the others.
+        // A joining member's list is empty until it receives entries from the leader.
         founds: is_listed,
         known: Vec::new(),
     }))
 }
 
-/// The founding members are the state before the first entry, equal on all of them.
+/// Derives the identity from the flags. Every founder derives the same member list, which is the
+/// state before the first entry.
 async fn found(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity, BootstrapError> {
     let founders = cluster::founders(listed, &config.initial_cluster_token);
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
@@ -197,11 +199,11 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
             tokio::time::sleep(JOIN_RETRY).await;
         }
         let answers = ask_each(others.clone(), dial).await;
-        // One that waits to join itself knows nobody.
+        // A member that is itself still joining returns an empty list.
         answered = answers.iter().any(|known| !known.members.is_empty());
         let own = own_urls_in(&answers, own.clone()).await?;
         let is_me = |member: &&Member| member.peer_ur_ls.iter().any(|url| own.contains(url));
-        // Some may be behind: whoever knows that this member has run is right.
+        // Some members may lag, so one report that this member has run is enough.
         let mut listed = answers.iter().flat_map(|known| &known.members);
         if let Some(me) = listed.find(|member| is_me(member) && has_run(member)) {
             return Err(BootstrapError::AlreadyBootstrapped { id: me.id });
@@ -239,19 +241,20 @@ async fn own_urls_in(answers: &[KnownCluster], own: Vec<Url>) -> Result<Vec<Stri
     spawn_blocking(move || initial_cluster::spelling_in(urls, &own)).await
 }
 
-/// A member that has run may have voted, and acknowledged entries of the log: with its id and an empty disk it would take both back.
+/// A member that has run may have voted, and acknowledged entries of the log: with its id and an
+/// empty disk it would take both back.
 fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }
 
-/// What a member says of its cluster.
+/// One member's view of its cluster.
 struct KnownCluster {
     cluster_id: u64,
     members: Vec<Member>,
     removed: Vec<u64>,
 }
 
-/// Some may be behind: whoever knows that a member was removed is right.
+/// Drops each member that any reply lists as removed, because the other replies may be stale.
 fn leave_out_removed(answers: &mut [KnownCluster]) {
     let removed: HashSet<(u64, u64)> = answers
         .iter()
@@ -271,13 +274,13 @@ fn others(config: &Config, listed: &Members) -> Vec<Url> {
     others.flat_map(|(_, urls)| urls.clone()).collect()
 }
 
-/// Those who answer, all asked at once.
+/// Queries all URLs concurrently, and returns the replies that arrive in time.
 async fn ask_each(urls: Vec<Url>, dial: &Dial) -> Vec<KnownCluster> {
     let asked = urls.into_iter().map(|url| async move {
         match tokio::time::timeout(ANSWER_MAX, ask(&url, dial)).await {
             Ok(Ok(known)) => Some(known),
             Ok(Err(error)) => {
-                tracing::debug!(%url, %error, "a member does not say who is in its cluster");
+                tracing::debug!(%url, %error, "failed to get the member list from a peer");
                 None
             }
             Err(_) => None,
@@ -300,7 +303,7 @@ async fn ask(url: &Url, dial: &Dial) -> Result<KnownCluster, tonic::Status> {
     })
 }
 
-/// Leaves this member alone in the list of members; the others' ids are never used again.
+/// Removes all other members from the member list. Their ids are never reused.
 fn forget_others(store: &Store, member_id: u64) -> Result<(), StorageError> {
     let at = store.applied();
     let members = store.table(Table::Member)?;
@@ -312,7 +315,7 @@ fn forget_others(store: &Store, member_id: u64) -> Result<(), StorageError> {
         }
     }
     txn.commit();
-    // What the engine holds was synced in the log before.
+    // Every entry in the database was synced in the log first.
     store.set_log_synced(at.index);
     store.flush().map(drop)
 }

@@ -1,6 +1,8 @@
-//! Who is in the cluster, as clients see it, and how ids are derived.
+//! Holds the member list that clients see and the cluster version, and derives ids as etcd does.
 //!
-//! Promises: changes only through apply. Not here: the Raft membership (`raft/`), which follows its own rules.
+//! Promises: the state changes only through apply.
+//!
+//! Not here: the Raft membership (`raft/members.rs`).
 //!
 //! etcd: server/etcdserver/api/membership.
 
@@ -28,10 +30,10 @@ pub struct Cluster {
 #[derive(Debug, Default)]
 struct State {
     members: BTreeMap<u64, Member>,
-    /// Their ids are never used again.
+    /// The ids of removed members, which are never reused.
     removed: BTreeSet<u64>,
     version: Option<String>,
-    /// The version that the cluster is downgraded to.
+    /// The target version of a downgrade in progress.
     downgrade: Option<String>,
 }
 
@@ -45,7 +47,7 @@ impl Cluster {
         }
     }
 
-    /// Replaces everything by what the store holds.
+    /// Replaces the whole state with the one loaded from the store.
     pub fn load(
         &self,
         members: Vec<Member>,
@@ -65,7 +67,7 @@ impl Cluster {
         self.changed.send_replace(());
     }
 
-    /// The members are these; those who were and are not among them are removed.
+    /// Replaces the member list, and records the members that are missing from it as removed.
     pub fn set_members(&self, members: Vec<Member>) {
         let mut state = self.state.write();
         let now = by_id(members);
@@ -84,7 +86,7 @@ impl Cluster {
         self.changed.send_replace(());
     }
 
-    /// Changes with the list of members.
+    /// Notifies when the member list is replaced.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -97,14 +99,14 @@ impl Cluster {
         self.state.read().removed.iter().copied().collect()
     }
 
-    /// True when this member is in the list and learns only.
+    /// True when this member is listed as a learner.
     pub fn is_learner(&self) -> bool {
         let state = self.state.read();
         let own = state.members.get(&self.member_id);
         own.is_some_and(|member| member.is_learner)
     }
 
-    /// Ascending by id.
+    /// The members, sorted by id.
     pub fn members(&self) -> Vec<Member> {
         self.state.read().members.values().cloned().collect()
     }
@@ -122,14 +124,14 @@ impl Cluster {
         Version::parse(self.state.read().version.as_deref()?)
     }
 
-    /// What the data may be read by: the format on disk is that of all versions a cluster can have (docs/format.md), so it follows the cluster's.
-    /// Empty until that is decided, as etcd's.
+    /// The storage version equals the cluster version, because all supported versions share one
+    /// disk format (docs/format.md). As in etcd, it is empty until the cluster version is decided.
     pub fn storage_version(&self) -> String {
         self.version_parsed()
             .map_or_else(String::new, |version| version.to_string())
     }
 
-    /// Where a downgrade under way leads.
+    /// The target version of a downgrade in progress.
     pub fn downgrade_target(&self) -> Option<Version> {
         Version::parse(self.state.read().downgrade.as_deref()?)
     }
@@ -146,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// Gives the changed member, None when it is not known.
+    /// Sets a member's name and client URLs, and returns the member. None if the id is unknown.
     pub fn set_attributes(
         &self,
         id: u64,
@@ -182,14 +184,14 @@ pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Ve
     initial_cluster.iter().map(founder).collect()
 }
 
-/// A founding member's id: of its peer URLs in order and the cluster's token.
+/// Derives a founding member's id from its sorted peer URLs and the cluster token.
 pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
     first_eight(&format!("{}{token}", urls.concat()).into_bytes())
 }
 
-/// The cluster's id: of the founding members' ids.
+/// Derives the cluster id from the founding members' ids.
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();

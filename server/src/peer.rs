@@ -1,11 +1,14 @@
-//! The other members: where they are, connections to them, and who may speak.
+//! Keeps the URLs, connections and reachability of the other members.
 //!
-//!     channel.rs   one connection, by the URLs of a member      identity.rs  who asks, and whether of this cluster
+//! - `channel.rs` connects to a member by its URLs.
+//! - `identity.rs` identifies the sender of a request, and checks that it belongs to this cluster.
+//! - `probe.rs` measures reachability and round-trip time.
 //!
-//!     probe.rs     who answers, and how quickly
+//! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
+//! their own connection, so that none blocks another.
 //!
-//! Promises: log, heartbeats and votes, snapshots, and requests passed on have a connection each, so that none waits behind another.
-//! Not here: what Raft says (`raft/transport.rs`, `raft/receive.rs`), what the others ask of this member (`rpc/peer.rs`).
+//! Not here: Raft messages (`raft/transport.rs`, `raft/receive.rs`), the peer service
+//! (`rpc/peer.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp.
 
@@ -30,7 +33,7 @@ use crate::tls::Tls;
 use channel::{Network, OperatingSystem};
 use identity::{IdentityHeader, MemberIdentity};
 
-/// A member as somebody to ask.
+/// A gRPC client for one member.
 pub type Client = PeerClient<InterceptedService<Channel, IdentityHeader>>;
 
 /// What a connection is for.
@@ -40,13 +43,14 @@ pub enum Purpose {
     /// Heartbeats, votes, transfers.
     Control,
     Snapshot,
-    /// Proposals, reads, leases and membership changes passed on to the leader.
+    /// Proposals, reads, lease requests and membership changes forwarded to the leader.
     Forward,
 }
 
 impl Purpose {
-    /// How many times longer than usual the answer to a ping may take. A ping queues behind its connection's own data, in routers and proxies too, and a
-    /// snapshot that is cut off begins from its start. Whether a member is there is decided on the other connections.
+    /// The multiplier for this connection's ping timeout. A ping queues behind the connection's
+    /// data, also in routers and proxies, and an interrupted snapshot must start over. The other
+    /// connections detect a dead member.
     pub const fn patience(self) -> u32 {
         match self {
             Self::Control | Self::Forward => 1,
@@ -63,19 +67,19 @@ const PURPOSES: [Purpose; 4] = [
     Purpose::Forward,
 ];
 
-/// How connections are made.
+/// The options for connecting to peers.
 #[derive(Clone, Debug)]
 pub struct Dial {
-    /// None where no peer is asked over TLS.
+    /// None if no peer is reached over TLS.
     pub tls: Option<Arc<Tls>>,
-    /// A peer that does not answer a ping within this is gone.
+    /// A connection is closed if a ping is not answered within this time.
     pub ping_timeout: Duration,
-    /// What they are made over.
+    /// The real network, or a simulated one.
     pub network: Arc<dyn Network>,
 }
 
 impl Dial {
-    /// Over the operating system's network.
+    /// Uses the operating system's network.
     pub fn new(tls: Option<Arc<Tls>>, ping_timeout: Duration) -> Self {
         Self {
             tls,
@@ -84,7 +88,7 @@ impl Dial {
         }
     }
 
-    /// Over the operating system's network, from this source address if one is given.
+    /// Uses the operating system's network, with this source address if one is given.
     #[must_use]
     pub fn bound_to(self, source: Option<IpAddr>) -> Self {
         Self {
@@ -94,7 +98,7 @@ impl Dial {
     }
 }
 
-/// Of a member that was said to be elsewhere before.
+/// How many of a member's previous URLs are still tried after an update.
 const EARLIER_URLS_MAX: usize = 4;
 
 /// The other members, by id.
@@ -109,12 +113,12 @@ pub struct Peers {
 #[derive(Debug)]
 struct Known {
     urls: Vec<String>,
-    /// Those, and where it was said to be before, the newest first.
+    /// `urls`, followed by the member's previous URLs, newest first.
     tried: Vec<String>,
     clients: Vec<Client>,
-    /// When the connection to it began to work.
+    /// When the peer became reachable.
     active_since: Option<Instant>,
-    /// It has not answered since a request to it failed.
+    /// A request to the peer failed, and none has succeeded since.
     unanswered: bool,
     metrics: PeerMetrics,
 }
@@ -129,8 +133,8 @@ impl Peers {
         }
     }
 
-    /// Says where a member is. Its connections are made anew when that is news. Until it listens there, which takes a restart, it is found where it
-    /// was, as long as this process lives.
+    /// Sets a member's peer URLs, and reconnects if they changed. The member listens on new URLs
+    /// only after a restart, so this process keeps the previous ones as a fallback.
     pub fn set(&self, id: u64, urls: &[String]) {
         if id == self.whose.member_id || urls.is_empty() {
             return;
@@ -194,7 +198,7 @@ impl Peers {
         }
     }
 
-    /// Forgets all but these.
+    /// Removes the peers for which `ids` returns false.
     pub fn retain(&self, ids: &dyn Fn(u64) -> bool) {
         let gone: Vec<u64> = self
             .known
@@ -208,7 +212,7 @@ impl Peers {
         }
     }
 
-    /// None when nobody said where it is.
+    /// None if the member's URLs are unknown.
     pub fn client(&self, id: u64, purpose: Purpose) -> Option<Client> {
         let known = self.known.read();
         let slot = PURPOSES.iter().position(|other| *other == purpose)?;
@@ -219,12 +223,13 @@ impl Peers {
         self.known.read().keys().copied().collect()
     }
 
-    /// A member answered.
+    /// Records that a member replied to a request.
     pub fn heard(&self, id: u64) {
         self.reachable(id, true);
     }
 
-    /// A member asked. That says nothing of the way to it: where a request to it failed, only an answer makes up for that.
+    /// Records a request from a member. It proves only the inbound direction, so after a failed
+    /// request only a reply makes the member active again.
     pub fn asked_by(&self, id: u64) {
         self.reachable(id, false);
     }
@@ -244,7 +249,7 @@ impl Peers {
         }
     }
 
-    /// A member did not answer.
+    /// Records that a request to a member failed.
     pub fn lost(&self, id: u64, why: &dyn std::fmt::Display) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.unanswered = true;
@@ -256,7 +261,7 @@ impl Peers {
         }
     }
 
-    /// Counts bytes on their way to a member, and from it.
+    /// Counts bytes sent to a member.
     pub fn sent(&self, id: u64, bytes: usize) {
         if let Some(peer) = self.known.read().get(&id) {
             peer.metrics.sent(bytes);
@@ -275,12 +280,12 @@ impl Peers {
         }
     }
 
-    /// Since when the member is reachable; None when it is not.
+    /// When the member became reachable. None if it is unreachable.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.known.read().get(&id)?.active_since
     }
 
-    /// How many are reachable.
+    /// The number of reachable peers.
     pub fn active(&self) -> usize {
         let known = self.known.read();
         known
@@ -294,7 +299,7 @@ impl Peers {
 mod tests {
     use super::*;
 
-    /// Where one direction alone works, the member would come and go with every message.
+    /// Otherwise the peer would flap between active and inactive on a one-way link.
     #[tokio::test]
     async fn who_asks_and_does_not_answer_is_not_reachable() {
         let whose = MemberIdentity {

@@ -1,10 +1,11 @@
-//! Passes the pieces of a snapshot on to their reader, through a file when the reader keeps a compaction waiting.
+//! Relays snapshot chunks to a reader, through a temporary file if the reader delays a compaction.
 //!
-//!     store --pieces--> reader                as long as no compaction has waited for long
-//!     store --pieces--> file --> reader       from then on: the store is read at the disk's speed, and lets the compaction go
+//!     store --pieces--> reader                until a compaction has waited too long
+//!     store --pieces--> file --> reader       then: the store is read at disk speed and released
 //!
-//! Promises: pieces keep their order. The file has no name, so nothing is left of it after a crash, and it leaves room on the disk. Without room the
-//! compaction waits longer, and then the snapshot is given up, as is one that is not read at all.
+//! Promises: chunks keep their order. The file is unnamed, so a crash leaves nothing behind, and it
+//! never fills the disk. Without disk space the compaction waits longer, and then the snapshot is
+//! aborted. A snapshot that is not read at all is aborted too.
 //!
 //! etcd: none; a slow reader makes its database grow instead.
 
@@ -25,24 +26,24 @@ use tonic::Status;
 
 use crate::tasks::blocking;
 
-/// A reader that takes no piece for so long gets none any more.
+/// The snapshot is aborted if the reader takes no chunk for this long.
 pub const STALL_MAX: Duration = Duration::from_mins(1);
-/// A compaction waits so long for a reader before the file is used,
+/// How long a compaction waits for the reader before the file is used.
 const COMPACTION_WAIT: Duration = Duration::from_secs(20);
-/// and so long when the disk has no room for the file.
+/// How long a compaction waits when the disk has no space for the file.
 const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(10);
-/// The file leaves so much of the disk to the database and the log.
+/// The file leaves this much disk space to the database and the WAL.
 const FREE_BYTES_MIN: u64 = 512 << 20;
-/// Written between two syncs of the file, so that no sync of the log waits behind gigabytes.
+/// The file is synced after this many bytes, so that a WAL sync never waits behind gigabytes.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pieces ready for the reader.
+/// Chunks buffered for the reader.
 const PIECES_AHEAD: usize = 2;
 
 /// Why the reader did not get all pieces.
 #[derive(Debug, thiserror::Error)]
 pub enum GivenUp {
-    #[error("the reader of the snapshot went away")]
+    #[error("the snapshot reader disconnected")]
     Gone,
     #[error("the snapshot was not read in time")]
     Stalled,
@@ -50,7 +51,7 @@ pub enum GivenUp {
         "the snapshot is read too slowly: a compaction waits for it, and the disk has no room for a copy"
     )]
     TooSlow,
-    #[error("the copy of a snapshot that is read slowly: {0}")]
+    #[error("cannot buffer the snapshot in a temporary file: {0}")]
     File(#[from] io::Error),
 }
 
@@ -64,7 +65,8 @@ impl From<GivenUp> for Status {
     }
 }
 
-/// The reader's end, and the work that feeds it. That work drops `source` when it ends or is dropped, which lets go of the store.
+/// Returns the reader's channel and the future that feeds it. When the future ends or is dropped,
+/// it drops `source`, which releases the store.
 pub fn relay<M: Message + Default>(
     store: Arc<Store>,
     source: mpsc::Receiver<M>,
@@ -160,7 +162,7 @@ impl Spool {
             Arc::clone(file)
         } else {
             tracing::info!(
-                "a compaction waits for a snapshot that is read slowly; copying the rest of it to a temporary file"
+                "slow snapshot reader is delaying a compaction; buffering the rest of the snapshot in a temporary file"
             );
             let dir = self.dir.clone();
             let file = blocking(|| tempfile::tempfile_in(dir)).await??;
@@ -195,7 +197,8 @@ mod tests {
 
     const PIECES: u64 = 100;
 
-    /// A reader takes a piece after each pause. Gives what it got, for how long the store was held, and the outcome.
+    /// Reads one chunk per `pause`. Returns the chunks, how long the store was held, and the
+    /// outcome.
     async fn read(
         pause: Duration,
         compacting: bool,

@@ -1,9 +1,9 @@
-//! One connection to a member: HTTP/2 over the first of its URLs that answers, made when needed and again when it broke.
+//! Connects to a member over HTTP/2, on demand and again after a failure, trying its URLs in order.
 //!
-//! Promises: names are resolved at each attempt, so that one that appears late or moves is found; a peer that stopped answering is noticed by
-//! pings, whether requests are under way or not.
-//! The only place where connections to peers are built: what encrypts them belongs here, and what lies under all that, which is the operating
-//! system's network or a simulated one.
+//! Promises: host names are resolved at each attempt, so late or changed DNS records are picked up.
+//! Pings detect a dead peer even on an idle connection.
+//!
+//! All peer connections are built here, including their TLS, over the real or a simulated network.
 //!
 //! etcd: server/etcdserver/api/rafthttp/{peer,urlpick}.go.
 
@@ -23,24 +23,24 @@ use crate::net::stream::{Socket, Stream};
 use crate::net::url::{Scheme, Url};
 use crate::tls;
 
-/// Between pings.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// What one attempt at one URL may take.
+/// The timeout of one attempt at one URL.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Whom the certificate of a peer behind a socket file must name.
+/// The name that a peer on a Unix socket must have in its certificate.
 const SOCKET_FILE_HOST: &str = "localhost";
-/// Room for entries and pieces of snapshots under way.
+/// HTTP/2 flow-control windows, sized for entries and snapshot chunks in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// What the kernel holds of a connection before it can send it. A ping waits behind all of that: by default megabytes, which a thin line takes seconds for.
+/// `TCP_NOTSENT_LOWAT`. A ping waits behind the kernel's unsent data: by default megabytes, which
+/// take seconds on a slow link.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// What connections are made over.
+/// Opens sockets to peers. The simulation has its own implementation.
 pub trait Network: std::fmt::Debug + Send + Sync {
     fn connect<'a>(&'a self, url: &'a Url) -> BoxFuture<'a, io::Result<Socket>>;
 }
 
-/// TCP, and socket files.
+/// TCP and Unix sockets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OperatingSystem {
     /// The source address of TCP connections; None leaves it to the kernel.
@@ -87,7 +87,7 @@ async fn connect_from(source: IpAddr, target: &str) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// A connection to whoever listens at one of the URLs, not made yet.
+/// Returns a channel that connects on first use, to the first URL that accepts.
 pub fn open(urls: &[Url], dial: &Dial) -> Channel {
     let (urls, dial) = (urls.to_vec(), dial.clone());
     Endpoint::from_static("http://peer")
@@ -115,7 +115,7 @@ async fn connect_any(urls: &[Url], dial: &Dial) -> io::Result<Stream> {
     Err(last)
 }
 
-/// One attempt at one URL; an error says at which, in etcd's words where it has some.
+/// Connects to one URL, once. An error names the URL, and uses etcd's text where there is one.
 pub async fn connect(url: &Url, dial: &Dial) -> io::Result<Stream> {
     let connected = connect_once(url, dial).await;
     connected

@@ -1,9 +1,11 @@
-//! Who asks, in each request's metadata, and whether it may.
+//! Adds the sender's identity to each peer request, and checks it on the receiving side.
 //!
-//!     ballast-cluster    the cluster's id          ballast-from   the asking member
-//!     ballast-to         whom it means to ask
+//! - `ballast-cluster`: the cluster id
+//! - `ballast-from`: the sender's member id
+//! - `ballast-to`: the intended receiver's member id
 //!
-//! Promises: a member of another cluster, one that was removed and one that means somebody else are refused, and both sides say so.
+//! Promises: a request from another cluster, from a removed member, or meant for another member is
+//! rejected, and both sides log it.
 //!
 //! etcd: checkClusterCompatibilityFromHeader in server/etcdserver/api/rafthttp.
 
@@ -15,7 +17,7 @@ const CLUSTER: &str = "ballast-cluster";
 const FROM: &str = "ballast-from";
 const TO: &str = "ballast-to";
 
-/// What a removed member is told, by which it knows.
+/// The error text from which a member learns that it was removed.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 const OTHER_CLUSTER: &str = "cluster ID mismatch";
 const SOMEBODY_ELSE: &str = "member ID mismatch";
@@ -27,7 +29,7 @@ pub struct MemberIdentity {
     pub member_id: u64,
 }
 
-/// Puts into each request who asks whom.
+/// An interceptor that adds the cluster, sender and receiver ids to each request.
 #[derive(Clone, Debug)]
 pub struct IdentityHeader {
     cluster: MetadataValue<Ascii>,
@@ -58,7 +60,7 @@ impl Interceptor for IdentityHeader {
     }
 }
 
-/// The asking member, or why it is not answered.
+/// Returns the sender's member id, or the status that rejects the request.
 pub fn check(
     metadata: &MetadataMap,
     own: MemberIdentity,
@@ -69,7 +71,9 @@ pub fn check(
         u64::from_str_radix(value, 16).ok()
     };
     let (Some(cluster), Some(from), Some(to)) = (id(CLUSTER), id(FROM), id(TO)) else {
-        return Err(Status::unauthenticated("a member says who it is"));
+        return Err(Status::unauthenticated(
+            "the peer request has no valid cluster and member IDs",
+        ));
     };
     if cluster != own.cluster_id {
         tracing::error!(
@@ -83,7 +87,7 @@ pub fn check(
     if is_removed(from) {
         tracing::warn!(
             remote_peer_id = %format!("{from:x}"),
-            "rejected a request of a member that was removed from the cluster"
+            "rejected a request from a removed member; stop that member"
         );
         return Err(Status::failed_precondition(REMOVED));
     }
@@ -92,7 +96,7 @@ pub fn check(
             remote_peer_id = %format!("{from:x}"),
             requested_member_id = %format!("{to:x}"),
             local_member_id = %format!("{:x}", own.member_id),
-            "request meant for another member: its peer URL leads here"
+            "request member ID mismatch; another member's peer URL points to this member, check `member list`"
         );
         return Err(Status::failed_precondition(SOMEBODY_ELSE));
     }
@@ -104,7 +108,7 @@ pub fn is_removed_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.message() == REMOVED
 }
 
-/// True when the other side takes us for a stranger: nothing that time mends.
+/// True when the peer reports a cluster or member ID mismatch, which a retry cannot fix.
 pub fn is_unknown_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition
         && matches!(status.message(), OTHER_CLUSTER | SOMEBODY_ELSE)

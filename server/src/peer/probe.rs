@@ -1,4 +1,6 @@
-//! Asks each member now and then whether it is there: a follower would not know of the others otherwise, and the day it leads is too late.
+//! Pings each peer periodically, to track reachability and round-trip time.
+//!
+//! Followers exchange no other messages, and a new leader must already know which peers are up.
 //!
 //! etcd: server/etcdserver/api/rafthttp/probing_status.go.
 
@@ -13,15 +15,15 @@ use super::{Client, Peers, Purpose};
 use crate::clock::Clock;
 use crate::logging::Limit;
 
-/// Between two questions to the same member.
+/// The delay between two probes of the same member.
 const INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Lines about slow members, so many a second.
+/// The rate limit for warnings about slow peers.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 1;
 
 static SLOW: Limit<SLOW_LINES_PER_SECOND_MAX> = Limit::new();
 
-/// Probes until it turns out that this member is none any more.
+/// Probes until a peer reports that this member was removed.
 pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -36,14 +38,14 @@ pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
     }
 }
 
-/// Whether the member answers within `patience`, and what it says of itself.
+/// Pings a member, and fails if it does not reply within `timeout`.
 pub(crate) async fn ping(client: &mut Client, patience: Duration) -> Result<PingReply, Status> {
     let answer = tokio::time::timeout(patience, client.ping(PingRequest {})).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer to a ping")));
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("ping timed out")));
     answer.map(Response::into_inner)
 }
 
-/// True when the member says that this one was removed.
+/// Returns true if the peer reports that this member was removed.
 async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
     let Some(mut client) = peers.client(id, Purpose::Control) else {
         return false;
@@ -64,7 +66,7 @@ async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
                     remote_peer_id = %format!("{id:x}"),
                     ?took,
                     suppressed,
-                    "peer is slow to answer"
+                    "peer is slow to respond; check the network latency and the peer's load"
                 );
             }
             false

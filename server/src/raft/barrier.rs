@@ -1,11 +1,11 @@
-//! Linearizable reads: many wait for one answer of the leader.
+//! Batches linearizable reads, so that many share one ReadIndex request to the leader.
 //!
-//!     reads wait --> round: the leader confirms that it leads, and says its commit index --> applied here --> reads go on
+//!     reads queue --> a quorum confirms the leader --> its commit index is applied here --> read
 //!
-//! With `--leader-lease-reads` the leader need not confirm while its lease holds (`lease_read.rs`).
+//! With `--leader-lease-reads` a valid lease replaces the confirmation (`lease_read.rs`).
 //!
-//! Promises: a read joins only a round that has not been sent yet. A round that fails is made again, as a new one, until each of those who wait runs out
-//! of time.
+//! Promises: a read joins only a round that has not been sent yet. The reads of a failed round join
+//! the next one, until they time out.
 //!
 //! etcd: linearizableReadLoop in server/etcdserver/v3_server.go.
 
@@ -22,9 +22,9 @@ use crate::peer::Purpose;
 use crate::raft::ProposeError;
 use crate::raft::node::RaftNode;
 
-/// What the leader's answer may take before it is asked again (etcd: readIndexRetryTime).
+/// A round is retried if the leader does not reply within this time (etcd: readIndexRetryTime).
 const ROUND_MAX: Duration = Duration::from_millis(500);
-/// Between a round that failed and the next.
+/// The delay after a failed round.
 const RETRY: Duration = Duration::from_millis(10);
 
 type Waiter = oneshot::Sender<Result<(), ProposeError>>;
@@ -45,7 +45,7 @@ impl Barrier {
         passed.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
-    /// Everybody who waits now and did not give up.
+    /// Takes the queued reads, and drops the cancelled ones.
     fn take(&self) -> Vec<Waiter> {
         let mut waiting = std::mem::take(&mut *self.waiting.lock());
         waiting.retain(|waiter| !waiter.is_closed());
@@ -61,13 +61,13 @@ impl Barrier {
 
 fn answer(round: Vec<Waiter>, result: Result<(), ProposeError>) {
     for waiter in round {
-        // Who gave up waiting needs no answer.
+        // The read may have been cancelled.
         let _ = waiter.send(result);
     }
 }
 
 impl RaftNode {
-    /// Makes rounds as long as anybody waits for one.
+    /// Runs ReadIndex rounds while reads are queued.
     pub(crate) async fn run_barriers(self: Arc<Self>) {
         let mut stopping = self.stopping();
         loop {
@@ -80,7 +80,7 @@ impl RaftNode {
             while !self.barrier.waiting.lock().is_empty() {
                 let leader = tokio::select! {
                     leader = self.wait_for_leader() => leader,
-                    // Those who gave up meanwhile are not kept.
+                    // Drop cancelled reads, so that the queue does not grow without a leader.
                     () = tokio::time::sleep(ROUND_MAX) => {
                         let waiting = self.barrier.take();
                         self.barrier.join_again(waiting);
@@ -109,7 +109,7 @@ impl RaftNode {
         answer(round, result);
     }
 
-    /// What must be applied here before a read; None when the leader does not say.
+    /// Asks the leader for the index that must be applied before a read. None on failure.
     async fn ask_read_index(&self, leader: u64) -> Option<u64> {
         if leader == self.member_id() {
             return self.read_index().await;
@@ -118,14 +118,14 @@ impl RaftNode {
         match client.read_index(pb::ReadIndexRequest {}).await {
             Ok(reply) => Some(reply.into_inner().index),
             Err(status) => {
-                tracing::debug!(error = %status, "the leader does not say its read index");
+                tracing::debug!(error = %status, "failed to get the read index from the leader");
                 None
             }
         }
     }
 
-    /// As the leader: the index that covers all that was acknowledged before the call, by the leader's lease if that is to be used and holds, else
-    /// confirmed by a majority. None when this member does not lead.
+    /// Returns an index that covers every write acknowledged before the call. Uses the leader lease
+    /// if it can, and asks a quorum otherwise. None if this member is not the leader.
     pub async fn read_index(&self) -> Option<u64> {
         match self.index_by_lease().await {
             Some(index) => Some(index),
@@ -133,14 +133,14 @@ impl RaftNode {
         }
     }
 
-    /// The same, confirmed by a majority in any case.
+    /// Like [`Self::read_index`], but always asks a quorum.
     pub async fn confirmed_index(&self) -> Option<u64> {
         let linearizer = self
             .raft()
             .get_read_linearizer(ReadPolicy::ReadIndex)
             .await
             .ok()?;
-        // The library counts from 0.
+        // openraft's indexes start at 0.
         Some(linearizer.read_log_id().index() + 1)
     }
 }

@@ -1,7 +1,7 @@
-//! What travels through the log, and its bytes.
+//! Defines the Raft log entries and their encoding on disk.
 //!
-//! The library's own serialisation is not used: its upgrade must not change what lies on the disk. An entry of the write-ahead log
-//! has a kind and a payload:
+//! openraft's own serialization is not used, so that upgrading it cannot change the disk format. A
+//! WAL entry has a kind and a payload:
 //!
 //! | kind | payload |
 //! |---|---|
@@ -9,11 +9,12 @@
 //! | 1 | one `etcdserverpb.InternalRaftRequest` |
 //! | 2 | a membership: `MembershipBytes` |
 //!
-//! The kind's upper four bits are the format version of kind and payload, 0 being the first. An entry with a format, kind, field or
-//! command that this release does not know is refused when it is read: nothing behind it is applied. docs/format.md says how entries
-//! may change.
+//! The upper four bits of the kind are the format version, starting at 0. An entry with an unknown
+//! format, kind, field or command is rejected when it is read, and no later entry is applied.
+//! docs/format.md says how entries may change.
 //!
-//! The library counts entries from 0, the log from 1, as etcd does: "index" outside this folder is the log's.
+//! openraft's indexes start at 0. The WAL's start at 1, as etcd's do, and are the ones used outside
+//! this folder.
 //!
 //! etcd: raftpb.Entry.
 
@@ -36,7 +37,7 @@ use crate::apply::Applied;
 use crate::command::Kind;
 
 openraft::declare_raft_types!(
-    /// The library's types, filled in.
+    /// The types that openraft is instantiated with.
     pub TypeConfig:
         D = Command,
         R = Reply,
@@ -51,7 +52,7 @@ pub(crate) type Entry = alias::EntryOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type Stored = alias::StoredMembershipOf<TypeConfig>;
 
-/// A change on its way through the log. Cheap to clone.
+/// A replicated request. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Command(pub Arc<InternalRaftRequest>);
 
@@ -62,7 +63,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying a command gave. None for entries that carry none.
+/// The result of applying an entry. None for entries without a command.
 #[derive(Clone, Debug)]
 pub struct Reply(pub Option<Applied>);
 
@@ -72,12 +73,13 @@ impl fmt::Display for Reply {
     }
 }
 
-/// What the group's membership says of a member beside whether it votes: where it is reached.
+/// The data that the Raft membership holds for each member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerNode {
-    /// Empty in memberships of releases that ran single members; then the list of members tells.
+    /// The peer URLs. Empty if a single-member release wrote the entry; the member list has them
+    /// then.
     pub urls: Vec<String>,
-    /// It was added as a voter and becomes one as soon as it has caught up. Until then the group does without it.
+    /// The member was added as a voter, and is promoted as soon as it has caught up.
     pub votes: bool,
 }
 
@@ -87,10 +89,11 @@ impl PeerNode {
     }
 }
 
-/// Of whom a group consists, by id.
+/// The members of a cluster, by id.
 pub type Nodes = BTreeMap<u64, PeerNode>;
 
-/// The library demands serde of these. Nothing here uses it, and it must stay so: bytes are made below.
+/// openraft requires serde for these types. The impls fail, so that only the encoding below is
+/// used.
 macro_rules! never_serialised {
     ($($name:ident),*) => {$(
         impl Serialize for $name {
@@ -108,16 +111,16 @@ macro_rules! never_serialised {
 
 never_serialised!(Command, Reply, PeerNode);
 
-/// Where the format version is in a kind.
+/// The bit offset of the format version in a kind.
 const FORMAT_SHIFT: u32 = 4;
-/// What this release writes and reads.
+/// The entry format that this release writes and reads.
 const FORMAT: u8 = 0;
 
 pub(crate) const KIND_BLANK: u8 = 0;
 pub(crate) const KIND_REQUEST: u8 = 1;
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
 
-/// Who votes, as bytes. Two configurations while the group passes from one to the other.
+/// An encoded membership. It has two configurations during joint consensus.
 #[derive(Clone, PartialEq, Message)]
 struct MembershipBytes {
     #[prost(message, repeated, tag = "1")]
@@ -125,12 +128,12 @@ struct MembershipBytes {
     /// Voters and learners.
     #[prost(uint64, repeated, tag = "2")]
     members: Vec<u64>,
-    /// Where it stands in the log; only in the engine, an entry's position is its own.
+    /// The log position of the membership. Set only in the database; an entry has its own.
     #[prost(uint64, tag = "3")]
     term: u64,
     #[prost(uint64, tag = "4")]
     index: u64,
-    /// Of `members`, those of whom more is known.
+    /// Details for `members`. A member may have none.
     #[prost(message, repeated, tag = "5")]
     nodes: Vec<NodeBytes>,
 }
@@ -151,7 +154,7 @@ struct Voters {
     ids: Vec<u64>,
 }
 
-/// Bytes of an entry, a proposal or a stored membership that this release cannot take.
+/// Why an entry, a proposal or a stored membership cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     #[error("log entry {index}: {why}")]
@@ -173,12 +176,12 @@ pub enum CommandError {
     Decode(prost::DecodeError),
     #[error("the log begins at index 1")]
     IndexZero,
-    #[error("the membership does not hold together: {0}")]
+    #[error("invalid membership: {0}")]
     Membership(String),
 }
 
 impl CommandError {
-    /// True when the bytes are sound and a newer release can read them.
+    /// True when the bytes are intact but need a newer release.
     pub(crate) fn is_newer(&self) -> bool {
         match self {
             Self::Entry { why, .. } => why.is_newer(),
@@ -188,11 +191,11 @@ impl CommandError {
     }
 }
 
-/// `--unsafe-ignore-auth`. One value for the process, because all readers of entries must agree: an entry taken from the leader
-/// is read again from the disk.
+/// `--unsafe-ignore-auth`. It is process-wide because all decoders must agree: an entry accepted
+/// from the leader is later read back from disk.
 static IGNORES_AUTH: AtomicBool = AtomicBool::new(false);
 
-/// Lets entries with auth commands through from now on. Applying one changes nothing.
+/// Accepts entries with auth commands from now on. Applying them has no effect.
 pub(crate) fn ignore_auth_commands() {
     tracing::warn!(
         "--unsafe-ignore-auth is set: this member will serve data that asks for authentication to every client"
@@ -200,7 +203,8 @@ pub(crate) fn ignore_auth_commands() {
     IGNORES_AUTH.store(true, Ordering::Relaxed);
 }
 
-/// Refuses a log that a newer release wrote last. Only reads, so it can run before the database is opened.
+/// Rejects a log last written by a newer release. Read-only, so it can run before the database
+/// opens.
 pub(crate) fn refuse_newer_log(dir: &Path) -> Result<(), StorageError> {
     wal::refuse_newer(dir, &|entry| {
         let error = decode_entry(entry).err()?;
@@ -208,7 +212,7 @@ pub(crate) fn refuse_newer_log(dir: &Path) -> Result<(), StorageError> {
     })
 }
 
-/// The library's log id of a position; None before the first entry.
+/// Converts a position to openraft's log id. None for the position before the first entry.
 pub(crate) fn log_id(position: LogPosition) -> Option<LogId> {
     let index = position.index.checked_sub(1)?;
     Some(LogId::new(committed_leader(position.term), index))
@@ -216,7 +220,7 @@ pub(crate) fn log_id(position: LogPosition) -> Option<LogId> {
 
 pub(crate) fn committed_leader(term: u64) -> alias::CommittedLeaderIdOf<TypeConfig> {
     use openraft::vote::RaftLeaderId;
-    // A committed leader of this kind is its term alone.
+    // With `leader_id_std`, a committed leader id holds only the term.
     LeaderId { term, voted_for: 0 }.to_committed()
 }
 
@@ -270,7 +274,7 @@ fn decode_payload(
     }
 }
 
-/// Decodes what a follower proposes. A leader appends only what it can apply whole.
+/// Decodes a forwarded proposal. The leader appends only commands that it fully understands.
 pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Command, CommandError> {
     decode_command(bytes, false)
 }
@@ -287,8 +291,9 @@ fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, CommandEr
     }
 }
 
-/// prost limits how deep messages nest, and in the log a transaction lies one level deeper than in its client's request. Decoded by
-/// itself, every transaction that was accepted can be read back.
+/// Decodes a transaction separately from its envelope. prost limits the nesting depth, and in the
+/// log a transaction is one level deeper than in the client's request. This way every accepted
+/// transaction can be read back.
 fn decode_deep_txn(bytes: Bytes) -> Result<InternalRaftRequest, CommandError> {
     #[derive(Message)]
     struct Envelope {
@@ -305,7 +310,8 @@ fn decode_deep_txn(bytes: Bytes) -> Result<InternalRaftRequest, CommandError> {
     })
 }
 
-/// prost drops unknown fields at any depth; the message is then shorter than its bytes.
+/// Decodes a message and rejects unknown fields. prost drops them at any depth, which makes the
+/// message shorter than its input.
 fn decode_whole<M: Message + Default>(bytes: impl Buf) -> Result<M, CommandError> {
     let length = bytes.remaining();
     let message = M::decode(bytes).map_err(CommandError::Decode)?;
@@ -363,7 +369,7 @@ fn membership(bytes: MembershipBytes) -> Result<Membership<u64, PeerNode>, Comma
         .map_err(|error| CommandError::Membership(error.to_string()))
 }
 
-/// The membership in force, for the engine.
+/// Encodes the applied membership for the database.
 pub(crate) fn encode_stored(stored: &Stored) -> Bytes {
     let at = stored.log_id().as_ref().map(position).unwrap_or_default();
     Bytes::from(membership_bytes(stored.membership(), at).encode_to_vec())
@@ -378,7 +384,8 @@ pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, CommandError> {
     Ok(StoredMembership::new(log_id(at), membership(bytes)?))
 }
 
-/// What a directory made from a snapshot holds under `RAFT_MEMBERSHIP`, so that its members begin as a group.
+/// What a directory made from a snapshot holds under `RAFT_MEMBERSHIP`, so that its members begin
+/// as a group.
 pub fn restored_membership(voters: impl IntoIterator<Item = u64>, at: LogPosition) -> Bytes {
     let members: Nodes = voters
         .into_iter()
@@ -390,7 +397,7 @@ pub fn restored_membership(voters: impl IntoIterator<Item = u64>, at: LogPositio
     ))
 }
 
-/// The payload of an entry after which `member_id` alone votes.
+/// The payload of a membership entry that makes `member_id` the only voter.
 pub(crate) fn alone(member_id: u64, node: PeerNode) -> Bytes {
     let members = Nodes::from([(member_id, node)]);
     let membership = Membership::from(members);
@@ -430,7 +437,7 @@ mod tests {
 
     #[test]
     fn what_a_newer_release_wrote_is_refused() {
-        // Field 2047, with the number 1.
+        // Field 2047, with the value 1.
         let field = &b"\xf8\x7f\x01"[..];
         let put = &b"\x22\x03\x0a\x01k"[..];
         let members = &alone(1, PeerNode::default())[..];

@@ -1,11 +1,12 @@
-//! Watches this member's disks, and hands the leadership over when one of them is full or hangs.
+//! Monitors this member's disks, and transfers the leadership when one is full or stalled.
 //!
-//! The library commits once a majority has synced, with or without the leader. So a leader with a bad disk keeps sending heartbeats, is never voted out, and
-//! ends up refusing every write of the cluster.
+//! openraft commits once a quorum has synced, with or without the leader. So a leader with a bad
+//! disk keeps sending heartbeats, is never voted out, and ends up rejecting every write.
 //!
-//! Promises: the leadership moves only when the other voters with sound disks are a majority by themselves, so bad disks do not pass it to and fro.
+//! Promises: the leadership moves only when the other voters with healthy disks form a quorum by
+//! themselves, so it does not bounce between bad disks.
 //!
-//! etcd: ends on a full disk, and sends no heartbeats while it waits for a sync.
+//! etcd: exits on a full disk, and sends no heartbeats while it waits for a sync.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use crate::peer::{Purpose, probe};
 use crate::raft::node::RaftNode;
 
-/// Why a member cannot take writes.
+/// Why a member cannot accept writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskFault {
     #[error("no space left for the write-ahead log")]
@@ -30,20 +31,21 @@ pub enum DiskFault {
     DatabaseHangs,
 }
 
-/// What the watch has found.
+/// The results of the disk checks.
 #[derive(Debug, Default)]
 pub(super) struct DiskWatch {
     hang: Mutex<Option<DiskFault>>,
-    /// This member leads with a fault, and found no successor.
+    /// This member is the leader, has a disk fault, and found no successor.
     no_successor: AtomicBool,
-    /// The last term whose leadership was handed over; 0 for none.
+    /// The last term in which this member resigned; 0 for none.
     resigned_term: AtomicU64,
 }
 
-/// How long work has been waiting without progress. Counted in looks, so that a process that was paused does not blame its disk.
+/// How long pending work has made no progress. It adds up check intervals instead of reading a
+/// clock, so that a paused process does not blame its disk.
 #[derive(Debug, Default)]
 struct Stall {
-    /// The progress at the last look, if work was waiting.
+    /// The progress at the last check, if work was pending.
     waits_at: Option<u64>,
     lasts: Duration,
 }
@@ -67,7 +69,8 @@ impl RaftNode {
         full.or(*self.disk.hang.lock())
     }
 
-    /// Whether proposals should wait for the next leader. The library cannot say so: it stands still while it saves the successor's term on a hanging disk.
+    /// Whether proposals should wait for the next leader. openraft cannot report this, because it
+    /// blocks while it saves the successor's term to a stalled disk.
     pub(super) fn is_resigning(&self) -> bool {
         let resigned = self.disk.resigned_term.load(Ordering::Acquire);
         (resigned != 0 && resigned == self.published.borrow().term)
@@ -94,9 +97,9 @@ impl RaftNode {
             let fault = self.disk_fault();
             if fault != std::mem::replace(&mut told, fault) {
                 if let Some(fault) = fault {
-                    tracing::warn!(%fault, "the disk does not take writes");
+                    tracing::warn!(%fault, "disk is not accepting writes; check its free space and latency");
                 } else {
-                    tracing::info!("the disk takes writes again");
+                    tracing::info!("disk is accepting writes again");
                 }
             }
             let stuck = match fault.zip(self.term_to_resign()) {
@@ -107,7 +110,8 @@ impl RaftNode {
         }
     }
 
-    /// By the library's word: a member that was elected and cannot apply holds up the cluster too.
+    /// The term in which this member leads and has not resigned. Uses openraft's state instead of
+    /// `is_leader`, because an elected leader that cannot apply also blocks the cluster.
     fn term_to_resign(&self) -> Option<u64> {
         let metrics = self.raft().server_metrics();
         let server = metrics.borrow_watched();
@@ -116,7 +120,8 @@ impl RaftNode {
         (server.state == ServerState::Leader && !resigned).then_some(term)
     }
 
-    /// False when there is no successor. Should the transfer fail, an election follows: the library sends no more heartbeats.
+    /// Starts a leadership transfer, or returns false if there is no successor. If the transfer
+    /// fails, an election follows, because openraft has stopped sending heartbeats.
     async fn resign(&self, term: u64, fault: DiskFault) -> bool {
         let Some(successor) = self.successor(fault).await else {
             return false;
@@ -124,7 +129,7 @@ impl RaftNode {
         tracing::warn!(
             %fault,
             transferee_member_id = %format!("{successor:x}"),
-            "transferring the leadership because of the disk"
+            "transferring leadership because of a disk fault; check this member's disk"
         );
         self.disk.resigned_term.store(term, Ordering::Release);
         self.raft()
@@ -134,7 +139,7 @@ impl RaftNode {
             .is_ok()
     }
 
-    /// The voter with the most of the log, if those with sound disks are a majority.
+    /// The healthy voter with the longest log, if the healthy voters form a quorum.
     async fn successor(&self, fault: DiskFault) -> Option<u64> {
         let others = self.other_voters();
         let asked = others.iter().map(|&id| async move {
@@ -147,7 +152,7 @@ impl RaftNode {
         let sound = futures::future::join_all(asked).await;
         let sound: Vec<(u64, u64)> = sound.into_iter().flatten().collect();
         let &(matched, id) = sound.iter().max()?;
-        // Disks that hang together are not all noticed at the same moment.
+        // The successor's disk may be stalled too without having noticed, so it must be ahead.
         let does_better = fault != DiskFault::LogHangs || matched > self.wal.synced_index();
         (2 * sound.len() > others.len() + 1 && does_better).then_some(id)
     }

@@ -1,12 +1,15 @@
 //! Stops a member whose leader contradicts an entry that the member has committed.
 //!
-//! Raft rules this out as long as every member keeps its disk. It happens when a majority is made of members that lost or rolled back theirs. openraft
-//! does not look: it takes any entry at or below its commit index for one that it has, and the members would hold different data for ever.
+//! Raft rules this out as long as every member keeps its data. It happens when members that lost or
+//! rolled back their disks form a quorum. openraft does not check: it assumes that it already has
+//! every entry up to its commit index, so the members would diverge silently.
 //!
-//! Positions are compared in every message. A cluster that was founded a second time can repeat terms too, so commands are also compared by checksum:
-//! the one before each stream of entries, and those that are sent again.
+//! Positions are compared in every message. A cluster that was bootstrapped twice can repeat terms,
+//! so commands are also compared by checksum: the one that precedes each append stream, and those
+//! that are sent again.
 //!
-//! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of range".
+//! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of
+//! range".
 
 use ballast_api::ballastpeerpb as pb;
 use ballast_storage::LogPosition;
@@ -14,7 +17,7 @@ use tonic::Status;
 
 use crate::raft::node::RaftNode;
 
-/// An entry of the leader's log, as far as a message tells of it.
+/// What a message reveals about an entry in the leader's log.
 #[derive(Clone, Copy, Debug)]
 struct Told {
     at: LogPosition,
@@ -36,7 +39,7 @@ fn fit_one_log(one: LogPosition, other: LogPosition) -> bool {
 }
 
 impl RaftNode {
-    /// Refuses entries or a heartbeat, and stops this member, when they contradict what is committed here.
+    /// Rejects an append or heartbeat that contradicts a committed entry, and stops this member.
     pub(super) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
         let committed = self.committed_index();
         let again = request.entries.iter();
@@ -55,7 +58,7 @@ impl RaftNode {
         self.check_history(request.vote, named.into_iter().flatten().chain(again))
     }
 
-    /// The same for a snapshot.
+    /// Like [`Self::check_append`], for a snapshot.
     pub(super) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
         self.check_history(head.vote, Told::at(head.applied, None).into_iter())
     }
@@ -75,7 +78,8 @@ impl RaftNode {
         let Some((theirs, ours)) = found else {
             return Ok(());
         };
-        // A deposed leader may lack what was committed after its term. The vote is read after the commit index, so it is at least as new.
+        // A deposed leader may lack entries committed after its term. The vote is read after the
+        // commit index, so it is at least as recent.
         if self.wal.vote().is_some_and(|own| own.term > leader.term) {
             return Ok(());
         }
@@ -88,7 +92,7 @@ impl RaftNode {
         Err(Status::data_loss(why))
     }
 
-    /// The committed entry that cannot be in one log with the leader's.
+    /// Returns the position of a committed local entry that conflicts with the leader's entry.
     fn contradicted(&self, told: Told, committed: u64) -> Option<LogPosition> {
         let index = told.at.index.min(committed);
         let ours = match self.wal.term_of(index) {

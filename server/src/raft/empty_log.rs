@@ -1,11 +1,15 @@
 //! Keeps a member that lost its data from voting or following under its old id.
 //!
-//! A founder's id follows from its flags, so on an empty disk it has its old id and none of the entries that it acknowledged. `bootstrap.rs` asks the
-//! others at the start, but after a power cut none of them answers yet. So, as long as its log is empty, a member asks each candidate and leader whether it
-//! has run before. They are up, and their answer is the one that matters.
+//! A founder's id is derived from its flags, so on an empty disk it has its old id but none of the
+//! entries that it acknowledged. `bootstrap.rs` asks the other members at startup, but after a
+//! power cut they may all be down. So while its log is empty, a member also asks each candidate and
+//! leader that contacts it whether it has run before.
 //!
-//! Promises: a member publishes its client URLs only after its log has stopped being empty, so a new member is never taken for one that lost its data.
-//! Not here: a candidate that never learnt that the member has run cannot say so. Members that know more stop when they meet it (`diverged.rs`).
+//! Promises: a member publishes its client URLs only after its log has an entry from a leader, so a
+//! new member is never mistaken for one that lost its data.
+//!
+//! Not here: a candidate that never learned that the member has run. If it wins, members with a
+//! conflicting history stop (`diverged.rs`).
 //!
 //! etcd: isMemberBootstrapped in server/etcdserver/cluster_util.go, which asks at the start only.
 
@@ -18,39 +22,41 @@ use tonic::Status;
 use crate::peer::Purpose;
 use crate::raft::node::RaftNode;
 
-/// Of the log behind the applied entry, so much is searched.
+/// How much of the unapplied log is searched for published client URLs.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// Between looks at a log that is being synced.
+/// How often the synced index is polled.
 const SYNC_STEP: Duration = Duration::from_millis(5);
 
 impl RaftNode {
-    /// No leader has written to it: the founding entry is of term 0.
+    /// Whether no leader has written to the log. The initial membership entry has term 0.
     fn log_is_empty(&self) -> bool {
         self.began_empty && self.wal.last().term == 0
     }
 
-    /// Before this member votes for `peer` or takes anything from it. Stops this member when the peer knows that it has lost its data.
+    /// Stops this member if `peer` knows that it has run before and its log is empty. Call it
+    /// before handling a vote request, entries or a snapshot from `peer`.
     pub async fn check_never_ran(&self, peer: u64) -> Result<(), Status> {
         if !self.log_is_empty() {
             return Ok(());
         }
-        // A member that was added after the founding may be unknown here. Then another one has to answer.
+        // A peer that joined later may be unknown here. Then any known member is asked.
         let known = self.peers().ids();
         let ask = |id: &u64| Box::pin(self.has_run_as_known_to(*id));
         let has_run = if known.contains(&peer) {
             ask(&peer).await?
         } else if known.is_empty() {
-            // This member was joining when it ended. It had asked before it took its id.
+            // This member restarted while joining. It made this check before it took its id.
             false
         } else {
             futures::future::select_ok(known.iter().map(ask)).await?.0
         };
-        // Meanwhile this member may have got entries by another stream, and published itself.
+        // In the meantime this member may have received entries on another stream and published its
+        // URLs.
         if !has_run || !self.log_is_empty() {
             return Ok(());
         }
         let why = format!(
-            "member {:x} has already been bootstrapped, and its data is gone: it would take back writes that it acknowledged. Remove the member, empty \
+            "member {:x} has already been bootstrapped, and its data is gone: rejoining could lose acknowledged writes. Remove the member, empty \
              its data directory, and add it again",
             self.member_id
         );
@@ -74,7 +80,8 @@ impl RaftNode {
             || known.removed.contains(&self.member_id))
     }
 
-    /// Members whose client URLs are in the log and not applied here: after a crash a member does not know that its last entries were committed.
+    /// The members whose client URLs are in the log but not applied here. After a crash a member
+    /// may not know that its last entries were committed.
     pub fn members_publishing(&self) -> std::io::Result<Vec<u64>> {
         let first = *self.applied.borrow() + 1;
         let last = self.wal.last().index;
@@ -88,13 +95,14 @@ impl RaftNode {
         Ok(ids.collect())
     }
 
-    /// Returns once the log can never be empty again: a committed entry of a leader is synced in it.
+    /// Waits until a committed entry from a leader is synced, so that the log stays non-empty.
     pub async fn wait_for_first_entry(&self) {
         if !self.began_empty {
             return;
         }
         let mut applied = self.applied();
-        // The founding entry is the first. An error means that the member is stopping, which its next proposal is told.
+        // Index 1 is the initial membership. An error means that the member is stopping, which its
+        // next proposal reports.
         if applied.wait_for(|index| *index > 1).await.is_ok() {
             while self.wal.synced_index() <= 1 {
                 tokio::time::sleep(SYNC_STEP).await;

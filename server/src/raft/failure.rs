@@ -7,20 +7,20 @@ use tokio::sync::watch;
 
 use crate::raft::state_machine::StateError;
 
-/// This node cannot answer now; the client may retry. Not an answer of the replicated state.
+/// This member cannot serve the request now. Never the result of applying a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error("no leader")]
     NoLeader,
     #[error("request timed out")]
     Timeout,
-    /// The time ran out while there was no leader to take it: it was not done.
+    /// The request timed out while there was no leader, so it had no effect.
     #[error("context deadline exceeded")]
     NeverProposed,
-    /// The leader was lost while it was under way.
+    /// The leader changed while the request was in flight.
     #[error("request timed out, possibly due to previous leader failure")]
     LeaderFailed,
-    /// The leader, or a majority, was not reached all the time.
+    /// The leader, or a quorum, was unreachable at some point during the request.
     #[error("request timed out, possibly due to connection lost")]
     ConnectionLost,
     #[error("too many requests")]
@@ -47,16 +47,16 @@ pub(super) fn raft_error(error: impl Display) -> StartError {
     StartError::Raft(error.to_string())
 }
 
-/// Why a member cannot go on.
+/// Why a member must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum End {
     #[error("{0}")]
     Failed(String),
-    /// By the others: nothing is wrong here.
+    /// The cluster removed this member, which is not a fault.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    /// Another member's snapshot is the database now: the process begins anew on it.
-    #[error("a snapshot took the database's place")]
+    /// A snapshot has replaced the database, and the process must restart to open it.
+    #[error("a snapshot replaced the database")]
     RestartRequired,
 }
 
@@ -78,7 +78,7 @@ impl Failure {
         self.end(End::Failed(error.to_string()));
     }
 
-    /// The others say that this member is none of them any more.
+    /// Records that this member was removed from the cluster.
     pub(crate) fn set_removed(&self) {
         self.end(End::Removed);
     }

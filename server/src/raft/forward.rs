@@ -1,11 +1,12 @@
-//! Proposals passed on to the leader, and who waits for which.
+//! Forwards a follower's proposals to the leader, and matches the results to their callers.
 //!
-//!     follower --Proposals--> leader          in the order in which they came, many in one message
-//!     follower <--Refusal---- leader          only for what is not in the log and will not be
-//!     follower: applied here  -> answered     by the id in the request's header
+//!     follower --Proposals--> leader          in arrival order, batched
+//!     follower <--Refusal---- leader          only for proposals that will never be appended
+//!     follower: applied here  -> answered     matched by the id in the request's header
 //!
-//! Promises: a proposal is sent once. What was sent and not refused is answered when it is applied here, or not at all: the asker's time runs out, and
-//! whether it was done is not known. What was not sent yet when the connection broke counts as refused.
+//! Promises: a proposal is sent once. Unless the leader refuses it, the caller gets the result when
+//! it is applied here, or times out with the outcome unknown. A proposal that is still queued when
+//! the connection breaks counts as refused.
 //!
 //! etcd: the Propose of a follower in the raft library, and the wait package of the server.
 
@@ -25,31 +26,31 @@ use tokio::sync::{mpsc, oneshot};
 use crate::apply::Applied;
 use crate::peer::{Client, Peers, Purpose};
 
-/// Proposals that wait to be sent; more wait in front of the queue.
+/// Proposals queued for sending. Further callers wait.
 const QUEUE_MAX: usize = 1024;
-/// What one message carries.
+/// The limits of one message.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// After a lane broke, before what was not sent is given back.
+/// The delay after a stream fails, before its unsent proposals are refused.
 const BROKEN_REST: Duration = Duration::from_millis(50);
 
-/// How a proposal that was passed on ended.
+/// The outcome of a forwarded proposal.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Applied(Applied),
     Refused(Reason),
 }
 
-/// Who waits for which request to be applied here.
+/// The callers that wait for a forwarded proposal, by request id.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     by_id: Mutex<HashMap<u64, oneshot::Sender<Outcome>>>,
-    /// As many as are in the map: seen without its lock.
+    /// The size of `by_id`, readable without the lock.
     count: AtomicUsize,
 }
 
-/// Waits for one request.
+/// One caller's registration. Dropping it unregisters the request.
 #[derive(Debug)]
 pub(crate) struct Expected {
     waiting: Arc<Waiting>,
@@ -76,13 +77,13 @@ impl Waiting {
         Some(found)
     }
 
-    /// A request that was not proposed through this member's own log was applied.
+    /// Hands the result of an applied request to its caller, if this member forwarded it.
     pub(crate) fn applied(&self, request: &InternalRaftRequest, applied: &Applied) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }
         if let Some(waiter) = self.take(request_id(request)) {
-            // Who gave up waiting needs no answer.
+            // The caller may have timed out.
             let _ = waiter.send(Outcome::Applied(applied.clone()));
         }
     }
@@ -114,7 +115,7 @@ pub(crate) fn request_id(request: &InternalRaftRequest) -> u64 {
         .map_or(request.id, |header| header.id)
 }
 
-/// The way to the leader.
+/// Keeps a proposal stream open to the current leader.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     peers: Arc<Peers>,
@@ -144,7 +145,7 @@ impl Forwarder {
         }
     }
 
-    /// Passes a request on. Its outcome comes to whoever expects it.
+    /// Queues a request for the leader. The caller must have registered it to get the outcome.
     pub(crate) async fn send(&self, leader: u64, request: &InternalRaftRequest) {
         let queued = Queued {
             id: request_id(request),
@@ -182,7 +183,7 @@ impl Forwarder {
     }
 }
 
-/// Sends what is queued until the leader or the connection ends it.
+/// Sends queued proposals until the leader closes the stream or the connection fails.
 async fn run_lane(
     mut client: Client,
     queued: mpsc::Receiver<Queued>,
@@ -204,10 +205,10 @@ async fn run_lane(
     };
     if let Err(status) = ended.await {
         peers.lost(leader, &status);
-        // Those who wait would try again at once, as often as a connection can be refused.
+        // Without the delay, callers would retry a refused connection in a tight loop.
         tokio::time::sleep(BROKEN_REST).await;
     }
-    // What is left was never sent.
+    // The remaining proposals were never sent, so a retry is safe.
     let mut queued = queued.lock().await;
     queued.close();
     while let Some(left) = queued.recv().await {

@@ -1,13 +1,14 @@
-//! When a member has to do without the log that it reads.
+//! Decides when the leader stops keeping log entries for a lagging follower.
 //!
-//! Promises: a member that is alive and does not acknowledge, or comes no nearer, does not keep the leader's log from being purged for ever.
-//! Not here: the log's stream to it (`transport.rs`), when the log is purged (`node.rs`).
+//! Promises: a follower that is connected but not catching up cannot block the purge for ever.
 //!
-//! etcd: the leader compacts without asking who reads, and sends a snapshot later.
+//! Not here: the append stream (`transport.rs`), when the log is purged (`purge.rs`).
+//!
+//! etcd: the leader compacts its log regardless of the followers, and sends a snapshot later.
 
 use tokio::sync::watch;
 
-/// Up to which entry nobody may read the log any more.
+/// The index up to which the leader wants to purge, even if followers still need the entries.
 #[derive(Clone, Debug)]
 pub(crate) struct GivenUp(watch::Sender<u64>);
 
@@ -27,15 +28,16 @@ impl GivenUp {
     }
 }
 
-/// Whether a reader of what is given up comes nearer to its end. One that does will be through: after a snapshot a member has far to go.
+/// How far a follower is behind the cutoff. It keeps its stream while the gap shrinks, because a
+/// healthy follower is also far behind after a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Behind {
-    /// By how many entries it was, when it was looked at last.
+    /// The gap in entries at the previous check.
     gap: Option<u64>,
 }
 
 impl Behind {
-    /// To be asked each time when entries are given up.
+    /// Whether the gap has failed to shrink. Call it each time the cutoff is set.
     pub(crate) fn comes_no_nearer(&mut self, reached: u64, given_up: u64) -> bool {
         let gap = given_up.checked_sub(reached).filter(|gap| *gap > 0);
         let before = std::mem::replace(&mut self.gap, gap);
@@ -50,15 +52,15 @@ mod tests {
     #[test]
     fn only_who_comes_no_nearer_is_left_behind() {
         let mut behind = Behind::default();
-        // It catches up by ten of each hundred.
+        // The follower gains ten entries per hundred written.
         for round in 1..9 {
             assert!(!behind.comes_no_nearer(round * 110, 1_000 + round * 100));
         }
-        assert!(behind.comes_no_nearer(880, 1_900), "it stands still");
+        assert!(behind.comes_no_nearer(880, 1_900), "no progress");
         let mut hangs = Behind::default();
         assert!(!hangs.comes_no_nearer(0, 500), "its stream may be new");
         assert!(hangs.comes_no_nearer(0, 500));
         assert!(!hangs.comes_no_nearer(700, 600));
-        assert!(!hangs.comes_no_nearer(700, 800), "it had it all");
+        assert!(!hangs.comes_no_nearer(700, 800), "it had caught up");
     }
 }

@@ -1,10 +1,11 @@
-//! Who leads, and whether this member may act as the leader.
+//! Tracks which member is the leader, and whether this member may act as the leader.
 //!
-//! The library keeps a leader that lost its majority, and remembers a leader that fell silent. So both are derived here:
+//! In openraft a leader that lost its quorum remains the leader, and a follower keeps naming a
+//! leader that has gone silent. So the leader that openraft names counts only in these cases:
 //!
-//!     this member leads      the library says so, a majority answered within an election timeout, and all of earlier terms is applied
-//!     another one leads      the library says so, and it was heard within an election timeout
-//!     nobody                 else
+//! - It is this member, a quorum has replied within an election timeout, and all entries of earlier
+//!   terms are applied.
+//! - It is another member, and a message from it has arrived within an election timeout.
 //!
 //! etcd: the SoftState of the raft library, with CheckQuorum.
 
@@ -22,12 +23,12 @@ use crate::raft::members::pending_voters;
 use crate::raft::node::RaftNode;
 use crate::raft::{ProposeError, RaftStatus};
 
-/// When the leader was heard last.
+/// When the last message from the leader arrived.
 #[derive(Debug)]
 pub(crate) struct Heard {
     clock: Clock,
     began: Instant,
-    /// Milliseconds since `began`, and one: 0 is never.
+    /// Milliseconds since `began`, plus one. 0 means never.
     at: AtomicU64,
 }
 
@@ -51,7 +52,8 @@ impl Heard {
         (self.clock.now() - self.began).as_millis() as u64 + 1
     }
 
-    /// True when it was never, or so long ago, until now: then somebody may wait for this.
+    /// Records a contact. Returns true if it is the first within `silence`, in which case requests
+    /// may be waiting for a leader.
     fn note(&self, silence: Duration) -> bool {
         let now = self.now();
         let before = self.at.swap(now, Ordering::AcqRel);
@@ -64,17 +66,17 @@ impl Heard {
     }
 }
 
-/// What the library says, and what follows from it.
+/// openraft's view of leadership, and the flags derived from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is another question")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct Seen {
     leader: u64,
     term: u64,
     is_learner: bool,
     leads: bool,
-    /// Nobody else can have answered a write that is not applied here.
+    /// No other member can have acknowledged a write that is not applied here.
     alone: bool,
-    /// The library says that this member leads.
+    /// openraft considers this member the leader.
     elected: bool,
 }
 
@@ -83,8 +85,8 @@ fn is_only_voter(me: u64, group: &Stored) -> bool {
     voters.next() == Some(me) && voters.next().is_none()
 }
 
-/// Whether no other member can have answered a write that the only voter has not applied. Who will vote soon serves clients already, and whoever was
-/// removed did so until then.
+/// Whether no other member can have acknowledged a write that the only voter has not applied. A
+/// pending voter already serves clients, and a removed member served them until its removal.
 fn nobody_else_answers(committed: &Stored, effective: &Stored, applied: u64) -> bool {
     let since = committed
         .log_id()
@@ -94,14 +96,14 @@ fn nobody_else_answers(committed: &Stored, effective: &Stored, applied: u64) -> 
 }
 
 impl RaftNode {
-    /// The leader sent something that was accepted.
+    /// Records that a message from the leader was accepted.
     pub(super) fn heard_leader(&self) {
         if self.heard.note(self.election) {
             self.wake_leadership.notify_one();
         }
     }
 
-    /// Keeps the status and the two flags in step with the library.
+    /// Keeps the published status, `leads` and `leads_alone` in step with openraft.
     pub(super) async fn follow_leadership(self: Arc<Self>) {
         let mut metrics = self.raft().server_metrics();
         let mut applied = self.applied();
@@ -110,7 +112,7 @@ impl RaftNode {
             let server: RaftServerMetrics<TypeConfig> = metrics.borrow_watched().clone();
             let seen = self.see(&server);
             self.publish(seen);
-            // Alone nothing changes by the passing of time.
+            // A single voter cannot lose its quorum, so it needs no timer.
             let quiet = seen.alone && seen.leads;
             let waits_for_apply = seen.elected && !seen.leads;
             tokio::select! {
@@ -131,11 +133,12 @@ impl RaftNode {
             &*server.committed_membership_config,
             &*server.membership_config,
         );
-        // What is in the log counts already.
+        // A membership takes effect as soon as it is appended.
         let only_voter = is_only_voter(me, committed) && is_only_voter(me, effective);
         let applied = *self.applied().borrow();
         let alone = only_voter && nobody_else_answers(committed, effective, applied);
-        // A leader's first entry commits everything before it; until it is applied here, reads would miss some.
+        // A leader's first entry commits all earlier ones. Until it is applied, reads could miss
+        // some.
         let leads = elected
             && self.wal.term_of(applied) == Some(term)
             && (only_voter || self.majority_answers());
@@ -161,7 +164,8 @@ impl RaftNode {
         }
     }
 
-    /// What a request that began then and was not answered in time is told (etcd: parseProposeCtxErr).
+    /// Picks the error for a request that started at `began` and timed out (etcd:
+    /// parseProposeCtxErr).
     pub(super) fn why_late(&self, began: Instant) -> ProposeError {
         let elected = *self.elected_at.lock();
         let failed = elected.is_some_and(|elected| {
@@ -178,7 +182,7 @@ impl RaftNode {
         let lost = if leader == self.member_id {
             let others = self.other_voters();
             let reached = others.iter().filter(|id| reached(**id)).count();
-            // With this member more than half of all.
+            // Half of the other voters and this member make a quorum.
             reached < others.len().div_ceil(2)
         } else {
             leader != 0 && !reached(leader)
@@ -200,7 +204,7 @@ impl RaftNode {
         if *self.stopping().borrow() {
             return;
         }
-        // Who leads may be known before this member may act as the leader: both are news.
+        // Subscribers are notified when `leads` changes, as well as when the leader does.
         let led = self.leads.swap(seen.leads, Ordering::AcqRel);
         let unchanging = self.changing.load(Ordering::Acquire) == 0;
         self.leads_alone
@@ -250,7 +254,7 @@ mod tests {
         assert!(is_only_voter(1, &alone) && !is_only_voter(2, &alone));
         assert!(!is_only_voter(1, &group(10, &[1, 2], &[])));
         assert!(nobody_else_answers(&alone, &alone, 10));
-        // The other was removed by an entry that is committed and not applied yet.
+        // The other member's removal is committed but not yet applied.
         assert!(!nobody_else_answers(&alone, &alone, 9));
         let grows = group(11, &[1], &[2]);
         assert!(is_only_voter(1, &grows));

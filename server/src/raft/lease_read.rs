@@ -1,24 +1,31 @@
-//! Reads by the leader's lease: no round, as long as clocks run alike.
+//! Serves linearizable reads from the leader lease, without a ReadIndex round.
 //!
 //! ```text
-//!  leader     s: a heartbeat is sent ---------------- s + trust: not trusted any more
-//!  follower        t >= s: it accepts, and votes for nobody else before t + 0.6 elections
+//!  leader     s: a heartbeat is sent ---------------- s + lease: the lease expires
+//!  follower        t >= s: accepts it, and grants no vote before t + 0.6 election timeouts
 //! ```
 //!
-//! While a majority has accepted something that was sent less than [`trust`] ago nobody else can have been elected, so the leader's commit index
-//! covers all that was acknowledged. The trust is 0.3 elections, three quarters of the shortest time anything below waits:
+//! While a quorum has acknowledged a heartbeat sent less than [`lease_duration`] ago, no other
+//! leader can have been elected, so the commit index covers every acknowledged write. The lease
+//! lasts 0.3 election timeouts, three quarters of the shortest wait below:
 //!
-//! - The library's followers refuse their vote for 0.6 elections.
-//! - One that was restarted has forgotten whom it heard, and when: the library lets it vote at once. Here it votes and is a candidate only after
-//!   0.4 elections, the shortest election ([`Fresh`]). That holds on every member, whether it reads by lease or not.
-//! - A leader that hands over answers no read from then on; the library sees to that.
-//! - A machine that sleeps stops the monotonic clock, by which all of these times are taken. For a follower that is longer than it promised. A
-//!   leader that slept trusts nothing that it sent before ([`LeaseReads::awake_since`]).
+//! - An openraft follower rejects vote requests for 0.6 election timeouts after a heartbeat.
+//! - A restarted follower has forgotten its last heartbeat, and openraft lets it vote at once. Here
+//!   it votes and campaigns only after 0.4 election timeouts ([`VoteDelay`]). Every member does so,
+//!   with or without lease reads.
+//! - openraft serves no reads once the leader has begun a leadership transfer.
+//! - Suspending a machine stops the monotonic clock, which measures all these times. A follower
+//!   then waits longer than promised, which is safe. A leader ignores heartbeats that it sent
+//!   before the suspend ([`LeaseReads::awake_since`]).
 //!
-//! What is assumed: no member's clock runs at more than 4/3 of another's speed, and no machine is stopped without its kernel's knowledge, as a
-//! virtual machine that is paused, moved or restored may be. A process that is stopped, or a thread, is no matter: the clock goes on.
+//! Assumptions: no member's clock runs at more than 4/3 of another's speed, and no machine is
+//! stopped without its kernel's knowledge, as a paused, migrated or restored virtual machine may
+//! be. A stopped process or thread is harmless, because the clock keeps running.
 //!
-//! Not here: rounds (`barrier.rs`). etcd: ReadOnlyLeaseBased of the raft library, which etcd does not offer; it has the gap of the restarted follower.
+//! Not here: ReadIndex rounds (`barrier.rs`).
+//!
+//! etcd: ReadOnlyLeaseBased in its raft library, which the server does not offer and which does not
+//! cover the restarted follower.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -31,15 +38,15 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 use crate::raft::node::RaftNode;
 
-/// For how long after it was sent a heartbeat that a majority accepted makes this member the only leader.
+/// How long the lease lasts, from the send time of a heartbeat that a quorum acknowledged.
 pub(crate) fn trust(shortest_election: Duration) -> Duration {
     shortest_election * 3 / 4
 }
 
-/// When the heartbeat was sent that each member accepted last.
+/// For each member, the send time of the last heartbeat that it acknowledged.
 ///
-/// The library's own time of a majority is no base for this: a late answer to some entries counts there for a request that was sent since, when that has
-/// no entries.
+/// openraft's `last_quorum_acked` is not safe for a lease: it credits a late reply to an append to
+/// any later request without entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Accepted(Arc<Mutex<HashMap<u64, Beat>>>);
 
@@ -54,7 +61,8 @@ impl Accepted {
         self.0.lock().insert(by, Beat { term, sent });
     }
 
-    /// Whether most of each set of voters accepted one of this term that was sent after `since`. The leader always does.
+    /// Whether a majority of each voter set acknowledged a heartbeat of this term that was sent
+    /// after `since`. The leader counts itself.
     fn by_most(&self, sets: &[BTreeSet<u64>], leader: u64, term: u64, since: Instant) -> bool {
         let all = self.0.lock();
         let accepts = |id: &&u64| {
@@ -66,17 +74,17 @@ impl Accepted {
     }
 }
 
-/// Whether and how long the leader may trust its lease.
+/// The state that decides whether the leader lease is valid.
 #[derive(Debug)]
 pub(crate) struct LeaseReads {
-    /// None when reads are answered by rounds only.
+    /// None when lease reads are off.
     trust: Option<Duration>,
     clock: Clock,
     accepted: Accepted,
     awake: Mutex<Awake>,
 }
 
-/// The last time that this machine is known to have slept.
+/// The machine's total time in suspend, and when it was last seen to grow.
 #[derive(Clone, Copy, Debug)]
 struct Awake {
     slept: Duration,
@@ -97,7 +105,7 @@ impl LeaseReads {
         }
     }
 
-    /// Since when the monotonic clock has not stood still. None when that is not known now.
+    /// The time since which the machine has not been suspended. None if it cannot be measured now.
     fn awake_since(&self) -> Option<Instant> {
         let slept = self.clock.slept()?;
         Some(self.awake.lock().after(slept, self.clock.now()))
@@ -105,7 +113,7 @@ impl LeaseReads {
 }
 
 impl Awake {
-    /// The machine has slept for so long in all, as of now.
+    /// Takes the current total time in suspend, and returns when the last suspend was detected.
     fn after(&mut self, slept: Duration, now: Instant) -> Instant {
         if slept > self.slept + 2 * Clock::SLEPT_PRECISION {
             *self = Self { slept, since: now };
@@ -115,13 +123,14 @@ impl Awake {
 }
 
 impl RaftNode {
-    /// As the leader whose lease holds: the index that covers all that was acknowledged before the call. None when it does not hold, or is not to be used.
+    /// Returns an index that covers every write acknowledged before the call. None unless lease
+    /// reads are on and this member holds a valid leader lease.
     pub(super) async fn index_by_lease(&self) -> Option<u64> {
         let reads = &self.lease_reads;
         let trust = reads.trust?;
         let option = LinearizerOption::new(Some(trust), false).with_wait_timeout(Duration::ZERO);
         let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
-        // What holds now held when the index was taken.
+        // If the lease is valid now, no other leader existed when the index was read.
         let since = reads
             .awake_since()?
             .max(reads.clock.now().checked_sub(trust)?);
@@ -130,18 +139,18 @@ impl RaftNode {
         let voters = server.membership_config.membership().get_joint_config();
         let term = server.vote.leader_id.term;
         let accepted = &reads.accepted;
-        // The library counts from 0.
+        // openraft's indexes start at 0.
         (accepted.by_most(voters, self.member_id(), term, since))
             .then(|| linearizer.read_log_id().index() + 1)
     }
 }
 
-/// The first moments of a member that may have heard a leader right before it ended.
+/// Delays votes after a restart: the member may have renewed a leader's lease just before it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fresh(Option<tokio::time::Instant>);
 
 impl Fresh {
-    /// `heard` when there was a leader in the member's last life.
+    /// `had_leader` is true if the member knew a leader before the restart.
     pub(crate) fn new(heard: bool, shortest_election: Duration) -> Self {
         Self(heard.then(|| tokio::time::Instant::now() + shortest_election))
     }
@@ -169,7 +178,7 @@ mod tests {
         accepted.note(2, 7, at(10));
         assert!(holds(&sets[..1], 7, 9));
         assert!(!holds(&sets[..1], 7, 10), "it was sent too early");
-        assert!(!holds(&sets[..1], 8, 9), "it is of an earlier term");
+        assert!(!holds(&sets[..1], 8, 9), "it belongs to an earlier term");
         assert!(!holds(&sets, 7, 9), "half of the second set");
         accepted.note(4, 7, at(11));
         assert!(holds(&sets, 7, 9));
@@ -188,7 +197,7 @@ mod tests {
         assert_eq!(awake.after(millis(499), at(2)), now);
         assert_eq!(awake.after(millis(700), at(3)), at(3));
         assert_eq!(awake.after(millis(700), at(4)), at(3));
-        // Many short ones are one.
+        // Short suspends add up.
         assert_eq!(awake.after(millis(702), at(5)), at(3));
         assert_eq!(awake.after(millis(704), at(6)), at(6));
     }
@@ -211,7 +220,7 @@ mod tests {
         let begun = tokio::time::Instant::now();
         let wait = Duration::from_millis(400);
         let fresh = Fresh::new(true, wait);
-        // A new member, of whom nobody can have heard.
+        // A new member has renewed no lease, so it does not wait.
         Fresh::new(false, Duration::MAX / 4).passed().await;
         fresh.passed().await;
         assert!(begun.elapsed() >= wait);

@@ -1,8 +1,9 @@
-//! The library's log, over the write-ahead log.
+//! Implements openraft's log storage on the write-ahead log (WAL).
 //!
-//! Promises: what the library is told to be flushed is synced; the store learns how far the log is synced before anybody is answered
-//! (the first rule of durability).
-//! Recent entries are kept decoded, so that applying them costs neither a read nor a parse.
+//! Promises: an entry is synced before it is reported to openraft as flushed. The store learns the
+//! synced index before openraft does, and writes only synced entries to the database.
+//!
+//! Recent entries are cached decoded, so that applying them needs no disk read and no parsing.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -25,11 +26,10 @@ use crate::raft::command::{
 };
 use crate::raft::failure::Failure;
 
-/// Decoded entries kept: enough for everything between append and apply.
+/// The size of the entry cache: enough for the entries between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;
-/// And their bytes.
 const RECENT_BYTES_MAX: usize = 16 << 20;
-/// What one read for replication may carry.
+/// The size limit of one read for replication.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -74,7 +74,8 @@ impl Recent {
         }
     }
 
-    /// Entries from `first` on if the first one is here: that one, and as many more as fit into `bytes_max`.
+    /// Returns entry `first` and as many more as fit into `bytes_max`. None if `first` is not
+    /// cached.
     fn from(&self, first: u64, last: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let (front, _) = self.entries.front()?;
         let slot = first.checked_sub(position(&front.log_id).index)? as usize;
@@ -95,14 +96,14 @@ impl Recent {
     }
 }
 
-/// Writes that were handed to the log, and those of them that have ended.
+/// Counts the WAL writes that were submitted and those that have completed.
 #[derive(Debug, Default)]
 struct Writes {
     begun: AtomicU64,
     ended: AtomicU64,
 }
 
-/// One log, as many handles as the library wants.
+/// A handle to the log. Clones share it.
 #[derive(Clone, Debug)]
 pub struct LogStore {
     wal: Arc<Wal>,
@@ -133,7 +134,7 @@ impl LogStore {
 
     /// CRC-32C of the command at this position, if the log has one there.
     pub(super) fn checksum(&self, at: LogPosition) -> Option<u32> {
-        // A failed read has stopped the member.
+        // A failed read has already stopped the member.
         let entries = self.read(at.index, at.index, 0).ok()?;
         let entry = entries.first()?;
         (position(&entry.log_id) == at && matches!(entry.payload, EntryPayload::Normal(_)))
@@ -162,7 +163,7 @@ impl LogStore {
             .collect()
     }
 
-    /// While a write waits for the disk: how many have ended before it.
+    /// The number of completed writes, or None if no write is pending.
     pub(super) fn waits_at(&self) -> Option<u64> {
         let ended = self.writes.ended.load(Ordering::Relaxed);
         (self.writes.begun.load(Ordering::Relaxed) > ended).then_some(ended)
@@ -181,10 +182,10 @@ impl LogStore {
         })
     }
 
-    /// A callback of the log, and what it will say.
+    /// Returns a WAL callback and the receiver of its result.
     fn waiter(&self) -> (Done, oneshot::Receiver<Result<(), Arc<StorageError>>>) {
         let (sender, receiver) = oneshot::channel();
-        // Nobody waits any more when the library is shutting down.
+        // The receiver is gone when openraft is shutting down.
         (self.done(|result| drop(sender.send(result))), receiver)
     }
 
@@ -194,7 +195,7 @@ impl LogStore {
         match receiver.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(io::Error::other(error)),
-            Err(_) => Err(io::Error::other("the log's thread is gone")),
+            Err(_) => Err(io::Error::other("the write-ahead log writer has stopped")),
         }
     }
 }
@@ -204,7 +205,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        // The library's indexes are one less than the log's.
+        // openraft's indexes are one less than the WAL's.
         let first = match range.start_bound() {
             Bound::Included(start) => start + 1,
             Bound::Excluded(start) => start + 2,
@@ -217,7 +218,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Unbounded => self.wal.last().index,
         };
         let mut out = self.read(first, last, usize::MAX)?;
-        // The recent entries may begin where the file's part ends.
+        // A read from disk may end where the cached entries begin.
         while let Some(next) = out.last().map(|entry| position(&entry.log_id).index + 1) {
             if next > last {
                 break;
@@ -312,7 +313,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.recent.lock().truncate_after(index);
         let (waiter, receiver) = self.waiter();
         let store = Arc::clone(&self.store);
-        // The log calls back in its order: after the sync of what is cut off, before that of what takes its place.
+        // The WAL runs callbacks in order: this one runs after the truncated entries were synced,
+        // and before their replacements are.
         let done: Done = Box::new(move |result| {
             store.set_log_truncated(index);
             waiter(result);
@@ -324,7 +326,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto: LogPosition = position(&upto);
         self.recent.lock().purge(upto.index);
-        // The library's loop need not stand still for the sync: until it is done the segments are there.
+        // Do not block openraft's core loop on the sync. The segments stay until it completes.
         let (done, _) = self.waiter();
         self.wal.purge(upto, done);
         Ok(())
@@ -388,7 +390,7 @@ mod tests {
         apply(1, 1);
         engine.work();
         assert_eq!(store.durable().index, 1);
-        // Another leader has something else there, and it is committed before it is synced here.
+        // A new leader replaces entry 2, and commits it before it is synced here.
         let last = log_id(LogPosition { term: 1, index: 1 });
         let truncated = logs.truncate_after(last);
         let (truncated, ()) = futures::join!(truncated, async { log.work() });

@@ -1,10 +1,10 @@
-//! What is only to say how far the log is committed waits for company.
+//! Briefly delays requests that carry only a commit index, so that the next entries can carry it.
 //!
-//! The library tells each follower of a commit as soon as there is one, in a request of its own when no entries leave at that moment. Under steady
-//! writes that was nearly half of all requests.
+//! openraft sends each new commit index to each follower at once, in a request of its own if no
+//! entries are ready. Under steady writes that is nearly half of all requests.
 //!
-//! Promises: such a request waits only while later entries are on their way, whose commit has to be told too, and never long; what the next request
-//! says includes it. Whoever writes alone waits for nothing.
+//! Promises: a request is delayed only while later entries are uncommitted, so that another request
+//! must follow and supersede it. A single sequential writer is never delayed.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use crate::raft::command::TypeConfig;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// Then it leaves alone: who wrote through the follower, watches there, or reads there by the leader's lease, waits for it.
-/// The timer may take another millisecond.
+/// The longest delay; the timer may add another millisecond. It holds up writes, watches and lease
+/// reads on the follower.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// The requests without those that the next one makes needless.
+/// Drops each commit-only request that the next request supersedes within [`WAIT_MAX`].
 pub(crate) fn in_company<S>(requests: S) -> impl Stream<Item = Request>
 where
     S: Stream<Item = Request> + Unpin,
@@ -44,7 +44,7 @@ where
     })
 }
 
-/// Whether it brings nothing but a commit, and further entries are on their way.
+/// Whether the request carries only a commit index while later entries are uncommitted.
 fn may_wait(request: &Request) -> bool {
     request.entries.is_empty() && request.leader_commit < request.prev_log_id
 }
@@ -66,7 +66,7 @@ mod tests {
         log_id(LogPosition { term: TERM, index })
     }
 
-    /// After the entry `last` was sent: with the next one, or without any.
+    /// A request that follows entry `last`, with the next entry or with none.
     fn request(last: u64, committed: u64, entries: bool) -> Request {
         let next = at(last + 1).filter(|_| entries);
         Request {
@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    /// What leaves, as (entries, committed), and after how many milliseconds.
+    /// The next request sent, as (entry count, commit index, delay in milliseconds).
     async fn next(
         out: &mut (impl Stream<Item = Request> + Unpin),
     ) -> Option<(usize, Option<LogId>, u128)> {
@@ -99,7 +99,7 @@ mod tests {
         let send = |request| sender.unbounded_send(request).unwrap();
         let mut out = Box::pin(in_company(requests));
         send(request(5, 5, false));
-        assert_eq!(next(&mut out).await, Some((0, at(5), 0)), "all there is");
+        assert_eq!(next(&mut out).await, Some((0, at(5), 0)), "all committed");
         send(request(5, 5, true));
         assert_eq!(next(&mut out).await, Some((1, at(5), 0)), "entries");
         send(request(9, 6, false));
@@ -115,7 +115,7 @@ mod tests {
         assert!((1..=2).contains(&alone.2), "{alone:?}");
         send(request(9, 8, false));
         drop(sender);
-        assert_eq!(next(&mut out).await, Some((0, at(8), 0)), "nobody follows");
+        assert_eq!(next(&mut out).await, Some((0, at(8), 0)), "end of stream");
         assert_eq!(next(&mut out).await, None);
     }
 }

@@ -1,15 +1,19 @@
-//! Changes of the group, one at a time, each one entry of the log.
+//! Changes the Raft membership, one change at a time and one log entry per change.
 //!
-//!     add a learner      the entry
-//!     add a voter        the entry, with the wish to vote; the leader makes it a voter once it has caught up: until then the group does without it
-//!     promote, remove    the entry: it counts as soon as it is in the log
-//!     update             the entry, with other URLs
+//! - A new learner, a promotion, a removal and new peer URLs take effect once the entry is
+//!   appended.
+//! - A new voter is added as a *pending voter*: a learner that the leader promotes when it has
+//!   caught up. Until then it does not count towards the quorum.
 //!
-//! Promises: a change is proposed only on top of the membership it was derived from, which is committed and applied here. A change whose caller went away
-//! may still be made: whoever comes next waits for it, and looks again.
-//! Not here: whether a change is allowed (`rpc/members.rs`), the list that clients see (`apply/cluster.rs`), which each of these entries rewrites.
+//! Promises: a change is proposed only on top of the membership it was derived from, which is
+//! committed and applied here. A change whose caller was cancelled may still take effect; the next
+//! caller waits for it and reads the membership again.
 //!
-//! etcd: the ConfChange of the raft library. There a voter that was added counts at once, whether it runs or not.
+//! Not here: whether a change is allowed (`rpc/members.rs`), and the member list that clients see
+//! (`apply/cluster.rs`), which each of these entries rewrites.
+//!
+//! etcd: ConfChange in its raft library. There a new voter counts at once, even if it is not
+//! running.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,12 +30,13 @@ use crate::raft::ProposeError;
 use crate::raft::command::{Nodes, PeerNode, Stored, TypeConfig, position};
 use crate::raft::node::RaftNode;
 
-/// How often the leader looks whether somebody who shall vote has caught up.
+/// How often the leader checks whether a pending voter has caught up.
 const PENDING_INTERVAL: Duration = Duration::from_millis(100);
-/// After so many looks the log tells who still has no vote: until then the group is smaller than its list says.
+/// After this many checks the leader warns that the cluster has fewer voters than the member list
+/// shows.
 const PENDING_LOOKS_UNTOLD: u32 = 100;
 
-/// What is to become of a member.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     AddVoter { id: u64, urls: Vec<String> },
@@ -41,18 +46,19 @@ pub enum Change {
     Update { id: u64, urls: Vec<String> },
 }
 
-/// Held by whoever derives a change and proposes it.
+/// Held while a change is derived and proposed.
 #[derive(Debug)]
 pub struct ChangeLock<'a>(#[expect(dead_code, reason = "held")] tokio::sync::MutexGuard<'a, ()>);
 
-/// What a change is derived from: the group as it is, the list of members saying the same.
+/// The membership that a change is derived from. It is applied, so the member list agrees with it.
 #[derive(Debug)]
 pub struct Group<'a> {
     base: Stored,
     _lock: &'a ChangeLock<'a>,
 }
 
-/// Counts a change as under way: the only voter asks for a majority from before its group grows.
+/// Marks a change as in flight, so that a single voter leaves the fast read path before the cluster
+/// grows.
 struct Changing<'a>(&'a RaftNode);
 
 impl<'a> Changing<'a> {
@@ -78,7 +84,7 @@ impl RaftNode {
         ChangeLock(self.changes_lock.lock().await)
     }
 
-    /// The group, once no change of it is under way and the last one is applied here.
+    /// Returns the membership, once the latest change is committed and applied here.
     pub async fn group<'a>(&self, lock: &'a ChangeLock<'_>) -> Result<Group<'a>, ProposeError> {
         let mut metrics = self.raft().server_metrics();
         let mut applied = self.applied();
@@ -102,10 +108,11 @@ impl RaftNode {
         Ok(Group { base, _lock: lock })
     }
 
-    /// Proposes a change as the leader; gives its index once it is applied here. `NoLeader` says that nothing was proposed: another leads, or the
-    /// group is another by now, and the change must be derived again.
+    /// Proposes a change as the leader, and returns its index once it is applied here. `NoLeader`
+    /// means that nothing was proposed: the leader or the membership has changed, and the caller
+    /// must derive the change again.
     ///
-    /// A change of somebody who is not in the group, or adds who is, changes nothing: the caller has looked.
+    /// The caller must check that the member exists or, for an addition, that it does not.
     pub async fn change(
         &self,
         group: &mut Group<'_>,
@@ -126,7 +133,7 @@ impl RaftNode {
                 ),
             )) => return Err(ProposeError::NoLeader),
             Err(RaftError::APIError(error)) => {
-                tracing::error!(%error, ?change, "a membership change failed");
+                tracing::error!(%error, ?change, "failed to change the membership; check `member list` before retrying");
                 return Err(ProposeError::Timeout);
             }
         };
@@ -181,7 +188,7 @@ impl RaftNode {
             }
         }
         let proposed = Membership::new(vec![voters], nodes).map_err(|error| {
-            tracing::error!(%error, ?change, "a membership change does not hold together");
+            tracing::error!(%error, ?change, "rejected a membership change that would leave an invalid configuration");
             let empty = openraft::errors::EmptyMembership {};
             RaftError::APIError(ClientWriteError::ChangeMembershipError(empty.into()))
         })?;
@@ -190,7 +197,8 @@ impl RaftNode {
             .await
     }
 
-    /// Says where members are of whom an older release wrote the ids only, before others hear of them.
+    /// Adds peer URLs to members for which an older release stored only the id, so that new members
+    /// can reach them.
     pub async fn complete_urls(
         &self,
         group: &mut Group<'_>,
@@ -211,7 +219,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// As the leader: up to where the member has the log, and the end of it. None of whoever is not in the group.
+    /// Returns the member's matched index and the leader's last index. None for a member that this
+    /// one does not replicate to.
     pub fn progress_of(&self, id: u64) -> Option<(u64, u64)> {
         let last = self.wal.last().index;
         if id == self.member_id {
@@ -223,14 +232,14 @@ impl RaftNode {
         Some((matched.as_ref().map_or(0, |at| position(at).index), last))
     }
 
-    /// The other voters, by what the library counts already.
+    /// The other voters in the effective membership, which may be uncommitted.
     pub fn other_voters(&self) -> Vec<u64> {
         let server = self.raft().server_metrics().borrow_watched().clone();
         let voters = server.membership_config.membership().voter_ids();
         voters.filter(|id| *id != self.member_id).collect()
     }
 
-    /// Makes voters of those who shall vote and have caught up, as long as this member leads.
+    /// Promotes pending voters that have caught up, while this member is the leader.
     pub(super) async fn admit_pending_voters(self: Arc<Self>) {
         let clock = self.heard.clock();
         let mut stopping = self.stopping();
@@ -254,12 +263,12 @@ impl RaftNode {
             let Some(id) = ready else {
                 looks += 1;
                 if looks == PENDING_LOOKS_UNTOLD {
-                    tracing::warn!(members = ?pending, "members that were added as voters have not caught up: they have no vote yet");
+                    tracing::warn!(members = ?pending, "added members have not caught up and cannot vote yet; check that they are running and reachable");
                 }
                 continue;
             };
             if let Err(error) = self.admit(id).await {
-                tracing::warn!(member_id = %format!("{id:x}"), %error, "cannot make a voter of a member that caught up");
+                tracing::warn!(member_id = %format!("{id:x}"), %error, "failed to promote a member that has caught up; will retry");
             }
         }
     }
@@ -267,7 +276,7 @@ impl RaftNode {
     async fn admit(&self, id: u64) -> Result<(), ProposeError> {
         let lock = self.lock_changes().await;
         let mut group = self.group(&lock).await?;
-        // Somebody may have removed it meanwhile.
+        // The member may have been removed in the meantime.
         if !self.pending_voters().contains(&id) {
             return Ok(());
         }
@@ -275,7 +284,6 @@ impl RaftNode {
         admitted.map(drop)
     }
 
-    /// Those who shall vote and do not yet.
     fn pending_voters(&self) -> Vec<u64> {
         let server = self.raft().server_metrics().borrow_watched().clone();
         pending_voters(server.membership_config.membership())
@@ -287,8 +295,9 @@ impl RaftNode {
     }
 }
 
-/// The end of the log as it was a moment ago. Under a steady load nobody ever has all of it: who has what there was an election timeout ago at most will
-/// not hold up the group (the rounds of section 4.2.1 of the Raft dissertation).
+/// The index that a pending voter must reach. Under steady load no follower ever has the whole log,
+/// so the target is the last index as of at most one election timeout ago (the rounds of section
+/// 4.2.1 of the Raft dissertation).
 struct Round {
     began: Instant,
     last: u64,
@@ -301,7 +310,7 @@ impl Round {
     }
 }
 
-/// Those who shall vote and do not yet.
+/// The members that were added as voters and are not promoted yet.
 pub(super) fn pending_voters(membership: &Membership<u64, PeerNode>) -> Vec<u64> {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let pending = membership

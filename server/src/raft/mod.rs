@@ -1,4 +1,6 @@
-//! The only folder that names openraft. Above it there are commands and positions, below it the log and the transport.
+//! Replicates commands with openraft; no other folder names that crate.
+//!
+//! The layers above see commands and log positions. Below are the WAL and the peer connections.
 //!
 //! etcd: server/etcdserver/raft.go and the raft library.
 

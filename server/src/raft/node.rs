@@ -1,8 +1,9 @@
-//! `propose`, `read_barrier`, and the start and the stop of the library.
+//! Starts and stops Raft on this member, and offers `propose` and `read_barrier`.
 //!
-//! Promises: an answered proposal is committed and applied here. A read after `read_barrier` sees every write that was answered
-//! before the barrier was asked for.
-//! Not here: what commands mean (`apply`), bytes (`command.rs`).
+//! Promises: a successful proposal is committed, and applied on this member. A read after
+//! `read_barrier` sees every write that was acknowledged before the call.
+//!
+//! Not here: what commands do (`apply`), their encoding (`entry.rs`).
 //!
 //! etcd: server/etcdserver/v3_server.go (the proposing half), server/etcdserver/raft.go.
 
@@ -45,15 +46,15 @@ use crate::tasks::blocking;
 /// A read that waits longer for its barrier is counted as slow (etcd: readIndexRetryTime).
 const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
-/// Between a refusal and the next attempt at whoever leads then.
+/// The delay before a refused proposal is sent to the current leader again.
 const REFUSED_RETRY: Duration = Duration::from_millis(10);
 
-/// A running member of the group.
+/// A running member of the Raft cluster.
 pub struct RaftNode {
     raft: Raft<TypeConfig, StateMachine>,
     pub(super) wal: Arc<Wal>,
     pub(super) log: LogStore,
-    /// At the start no leader had written to the log.
+    /// At startup, no leader had written to the log.
     pub(super) began_empty: bool,
     pub(super) member_id: u64,
     peers: Arc<Peers>,
@@ -65,17 +66,18 @@ pub struct RaftNode {
     pub(super) heard: Heard,
     pub(super) disk: DiskWatch,
     pub(super) wake_leadership: Notify,
-    /// When the leader that is known began to lead.
+    /// When this member learned of the current leader.
     pub(super) elected_at: parking_lot::Mutex<Option<std::time::Instant>>,
     pub(super) applied: watch::Receiver<u64>,
     pub(super) published: watch::Sender<RaftStatus>,
-    /// This member leads, is the only voter, and has applied everything of earlier terms: nobody else can commit anything.
+    /// This member is the leader and the only voter, and has applied all entries of earlier terms.
+    /// No other member can commit anything.
     pub(super) leads_alone: AtomicBool,
     pub(super) leads: AtomicBool,
-    /// Membership changes under way: from before they are proposed.
+    /// Membership changes in flight, counted from before they are proposed.
     pub(super) changing: AtomicUsize,
     pub(super) changes_lock: tokio::sync::Mutex<()>,
-    /// What is no record of a snapshot of another member, while it is received.
+    /// The temporary file for the pages of an incoming snapshot that hold no records.
     pub(super) snapshot_path: PathBuf,
     pub(super) sending: Sending,
     pub(super) given_up: GivenUp,
@@ -94,16 +96,16 @@ impl std::fmt::Debug for RaftNode {
     }
 }
 
-/// How a proposal to this member's own log ended, when it was not applied.
+/// Why one attempt at a proposal failed.
 enum NotApplied {
-    /// It is not in the log and will not be.
+    /// The proposal was not appended and never will be, so a retry is safe.
     Refused,
     Error(ProposeError),
 }
 
 impl RaftNode {
-    /// Opens the log, makes a group of the founders when there is none, and takes part. Returns when the log is recovered; a leader is
-    /// known later.
+    /// Opens the log, initializes a new cluster from the founders if needed, and starts Raft.
+    /// Returns once the log is recovered, without waiting for a leader.
     pub async fn start(
         options: RaftOptions,
         store: Arc<Store>,
@@ -173,7 +175,7 @@ impl RaftNode {
             given_up,
             stopping: watch::channel(false).0,
             failure: parts.failure,
-            // etcd's: 5 s for the disk's queue, and time for an election.
+            // As in etcd: 5 s for queueing and the disk, plus time for an election.
             timeout: Duration::from_secs(5) + 2 * options.election,
             heartbeat: options.heartbeat,
             election: options.election,
@@ -189,9 +191,10 @@ impl RaftNode {
         Ok(node)
     }
 
-    /// Replicates a command and waits until it is applied here, whoever leads.
+    /// Replicates a command through the current leader and waits until it is applied here.
     ///
-    /// The command, with room for each kind of request nearly two kilobytes long, is on the heap before a future has to carry it.
+    /// Not an `async fn`, so that the request, nearly 2 KiB in size, moves to the heap before a
+    /// future captures it.
     pub fn propose(
         &self,
         request: impl Into<Arc<InternalRaftRequest>>,
@@ -205,7 +208,7 @@ impl RaftNode {
         let started = self.heard.clock().now();
         let mut leaderless = false;
         let answer = timeout(self.timeout, async {
-            // Mostly this member leads, and nothing need be looked up.
+            // Fast path: this member is the leader.
             if self.leads.load(Ordering::Acquire) {
                 match self.write(command.clone()).await {
                     Ok(applied) => return Ok(applied),
@@ -223,7 +226,8 @@ impl RaftNode {
         }
     }
 
-    /// Until a leader takes it. What was taken is never proposed again. `leaderless` is true while a leader is waited for.
+    /// Retries until a leader accepts the command. An accepted command is never proposed again.
+    /// `leaderless` is true while this function waits for a leader.
     async fn propose_to_leader(
         &self,
         command: Command,
@@ -241,13 +245,13 @@ impl RaftNode {
             match outcome {
                 Ok(applied) => return Ok(applied),
                 Err(NotApplied::Error(error)) => return Err(error),
-                // Another leader is being made, or this one is about to know that it leads.
+                // The leadership is changing, or the new leader is not ready yet.
                 Err(NotApplied::Refused) => tokio::time::sleep(REFUSED_RETRY).await,
             }
         }
     }
 
-    /// To this member's own log.
+    /// Proposes the command as the leader.
     async fn write(&self, command: Command) -> Result<Applied, NotApplied> {
         match self.check_log_takes_writes() {
             Ok(()) => {}
@@ -273,9 +277,9 @@ impl RaftNode {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(NotApplied::Refused)
             }
-            // It may still be committed by another leader.
+            // Another leader may still commit the entry.
             Err(RaftError::APIError(error)) => {
-                tracing::warn!(%error, "the outcome of a proposal is unknown");
+                tracing::warn!(%error, "proposal outcome is unknown; a new leader may still commit it");
                 Err(NotApplied::Error(ProposeError::Timeout))
             }
             Err(RaftError::Fatal(error)) => {
@@ -287,7 +291,7 @@ impl RaftNode {
         }
     }
 
-    /// To the log of another member, which leads.
+    /// Forwards the request to the leader, and waits until it is refused or applied here.
     async fn pass_on(
         &self,
         leader: u64,
@@ -313,7 +317,8 @@ impl RaftNode {
         }
     }
 
-    /// To this member's own log, and only as the leader of `term`: for what only that leader may decide. Never passed on.
+    /// Proposes a command only if this member is the leader of `term`, and never forwards it. For
+    /// decisions that only that leader may make, such as lease expiry.
     pub async fn propose_as_leader(
         &self,
         term: u64,
@@ -343,7 +348,7 @@ impl RaftNode {
         }
     }
 
-    /// Whether this member takes proposals into its own log now.
+    /// Checks that this member can append proposals to its own log now.
     pub(super) fn room_for_proposals(&self) -> Result<(), ProposeError> {
         self.check_log_takes_writes()?;
         self.check_apply_gap()
@@ -371,7 +376,7 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Who leads, once anybody does.
+    /// Waits until a leader is known, and returns its id.
     pub async fn wait_for_leader(&self) -> Result<u64, ProposeError> {
         let mut changes = self.changes();
         let mut stopping = self.stopping.subscribe();
@@ -385,12 +390,12 @@ impl RaftNode {
 
     /// Returns once every write acknowledged before the call is visible in `store.view()`.
     ///
-    /// Whoever is alone need not ask anybody or wait: a write is acknowledged after it was applied here.
+    /// A single voter returns at once, because it acknowledges a write only after applying it.
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
         if self.leads_alone.load(Ordering::Acquire) {
             return Ok(());
         }
-        // Seldom needed, and large.
+        // Boxed, so that the fast path above does not carry this large future.
         Box::pin(self.wait_for_barrier()).await
     }
 
@@ -412,7 +417,7 @@ impl RaftNode {
         answered
     }
 
-    /// The last index applied here, for those who wait for one.
+    /// Watches this member's applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.clone()
     }
@@ -436,7 +441,8 @@ impl RaftNode {
         self.leads.load(Ordering::Acquire)
     }
 
-    /// Changes whenever the leader, the term or [`Self::is_leader`] does. Its indexes are as of then; `status` has the newest.
+    /// Notifies when the leader, the term or [`Self::is_leader`] changes. The indexes in the value
+    /// may be stale; [`Self::status`] has the current ones.
     pub fn changes(&self) -> watch::Receiver<RaftStatus> {
         self.published.subscribe()
     }
@@ -457,42 +463,42 @@ impl RaftNode {
         self.stopping.subscribe()
     }
 
-    /// Waits for something after which this member must stop, and says what it was.
+    /// Waits until this member must stop, and returns the reason.
     pub async fn failed(&self) -> End {
         let mut failure = self.failure.subscribe();
         let held = failure.wait_for(Option::is_some).await;
         match held.as_deref() {
             Ok(Some(end)) => end.clone(),
-            // The sender lives in self.
+            // Unreachable: `self` holds the sender.
             _ => std::future::pending().await,
         }
     }
 
-    /// This member is none of the group any more.
+    /// Stops this member because it was removed from the cluster.
     pub fn removed(&self) {
         self.failure.set_removed();
     }
 
-    /// Stops taking part and closes the log. Proposals under way end with `Stopping`.
+    /// Stops Raft and closes the WAL. Proposals in flight fail with `Stopping`.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
         self.leads.store(false, Ordering::Release);
         self.leads_alone.store(false, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(%error, "raft did not stop in good order");
+            tracing::error!(%error, "failed to stop raft cleanly");
         }
         let wal = Arc::clone(&self.wal);
         match blocking(move || wal.close()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "closing the write-ahead log"),
-            Err(error) => tracing::error!(%error, "closing the write-ahead log"),
+            Ok(Err(error)) => tracing::error!(%error, "failed to close the write-ahead log"),
+            Err(error) => tracing::error!(%error, "failed to close the write-ahead log"),
         }
     }
 
-    /// A single voter has nobody to wait for.
+    /// A single voter need not wait for an election timeout.
     async fn elect_at_once_when_alone(&self) -> Result<(), StartError> {
         let me = self.member_id;
-        // Asked of the library's loop: its metrics may not have been filled in yet.
+        // Query openraft's core loop, because its metrics may not be published yet.
         let alone = self
             .raft
             .with_raft_state(move |state| {

@@ -25,7 +25,7 @@ pub trait ApplyObserver: Send + Sync + std::fmt::Debug {
 
 impl ApplyObserver for Unobserved {}
 
-/// Times what is applied, and tells of what was slow or refused.
+/// Records the duration and success of each apply, and logs the slow ones.
 #[derive(Debug)]
 pub struct ApplyMetrics {
     clock: Clock,
@@ -48,7 +48,7 @@ impl ApplyObserver for ApplyMetrics {
         let applied = apply();
         let now = self.clock.now();
         let took = now - started;
-        // As etcd counts: what was compacted before is no failure.
+        // As in etcd, a request for a compacted revision does not count as a failure.
         let success = matches!(
             applied.result,
             Ok(_) | Err(ApplyError::Mvcc(MvccError::Compacted { .. }))

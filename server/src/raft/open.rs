@@ -1,4 +1,4 @@
-//! Opening what the library is built on: the log and the state machine, and what must be true of them together.
+//! Opens the WAL and the state machine, and checks that they are consistent with each other.
 //!
 //! etcd: server/etcdserver/bootstrap.go.
 
@@ -22,7 +22,8 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::{RaftOptions, StartError};
 use crate::tasks::blocking;
 
-/// Makes the log of a directory written from a snapshot: it begins behind `at`, which the engine holds.
+/// Makes the log of a directory written from a snapshot: it begins behind `at`, which the engine
+/// holds.
 pub fn begin_restored_log(options: &RaftOptions, at: LogPosition) -> Result<(), StorageError> {
     let wal = Wal::open(WalOptions {
         start: at,
@@ -36,7 +37,8 @@ pub fn begin_restored_log(options: &RaftOptions, at: LogPosition) -> Result<(), 
     })
 }
 
-/// For itself, so that it votes for nobody else in a term that is over. A leader of that term is followed all the same.
+/// The member votes for itself so that it cannot vote for another candidate in a term whose
+/// election is over. It still follows the leader of that term.
 const fn vote_of(term: u64, options: &RaftOptions) -> WalVote {
     WalVote {
         term,
@@ -97,15 +99,15 @@ fn open_wal(options: &RaftOptions, has_entries: bool) -> Result<Arc<Wal>, Storag
         return Err(StorageError::Damaged {
             path: options.wal_dir.clone(),
             offset: 0,
-            what: "the engine holds entries, and their log is missing".to_owned(),
+            what: "the database has applied entries, but the write-ahead log is missing".to_owned(),
         });
     }
-    // What a crash left of one that did not arrive; mostly there is none.
+    // A crash may have left a partly received snapshot. Usually the file does not exist.
     let _ = std::fs::remove_file(&options.snapshot_path);
     Wal::open_on(options.wal(), &*options.runner)
 }
 
-/// Does something to the log, and waits until it is synced.
+/// Starts a WAL operation and waits until it is synced.
 async fn synced(
     options: &RaftOptions,
     op: &'static str,
@@ -113,7 +115,7 @@ async fn synced(
 ) -> Result<(), StorageError> {
     let (sender, synced) = oneshot::channel();
     act(Box::new(move |result| {
-        // The other end waits below.
+        // Fails only if the caller was cancelled.
         let _ = sender.send(result);
     }));
     let failed = |error: String| {
@@ -127,8 +129,9 @@ async fn synced(
     }
 }
 
-/// Ends the group that was: a membership of this member alone is appended as if its leader had said so. Everything in the log
-/// stays, since this member cannot know what of it was acknowledged to a client; etcd drops what was not known to be committed.
+/// Appends a membership entry that makes this member the only voter, as if the last leader had sent
+/// it. All entries are kept, because this member cannot know which were acknowledged to a client.
+/// etcd drops those not known to be committed.
 async fn force_alone(wal: &Wal, store: &Store, options: &RaftOptions) -> Result<(), StorageError> {
     let own = store
         .table(Table::Member)?
@@ -151,7 +154,7 @@ async fn force_alone(wal: &Wal, store: &Store, options: &RaftOptions) -> Result<
     tracing::warn!(
         local_member_id = %format!("{:x}", options.member_id),
         index = entry.position.index,
-        "forcing a new cluster of this member alone"
+        "forcing a new cluster with this member only; remove --force-new-cluster before the next start"
     );
     synced(options, "append a membership to", |done| {
         wal.append(vec![entry], done);
@@ -159,7 +162,7 @@ async fn force_alone(wal: &Wal, store: &Store, options: &RaftOptions) -> Result<
     .await
 }
 
-/// What the library is built on, without the library: for its own storage suite.
+/// Opens the log store and the state machine without starting Raft, for openraft's storage suite.
 pub async fn open_storage(
     options: &RaftOptions,
     store: &Arc<Store>,
@@ -169,8 +172,9 @@ pub async fn open_storage(
     Ok((parts.log, parts.machine))
 }
 
-/// A snapshot that was installed is further than the log, until something came after it: the log goes on behind it. So it does when the log has another
-/// entry there: `rebuild` may have been asked of one that once led, and appended what nobody else ever had.
+/// Makes the log continue after an installed snapshot, if it ends before the snapshot's index or
+/// has a different entry there. The latter happens after `ballast rebuild` on a former leader with
+/// entries that were never replicated.
 async fn go_on_behind_snapshot(
     wal: &Wal,
     store: &Store,
@@ -197,7 +201,8 @@ async fn go_on_behind_snapshot(
         })
         .await?;
     }
-    // A rebuilt member may have missed the elections up to there, and must not lead in a term that has had its leader.
+    // A rebuilt member may have missed elections, and must not lead in a term that already had a
+    // leader.
     if wal.vote().is_none_or(|vote| vote.term < installed.term) {
         let vote = vote_of(installed.term, options);
         synced(options, "save a vote in", |done| wal.save_vote(vote, done)).await?;
@@ -205,13 +210,14 @@ async fn go_on_behind_snapshot(
     tracing::info!(
         snapshot_index = installed.index,
         last_index = last.index,
-        "the log goes on behind the snapshot that was installed"
+        "resetting the write-ahead log to the installed snapshot"
     );
     synced(options, "purge", |done| wal.purge(installed, done)).await
 }
 
-/// The engine holds only entries that were synced in the log before. A log that ends earlier is another one, or lost its end. One that begins later
-/// has the engine of another, or one that lost its end.
+/// Checks that the applied index lies within the log. An entry is synced in the log before it
+/// reaches the database, and is in the database before it is purged. A gap means that one of the
+/// two lost its tail, or that they do not belong together.
 fn check_log_reaches_engine(
     wal: &Wal,
     store: &Store,
@@ -223,19 +229,19 @@ fn check_log_reaches_engine(
             path: options.wal_dir.clone(),
             offset: 0,
             what: format!(
-                "the log ends at index {}, the engine holds index {}: the end of the log is missing",
+                "the log ends at index {}, but the database has applied index {}: the end of the log is missing",
                 last.index, applied.index
             ),
         });
     }
-    // What is purged was in the engine before. sled takes a damaged record of its own log for the torn end of it, and goes back to there.
+    // sled treats a corrupt record in its own log as a torn tail, and rolls back to it.
     let purged = wal.purged();
     if applied.index < purged.index {
         return Err(StorageError::Damaged {
             path: store.database_path(),
             offset: 0,
             what: format!(
-                "the engine holds index {}, and the log begins behind index {}: the end of the engine is missing",
+                "the database has applied index {}, but the log begins after index {}: the end of the database is missing",
                 applied.index, purged.index
             ),
         });

@@ -14,37 +14,40 @@ use crate::peer::{Dial, Peers};
 use crate::raft::command::{Nodes, PeerNode};
 use crate::raft::observe::ApplyObserver;
 
-/// Entries committed but not applied before proposals are refused (etcd: maxGapBetweenApplyAndCommitIndex).
+/// Proposals are rejected while more entries than this are committed but not applied (etcd:
+/// maxGapBetweenApplyAndCommitIndex).
 pub(super) const APPLY_GAP_MAX: u64 = 5000;
 
-/// How to start a member.
+/// The settings that a [`super::RaftNode`] starts with.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
     pub member_id: u64,
     pub cluster_id: u64,
-    /// The voters of a new group, equal on all of them; only looked at when the log is empty. None joins a group that there is.
+    /// The initial voters of a new cluster, the same on each of them. Used only when the log is
+    /// empty. None joins an existing cluster.
     pub founders: Option<Nodes>,
     pub peers: Arc<Peers>,
-    /// From here on this member alone votes, whoever did before: etcd's force-new-cluster. A new member has nobody to leave.
+    /// `--force-new-cluster`: makes this member the only voter. Ignored when the log is empty.
     pub force_alone: bool,
     /// `member/wal`.
     pub wal_dir: PathBuf,
-    /// Where a snapshot of another member is kept while it arrives.
+    /// The temporary file for a snapshot that is being received.
     pub snapshot_path: PathBuf,
     pub wal_segment_bytes: u64,
     pub max_wals: usize,
     pub unsafe_no_fsync: bool,
-    /// Who takes the steps of the log's writer.
+    /// Runs the WAL writer: on a thread, or step by step in the simulation.
     pub runner: Arc<dyn Runner>,
     pub wal_observer: Arc<dyn WalObserver>,
     pub apply_observer: Arc<dyn ApplyObserver>,
     pub heartbeat: Duration,
-    /// etcd's election-timeout.
+    /// `--election-timeout`.
     pub election: Duration,
-    /// Whether the leader answers reads by its lease.
+    /// `--leader-lease-reads`.
     pub lease_reads: bool,
-    /// Entries applied between two purges of the log, and entries kept behind the marker.
+    /// How many entries are applied between two purges of the log.
     pub snapshot_count: u64,
+    /// How many entries a purge keeps for lagging followers.
     pub catchup_entries: u64,
 }
 
@@ -88,21 +91,22 @@ impl RaftOptions {
             max_wals: self.max_wals,
             unsafe_no_fsync: self.unsafe_no_fsync,
             observer: Arc::clone(&self.wal_observer),
-            // Recent entries are kept decoded by the log store; here only what is not yet written.
+            // The log store caches recent entries, so the WAL holds only unwritten ones.
             cache_bytes: 0,
             ..WalOptions::new(&self.wal_dir, identity)
         }
     }
 
-    /// Nobody is a candidate sooner after it last heard the leader, or began.
+    /// The shortest time from a member's start, or its last leader contact, until it campaigns.
     pub(super) fn shortest_election_millis(&self) -> u64 {
         let heartbeat = self.heartbeat.as_millis() as u64;
         let election = self.election.as_millis() as u64;
         (election * 2 / 5).max(heartbeat + 1)
     }
 
-    /// The library elects after a lease of its greatest timeout and then the timeout itself: 0.4 to 0.6 of etcd's figure makes the
-    /// same time without a leader.
+    /// An openraft follower waits for the leader lease (`election_timeout_max`) and then for a
+    /// random election timeout. With timeouts of 0.4 to 0.6 times `--election-timeout`, it
+    /// campaigns after 1.0 to 1.2 times that flag, which is within etcd's range.
     pub(super) fn config(&self) -> Config {
         let heartbeat = self.heartbeat.as_millis() as u64;
         let election = self.election.as_millis() as u64;
@@ -115,9 +119,11 @@ impl RaftOptions {
             election_timeout_max,
             quorum_loss_probe_interval: Some(election_timeout_max * 2 + heartbeat),
             enable_pre_vote: Some(true),
-            // Leading again without an election would need a state machine that flushes before it answers.
+            // To resume leadership after a restart without an election, the state machine would
+            // have to flush before it responds.
             enable_leader_restore: Some(false),
-            // The library's loop stands still while this is full, so proposals must be refused first.
+            // openraft's core loop blocks while this channel is full, so proposals must be rejected
+            // before it fills.
             state_machine_channel_size: Some(2 * APPLY_GAP_MAX),
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: self.catchup_entries,

@@ -1,4 +1,4 @@
-//! Purges the log, but for what members that lag or take a snapshot still need.
+//! Purges the log periodically, but keeps the entries that lagging followers still need.
 //!
 //! etcd: compactRaftLog in server/etcdserver/server.go.
 
@@ -7,14 +7,16 @@ use std::sync::Arc;
 use crate::raft::command::position;
 use crate::raft::node::RaftNode;
 
-/// When the log reaches back so many times `snapshot_count` entries further than it is to, a member that reads there must come nearer to the end, or do with
-/// a snapshot.
+/// Once the log exceeds its limit by this many times `snapshot_count` entries, a follower that
+/// still needs them must catch up or take a snapshot.
 const READ_BEHIND_ROUNDS: u64 = 3;
-/// Entries kept, beyond the usual ones, for a member that takes a snapshot. One that is slower needs another snapshot.
+/// Extra entries kept while a follower receives a snapshot. If more are written meanwhile, the
+/// follower needs another snapshot.
 const KEPT_FOR_SNAPSHOT_MAX: u64 = 1_000_000;
 
 impl RaftNode {
-    /// Every `snapshot_count` entries: flush the engine, then let the log go up to there, less what laggards may need.
+    /// Every `snapshot_count` entries, flushes the database and purges the log up to that index,
+    /// except for the last `catchup_entries`.
     pub(super) async fn purge_regularly(
         self: Arc<Self>,
         snapshot_count: u64,
@@ -33,7 +35,7 @@ impl RaftNode {
                 }
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
-            // A member that gets a snapshot goes on from the log as it was then.
+            // A follower that receives a snapshot needs the entries after it.
             if self.sending.any() {
                 tokio::select! {
                     () = self.sending.ended() => {}
@@ -41,7 +43,8 @@ impl RaftNode {
                     _ = stopping.wait_for(|stopping| *stopping) => return,
                 }
             }
-            // The library does not purge what somebody reads. It may also be long because it was kept, above.
+            // openraft does not purge entries that are being replicated. The log may also be long
+            // because of the wait above, so only stalled followers are cut off.
             let needed = last.saturating_sub(snapshot_count + catchup_entries);
             if self.purged_index() + READ_BEHIND_ROUNDS * snapshot_count < needed {
                 self.given_up.up_to(needed);
@@ -49,7 +52,7 @@ impl RaftNode {
             if self.raft().trigger().snapshot().await.is_err() {
                 return;
             }
-            // The library ignores an order that comes while it still works on the last one.
+            // openraft ignores a trigger while it is still building the previous snapshot.
             let marked = self.raft().wait(None);
             let marked = marked.metrics(
                 |metrics| {
@@ -57,7 +60,7 @@ impl RaftNode {
                         .snapshot
                         .is_some_and(|at| position(&at).index >= last)
                 },
-                "the marker",
+                "snapshot built",
             );
             tokio::select! {
                 marked = marked => if marked.is_err() { return },
@@ -66,7 +69,7 @@ impl RaftNode {
         }
     }
 
-    /// Resolves when the log cannot be kept any longer for a snapshot on its way.
+    /// Returns when the log has grown too large to be kept for a snapshot in flight.
     async fn log_is_too_long(&self, usual: u64) {
         let last_max = self.purged_index() + usual + KEPT_FOR_SNAPSHOT_MAX;
         while self.wal.has_room() && self.wal.last().index < last_max {

@@ -1,6 +1,6 @@
-//! What the other members ask of this one's library.
+//! Handles Raft messages and forwarded proposals from the other members.
 //!
-//! Not here: who may ask (`peer/identity.rs`), the service (`rpc/peer.rs`).
+//! Not here: the check of the sender (`peer/identity.rs`), the gRPC service (`rpc/peer.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp/http.go, and Process of the server.
 
@@ -20,13 +20,13 @@ use crate::raft::command::{TypeConfig, decode_proposal};
 use crate::raft::node::RaftNode;
 use crate::raft::wire::{self, WireError};
 
-/// Answers to a stream of appends that wait to be sent; the library has as many under way.
+/// Append replies queued for sending. openraft's own pipeline has the same depth.
 const ANSWERS_MAX: usize = 64;
-/// Refusals that wait to be sent.
+/// Refusals queued for sending.
 const REFUSALS_MAX: usize = 1024;
 
 fn unreadable(error: &WireError) -> Status {
-    tracing::error!(%error, "a peer sent what this version cannot read");
+    tracing::error!(%error, "failed to decode a Raft message from a peer; if the peer runs a newer release, upgrade this member");
     Status::invalid_argument(error.to_string())
 }
 
@@ -35,7 +35,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 impl RaftNode {
-    /// Entries of the leader, in order; answers in the same.
+    /// Appends the leader's entries, and replies in request order.
     pub fn append_stream<S>(
         self: Arc<Self>,
         requests: S,
@@ -43,7 +43,7 @@ impl RaftNode {
     where
         S: Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     {
-        // The stream ends with the first request that is refused, and the leader opens another.
+        // The first rejected request ends the stream, and the leader opens a new one.
         let readable = requests.scan(Arc::clone(&self), |node, request| {
             ready(request.and_then(|request| node.take_append(request)).ok())
         });
@@ -64,7 +64,7 @@ impl RaftNode {
                 {
                     self.heard_leader();
                 }
-                // The sender of the requests may be gone.
+                // The leader may have disconnected.
                 let _ = sender.send(reply.map_err(stopped)).await;
             }
         });
@@ -103,7 +103,7 @@ impl RaftNode {
 
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let request = wire::vote_request_in(request).map_err(|error| unreadable(&error))?;
-        // A transfer is the leader's own wish.
+        // A transfer needs no delay: the leader has given up its lease.
         if !request.leadership_transfer {
             self.fresh.passed().await;
         }
@@ -135,7 +135,8 @@ impl RaftNode {
         })
     }
 
-    /// Proposals of a follower. What is refused is told; what is taken is answered by its application.
+    /// Proposes what a follower forwards. Only refusals are sent back: the follower learns the
+    /// result of an accepted proposal by applying it.
     pub fn propose_stream<S>(
         self: Arc<Self>,
         batches: S,
@@ -151,7 +152,7 @@ impl RaftNode {
                 let batch = tokio::select! {
                     batch = batches.next() => batch,
                     _ = stopping.wait_for(|stopping| *stopping) => return,
-                    // Nobody listens any more.
+                    // The follower has disconnected.
                     () = refusals.closed() => return,
                 };
                 let Some(Ok(batch)) = batch else { return };
@@ -183,11 +184,11 @@ impl RaftNode {
                 }
                 (Some(reason), _) => reason,
                 (None, Err(error)) => {
-                    tracing::warn!(%error, "refused a follower's proposal");
+                    tracing::warn!(%error, "rejected a forwarded proposal that cannot be decoded; if the follower runs a newer release, upgrade this member");
                     Reason::Unreadable
                 }
             };
-            // Without a listener there is nobody to tell.
+            // The follower may have disconnected.
             let _ = refusals.send(refuse(proposal.number, reason)).await;
         }
         let Ok(mut results) = self.raft().client_write_many(commands).await else {
@@ -200,7 +201,7 @@ impl RaftNode {
                     Some(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => {
                         let _ = refusals.send(refuse(number, Reason::NotLeader)).await;
                     }
-                    // In the log, or unknown.
+                    // The proposal was applied, or its outcome is unknown.
                     Some(Ok(_)) => {}
                     Some(Err(_)) | None => return,
                 }

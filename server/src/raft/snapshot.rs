@@ -1,15 +1,18 @@
-//! A snapshot from the leader to a member that is behind the log.
+//! Transfers a snapshot from the leader to a follower that needs entries that were purged.
 //!
-//!     leader:  pin the store as it is -> head (position, membership), the file's pages in pieces
-//!     member:  pieces into a new database, sums compared -> the library takes it -> the database is published -> the process begins anew on it
+//!     leader:    pin the store -> send the head (position, membership) -> send pages in chunks
+//!     follower:  verify chunks, write a new database -> openraft accepts it -> publish -> restart
 //!
-//! A member of a release before gets the file front to back, as a client does.
+//! A member that knows only format 0 gets the file sequentially, as a client does.
 //!
-//! Promises: neither side holds the file in memory, and both leave the cores to requests; what does not arrive whole counts for nothing. While one is on its way, and a while after, the
-//! leader keeps its log, so that the member can go on from where the snapshot ends.
-//! Beginning anew is how everything in memory comes to be that of the new database: index, leases, watchers. Clients connect again.
+//! Promises: neither side holds the file in memory, and both yield the CPU to client requests. An
+//! incomplete snapshot is discarded. The leader keeps its log during the transfer and for a while
+//! after, so that the follower can continue from the snapshot.
 //!
-//! etcd: server/etcdserver/api/rafthttp/snapshot_sender.go, snapshotHandler in http.go, and the inflightSnapshots of the server.
+//! The restart rebuilds the index, leases and watchers from the new database. Clients reconnect.
+//!
+//! etcd: server/etcdserver/api/rafthttp/snapshot_sender.go, snapshotHandler in http.go, and the
+//! inflightSnapshots of the server.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -38,24 +41,24 @@ use crate::raft::wire;
 use crate::spool::{self, GivenUp};
 use crate::tasks::{Aside, blocking};
 
-/// The file front to back and its SHA-256.
+/// Format 0: the file from start to end, followed by its SHA-256.
 const FRONT_TO_BACK: u32 = 0;
-/// The newest that this release sends and takes, and it knows all before: pages, the first two last, each piece with a sum.
+/// The newest format that this release sends and accepts; it supports all earlier ones. Format 1
+/// sends pages in checksummed chunks, with the two meta pages last.
 pub(crate) const FORMAT: u32 = 1;
-/// One piece of the file.
 const PIECE_BYTES: usize = 256 << 10;
-/// Pieces read ahead, of the disk on one side and of the connection on the other.
+/// Chunks read ahead: from the disk on the sender, from the connection on the receiver.
 const PIECES_AHEAD: usize = 8;
-/// A member that takes nothing for so long is waited for without holding pages.
+/// If the follower takes no chunk for this long, the sender releases the database pages it holds.
 const ROOM_MAX: Duration = Duration::from_secs(1);
 const SHA_BYTES: u64 = 32;
-/// How long the log is kept for a member that has got a snapshot (etcd: releaseDelayAfterSnapshot).
+/// How long the log is kept after a snapshot was delivered (etcd: releaseDelayAfterSnapshot).
 const KEEP_LOG: Duration = Duration::from_secs(30);
 const ENDED_STEP: Duration = Duration::from_millis(100);
-/// A member that has all parts and does not say for so long that they are installed stands still.
+/// How long a follower that has received every part may take to install the snapshot.
 const INSTALL_MAX: Duration = Duration::from_mins(10);
 
-/// Snapshots on their way to others: the log is not purged meanwhile.
+/// The snapshots that this member is sending. They delay the purge of the log.
 #[derive(Clone, Debug)]
 pub(crate) struct Sending {
     under_way: Arc<AtomicUsize>,
@@ -76,7 +79,7 @@ impl Sending {
         self.under_way.load(Ordering::Acquire) > 0
     }
 
-    /// This member takes one until what is answered is dropped.
+    /// Marks `member` as receiving a snapshot until the guard is dropped.
     pub(crate) fn to(&self, member: u64) -> Taking {
         self.takers.send_modify(|takers| {
             takers.insert(member);
@@ -87,14 +90,14 @@ impl Sending {
         }
     }
 
-    /// Waits until this member takes none, but no longer than that.
+    /// Waits until `member` is not receiving a snapshot, or until `at_most` has passed.
     pub(crate) async fn taken_by(&self, member: u64, at_most: Duration) {
         let mut takers = self.takers.subscribe();
         let taken = takers.wait_for(|takers| !takers.contains(&member));
         let _ = tokio::time::timeout(at_most, taken).await;
     }
 
-    /// Waits until none is.
+    /// Waits until no snapshot holds the log.
     pub(crate) async fn ended(&self) {
         while self.any() {
             tokio::time::sleep(ENDED_STEP).await;
@@ -107,7 +110,7 @@ impl Sending {
     }
 }
 
-/// See [`Sending::to`].
+/// See [`Sending::mark_receiver`].
 pub(crate) struct Taking {
     takers: watch::Sender<BTreeSet<u64>>,
     member: u64,
@@ -121,11 +124,12 @@ impl Drop for Taking {
     }
 }
 
-/// Keeps the log until it is dropped. One that can never be taken, for lack of space on the other disk, holds up no purge between attempts.
+/// Delays the purge of the log until dropped. A snapshot that keeps failing, for example on a full
+/// follower disk, does not delay it between attempts.
 pub(crate) struct OnItsWay(Arc<AtomicUsize>);
 
 impl OnItsWay {
-    /// The member goes on from there: the log is kept for a while longer.
+    /// Keeps the log for a while longer, so that the follower can continue from the snapshot.
     pub(crate) fn arrived(self) {
         tokio::spawn(async move {
             tokio::time::sleep(KEEP_LOG).await;
@@ -140,7 +144,7 @@ impl Drop for OnItsWay {
     }
 }
 
-/// The parts of a snapshot of the store as it is now, as they are read, for a member that knows formats up to `known`.
+/// Streams a snapshot of the current store, for a member that supports formats up to `known`.
 pub(crate) fn parts(
     store: Arc<Store>,
     vote: pb::Vote,
@@ -154,21 +158,21 @@ pub(crate) fn parts(
             read_pages(store, vote, &sender).await
         };
         if let Err(error) = read {
-            tracing::error!(%error, "cannot make a snapshot for another member");
-            // The other side finds it too short.
+            tracing::error!(%error, "failed to read the database for a peer snapshot; check the disk");
+            // The receiver sees a truncated stream.
             crate::fatal::stop_if_damaged(&error);
         }
     });
     parts
 }
 
-/// Feeds a member with the parts, and ends when the member is given up.
+/// Drives the relay, and returns only when the transfer has failed or timed out.
 pub(crate) async fn given_up(relayed: impl Future<Output = Result<(), GivenUp>>) -> Status {
     match relayed.await {
-        // When the member has ended the call, its own answer says why.
+        // If the follower has ended the call, the caller gets the reason from its reply.
         Ok(()) | Err(GivenUp::Gone) => {
             tokio::time::sleep(INSTALL_MAX).await;
-            Status::deadline_exceeded("the member does not install the snapshot")
+            Status::deadline_exceeded("timed out waiting for the member to install the snapshot")
         }
         Err(why) => why.into(),
     }
@@ -199,17 +203,17 @@ fn head(
     }
 }
 
-/// Reads until the end, or until nobody wants any more.
+/// Sends the store in format 1. Stops early if the receiver is dropped.
 async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result<(), StorageError> {
-    // Not aside: for a moment writers wait for it.
+    // Runs at normal priority, because it briefly blocks writers.
     let Ok(pages) = blocking(move || store.pages()).await else {
-        return Ok(()); // the runtime is ending
+        return Ok(()); // the runtime is shutting down
     };
     let mut pages = pages?;
     let aside = match Aside::new("snapshot") {
         Ok(aside) => aside,
         Err(error) => {
-            tracing::error!(%error, "no thread for a snapshot for another member");
+            tracing::error!(%error, "failed to start the thread that sends a snapshot; check the process limits");
             return Ok(());
         }
     };
@@ -217,7 +221,7 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
     if sender.send(first).await.is_err() {
         return Ok(());
     }
-    // Each way to that thread and back waits for a core twice: it goes on as long as there is room.
+    // Each round trip to the thread waits for a core twice, so it reads until the channel is full.
     loop {
         let room = sender.clone().reserve_owned();
         tokio::pin!(room);
@@ -241,7 +245,7 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
     Ok(())
 }
 
-/// Reads until there is no room, or nobody wants any more. False at the end.
+/// Sends chunks until the channel is full or closed. Returns false at the end of the snapshot.
 fn fill(
     mut room: mpsc::OwnedPermit<pb::SnapshotPart>,
     pages: &mut PageStream,
@@ -268,10 +272,10 @@ fn fill(
     }
 }
 
-/// The same front to back.
+/// Sends the store in format 0. Stops early if the receiver is dropped.
 async fn read_file(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result<(), StorageError> {
     let wanted = sender.clone();
-    // Nobody wants it any more, or the runtime is ending.
+    // An error means that the runtime is shutting down, and None that the receiver was dropped.
     let Ok(made) = blocking(move || store.snapshot(&|| !wanted.is_closed())).await else {
         return Ok(());
     };
@@ -297,11 +301,12 @@ async fn read_file(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result<
 }
 
 fn broken(why: impl std::fmt::Display) -> Status {
-    Status::aborted(format!("the snapshot did not arrive whole: {why}"))
+    Status::aborted(format!("failed to receive the snapshot: {why}"))
 }
 
 impl RaftNode {
-    /// The parts of a snapshot for a member that is rebuilt. The log stays meanwhile, so that the member can go on from there.
+    /// Streams a snapshot for `ballast rebuild`, and keeps the log so that the rebuilt member can
+    /// continue from it.
     pub fn snapshot_for_rebuild(
         &self,
         store: Arc<Store>,
@@ -313,14 +318,15 @@ impl RaftNode {
         tokio::spawn(async move {
             match relayed.await {
                 Ok(()) => on_its_way.arrived(),
-                // The other side finds it too short.
+                // The receiver sees a truncated stream.
                 Err(error) => tracing::warn!(%error, "failed to send a snapshot for a rebuild"),
             }
         });
         ReceiverStream::new(parts).map(Ok)
     }
 
-    /// Takes a snapshot of the leader. The store refuses a second one until the first is installed, though its sender may be gone.
+    /// Receives and installs a snapshot from the leader. The store rejects a second snapshot while
+    /// it installs the first, even if the first sender has disconnected.
     pub async fn receive_snapshot<S>(
         self: &Arc<Self>,
         store: &Arc<Store>,
@@ -368,7 +374,7 @@ impl RaftNode {
     }
 }
 
-/// What a newer release sends may mean something else.
+/// Rejects a snapshot format that this release does not know.
 pub(crate) fn check_format(head: &pb::SnapshotHead) -> Result<(), Status> {
     if head.format <= FORMAT {
         return Ok(());
@@ -379,36 +385,36 @@ pub(crate) fn check_format(head: &pb::SnapshotHead) -> Result<(), Status> {
     )))
 }
 
-/// A leader that lost its office while it began to send may have applied what its successor wrote. The consensus library takes that from the
-/// successor only, and ends the process otherwise.
+/// Rejects a snapshot from a later term than its sender's. A leader that was deposed as it began to
+/// send may have applied its successor's entries, and openraft panics on such a snapshot.
 fn check_of_the_leader(applied: LogPosition, vote: &Vote) -> Result<(), Status> {
     if applied.term <= vote.leader_id.term {
         return Ok(());
     }
     Err(Status::aborted(format!(
-        "the snapshot goes up to term {}, and its sender leads in term {} only",
+        "the snapshot reaches term {}, but its sender is the leader of term {}",
         applied.term, vote.leader_id.term
     )))
 }
 
 type Arrived = Result<pb::SnapshotPart, Status>;
 
-/// A snapshot as it arrives.
+/// A snapshot that is being received.
 struct Incoming {
     receiving: IncomingSnapshot,
     whole: Whole,
 }
 
-/// What says that all has come.
+/// The state that verifies that a snapshot is complete, by format.
 enum Whole {
-    /// Behind the file is its SHA-256.
+    /// The file is followed by its SHA-256.
     File {
         sha: Sha256,
-        /// Bytes of the file that are missing.
+        /// Bytes of the file still to come.
         left: u64,
         trailer: Vec<u8>,
     },
-    /// The last piece is known by its kind.
+    /// The chunk with the meta pages is the last.
     Pages { ended: bool },
 }
 
@@ -429,7 +435,7 @@ impl Incoming {
         Ok(Self { receiving, whole })
     }
 
-    /// This part, and those that have come behind it. Blocking.
+    /// Writes `first` and the parts already queued after it. Blocking.
     fn take_all(
         &mut self,
         first: Arrived,
@@ -456,16 +462,16 @@ impl Incoming {
                 sha.update(&body);
                 trailer.extend_from_slice(&chunk);
                 if trailer.len() as u64 > SHA_BYTES {
-                    return Err(broken("it is longer than it says"));
+                    return Err(broken("it is longer than its declared size"));
                 }
                 self.receiving.take(&body).map_err(broken)
             }
             Whole::Pages { ended } => {
                 if *ended {
-                    return Err(broken("it goes on behind its end"));
+                    return Err(broken("data follows the last chunk"));
                 }
                 if crc32c::crc32c(&chunk) != part.crc {
-                    return Err(broken("the sum of a piece is another"));
+                    return Err(broken("chunk checksum mismatch"));
                 }
                 let pages = match part.holds() {
                     Holds::Other => Pages::Other(chunk),
@@ -487,17 +493,17 @@ impl Incoming {
                     return Err(broken(format!("{left} bytes are missing")));
                 }
                 if sha.finalize()[..] != trailer[..] {
-                    return Err(broken("its SHA-256 is another"));
+                    return Err(broken("SHA-256 mismatch"));
                 }
             }
-            Whole::Pages { ended: false } => return Err(broken("its end is missing")),
+            Whole::Pages { ended: false } => return Err(broken("the last chunk is missing")),
             Whole::Pages { ended: true } => {}
         }
         Ok(self.receiving)
     }
 }
 
-/// Takes all parts behind the head. What is no record lies in `file` meanwhile.
+/// Receives the parts that follow the head. Pages that hold no records are kept in `file`.
 pub(crate) async fn receive<S>(
     store: &Arc<Store>,
     file: &Path,
@@ -516,13 +522,13 @@ where
     let mut incoming = begun
         .map_err(broken)?
         .map_err(|error| Status::unavailable(error.to_string()))?;
-    // Those that come are read from the connection while the ones before are written, or both sides would take turns.
+    // Read from the connection while earlier parts are written, so that network and disk overlap.
     let (sender, ahead) = mpsc::channel(PIECES_AHEAD);
     let read = async move {
         loop {
             let part = tokio::select! {
                 part = parts.next() => part,
-                // The other loop has ended with an error.
+                // The write loop has failed.
                 () = sender.closed() => return,
             };
             let Some(part) = part else { return };
@@ -569,7 +575,7 @@ mod tests {
         store
     }
 
-    /// The head and all parts behind it, for a member that knows formats up to `known`.
+    /// The head and the other parts, for a member that supports formats up to `known`.
     async fn sent(store: &Arc<Store>, known: u32) -> (pb::SnapshotHead, Vec<pb::SnapshotPart>) {
         let mut receiver = parts(Arc::clone(store), pb::Vote::default(), known);
         let head = receiver.recv().await.unwrap().head.unwrap();
@@ -654,7 +660,7 @@ mod tests {
         assert_eq!(begun.elapsed(), INSTALL_MAX);
     }
 
-    /// The leader sends again what it could not send to the end, while what came whole before is still being installed.
+    /// The leader may retry after a broken connection while the first copy is being installed.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_snapshot_that_is_sent_again_leaves_the_one_before_alone() {
         let dir = tempfile::tempdir().unwrap();
@@ -678,7 +684,7 @@ mod tests {
         drop(to);
         let to = store(&behind);
         assert_eq!(to.hash_kv(0).unwrap().hash, leader.hash_kv(0).unwrap().hash);
-        // One that is given up leaves room for the next.
+        // Dropping a received snapshot allows the next one.
         drop(take(&to, &behind, whole.clone()).await.unwrap());
         take(&to, &behind, whole).await.unwrap();
     }
@@ -704,7 +710,7 @@ mod tests {
                 let status = refused.expect_err(what);
                 let says = status.message();
                 assert!(
-                    says.contains("did not arrive whole"),
+                    says.contains("failed to receive the snapshot"),
                     "{known}, {what}: {says}"
                 );
             }

@@ -1,8 +1,9 @@
-//! Committed entries, handed to `apply` in log order.
+//! Implements openraft's state machine: passes committed entries to `apply` in log order.
 //!
-//! A snapshot is a marker: the engine flushed up to an applied position. Its bytes are made when somebody asks (`snapshot.rs` for another member,
-//! `rpc/maintenance.rs` for a client).
-//! Not here: what a request does (`apply`), deletion of log segments (`ballast_storage::wal`).
+//! A Raft snapshot is only a marker: the position up to which the database is flushed. Its bytes
+//! are produced on demand (`snapshot.rs` for a member, `rpc/snapshot.rs` for a client).
+//!
+//! Not here: what a request does (`apply`), deletion of WAL segments (`ballast_storage::wal`).
 //!
 //! etcd: the apply loop of server/etcdserver/server.go.
 
@@ -32,15 +33,16 @@ use crate::raft::forward::Waiting;
 use crate::raft::observe::ApplyObserver;
 use crate::tasks::blocking;
 
-/// Entries after which watchers are told, even if more are at hand: a millisecond's work or less.
+/// Watchers are notified after this many entries even if more are ready: at most about 1 ms of
+/// work.
 const SETTLE_ENTRIES: u32 = 64;
 
-/// A snapshot's content.
+/// The data behind a snapshot marker.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// The engine is it: the bytes are made when they are sent.
+    /// This member's own database, which is read when the snapshot is sent.
     Engine,
-    /// What another member sent, until it is installed.
+    /// A snapshot received from the leader. Installing it takes it out.
     Received(Arc<Mutex<Option<IncomingSnapshot>>>),
 }
 
@@ -52,23 +54,23 @@ impl Content {
 
 type Snapshot = SnapshotOf<TypeConfig, Content>;
 
-/// Time for the answer to reach the leader, before this process begins anew.
+/// Time for the snapshot reply to reach the leader before this process restarts.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 
-/// The replica, as the library sees it.
+/// The replica, as openraft sees it.
 #[derive(Debug)]
 pub struct StateMachine {
     store: Arc<Store>,
     apply: Arc<dyn Apply>,
     observer: Arc<dyn ApplyObserver>,
-    /// Who waits for a proposal that was passed on to the leader.
+    /// The callers that wait for proposals forwarded to the leader.
     waiting: Arc<Waiting>,
     membership: Stored,
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
-    /// The last index applied, for those who wait.
+    /// Publishes the applied index.
     applied: watch::Sender<u64>,
     failure: Failure,
-    /// A snapshot was installed: what is in memory is of the past.
+    /// A snapshot was installed, so the state in memory is obsolete.
     superseded: bool,
 }
 
@@ -105,10 +107,11 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
-    /// Waits for the committer off the runtime's workers. A blocked worker holds up the task that it woke last, which no other worker may steal; that is
-    /// the library's loop, and with it heartbeats and votes.
+    /// Waits for the committer on a blocking thread. A blocked tokio worker also blocks the task
+    /// that it woke last, which no other worker may steal. That task is openraft's core loop, which
+    /// handles heartbeats and votes.
     async fn wait_for_room(&self) -> io::Result<()> {
-        // Watchers and reads do not wait for what is applied already.
+        // First release the watchers and reads that wait for entries already applied.
         self.apply.settle();
         self.applied.send_modify(|_| ());
         let store = Arc::clone(&self.store);
@@ -123,7 +126,7 @@ impl StateMachine {
     }
 }
 
-/// The membership without the library's types.
+/// Converts a membership into the types that `apply` uses.
 pub(crate) fn group(membership: &Membership) -> Vec<GroupMember> {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     membership
@@ -138,12 +141,12 @@ pub(crate) fn group(membership: &Membership) -> Vec<GroupMember> {
 
 type Membership = openraft::Membership<u64, PeerNode>;
 
-/// The engine's record of the group cannot be read.
+/// The Raft membership cannot be loaded from the database.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     #[error(transparent)]
     Storage(#[from] ballast_storage::StorageError),
-    #[error("the membership in the engine: {0}")]
+    #[error("cannot decode the membership in the database: {0}")]
     Membership(#[from] CommandError),
 }
 
@@ -195,7 +198,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             };
             debug_assert_eq!(self.store.applied(), at, "apply moves the position");
             last = Some(at.index);
-            // Whoever is answered finds the index in the status; those who wait for one are woken once, below.
+            // Update the index before responding, so that the client finds it in Status. Waiters
+            // are woken once per batch, below.
             self.applied.send_if_modified(|applied| {
                 *applied = at.index;
                 false
@@ -234,18 +238,21 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    /// Makes a database of it. What is in memory is of the past from then on: nothing is applied to it any more, and the process begins anew.
+    /// Makes the snapshot the current database. No more entries are applied after that, and the
+    /// process restarts to open it.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: Content,
     ) -> Result<(), io::Error> {
         let Content::Received(received) = snapshot else {
-            return Err(io::Error::other("a snapshot of this member's own engine"));
+            return Err(io::Error::other(
+                "cannot install a snapshot of this member's own engine",
+            ));
         };
         let received = received.lock().take();
         let received =
-            received.ok_or_else(|| io::Error::other("a snapshot that was installed before"))?;
+            received.ok_or_else(|| io::Error::other("the snapshot has already been installed"))?;
         let store = Arc::clone(&self.store);
         let options = InstallOptions {
             applied: meta.last_log_id.as_ref().map(position).unwrap_or_default(),
@@ -275,7 +282,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Flushes the engine up to the position it was made at.
+/// Builds a snapshot marker by flushing the database up to the position in `meta`.
 #[derive(Debug)]
 pub struct Builder {
     store: Arc<Store>,
@@ -290,7 +297,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (sender, flushed) = oneshot::channel();
         self.store.on_flushed(Box::new(move |result| {
-            // Nobody waits any more when the library is shutting down.
+            // The receiver is gone when openraft is shutting down.
             let _ = sender.send(result);
         }));
         let flushed = flushed.await.map_err(io::Error::other)?;
@@ -298,9 +305,11 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             self.failure.set(&error);
             io::Error::other(error)
         })?;
-        // The log is purged up to the marker: it must not promise more than the engine has.
+        // The log is purged up to the marker, so the marker must not be ahead of the database.
         if log_id(durable) < self.meta.last_log_id {
-            return Err(io::Error::other("the engine flushed less than was applied"));
+            return Err(io::Error::other(
+                "the database was not flushed up to the applied index",
+            ));
         }
         *self.current.lock() = Some(self.meta.clone());
         Ok(Snapshot {

@@ -1,6 +1,6 @@
 //! A snapshot of the Raft state, for response headers, Status and metrics.
 
-/// What is known of the group, for headers, Status and metrics.
+/// The Raft state as this member sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
     /// 0 when unknown.

@@ -1,4 +1,4 @@
-//! One member, from its log to its answers: with a store and the plainest applier.
+//! Tests a single Raft member with a real WAL and store, and a minimal applier.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::{PeerNode, ProposeError, RaftNode};
 use crate::apply::{Answer, Applied, Apply, GroupMember};
 use crate::raft::RaftOptions;
 
-/// Puts, and nothing else.
+/// An applier that handles only puts.
 #[derive(Debug)]
 struct Puts(Arc<Store>);
 
@@ -52,7 +52,7 @@ impl Apply for Puts {
     }
 }
 
-/// The disk works when it is told to.
+/// A disk that makes progress only when the test calls `work`.
 #[derive(Default)]
 pub(super) struct Disk(Mutex<Vec<Box<dyn Worker>>>);
 
@@ -149,7 +149,6 @@ impl Member {
     }
 }
 
-/// force-new-cluster: what a member holds goes on without those it was one of three with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_left_alone_is_forced_to_be_a_group_and_stays_one() {
     let dir = tempfile::tempdir().unwrap();
@@ -160,7 +159,10 @@ async fn a_member_left_alone_is_forced_to_be_a_group_and_stays_one() {
     let member = start_with(dir.path(), of_three).await;
     let patience = Duration::from_secs(2);
     let alone = tokio::time::timeout(patience, member.put("a", "1")).await;
-    assert!(alone.is_err(), "two of three are not there: {alone:?}");
+    assert!(
+        alone.is_err(),
+        "a write succeeded without a quorum: {alone:?}"
+    );
     member.stop().await;
     for round in 0..2 {
         let forced = RaftOptions {
@@ -179,7 +181,7 @@ async fn a_member_left_alone_is_forced_to_be_a_group_and_stays_one() {
     member.stop().await;
 }
 
-/// Who leads was told before the member might act as the leader, and then nothing more: leases never ran out.
+/// Lease expiry starts on this notification.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_begins_to_lead_says_so() {
     for _ in 0..10 {
@@ -189,7 +191,7 @@ async fn a_member_that_begins_to_lead_says_so() {
         while !member.node.is_leader() {
             tokio::time::timeout(Duration::from_secs(20), changes.changed())
                 .await
-                .expect("leading is news")
+                .expect("becoming the leader notifies subscribers")
                 .unwrap();
         }
         member.stop().await;
@@ -229,14 +231,15 @@ async fn a_member_killed_before_its_engine_was_written_gets_it_from_the_log() {
     let copy = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     member.put("a", "1").await.unwrap();
-    // The log as it was when `b` was answered, with an engine from long before: a kill at the worst moment.
+    // Simulate the worst kill: the WAL as it was when `b` was acknowledged, and an empty database.
     member.put("b", "2").await.unwrap();
     std::fs::create_dir(copy.path().join("wal")).unwrap();
     let mut files: Vec<_> = std::fs::read_dir(dir.path().join("wal"))
         .unwrap()
         .map(|file| file.unwrap().path())
         .collect();
-    // A kill stops everything at once. A copy that takes its time must not take the proof of a sync later than what was synced.
+    // Unlike a kill, a copy is not atomic. Copy the segments last, so that the sync marker is not
+    // ahead of them.
     files.sort_by_key(|path| path.extension().is_some_and(|ext| ext == "wal"));
     for file in files {
         let name = file.file_name().unwrap();
@@ -251,7 +254,7 @@ async fn a_member_killed_before_its_engine_was_written_gets_it_from_the_log() {
 }
 
 impl Member {
-    /// Writes until entries at the log's beginning are gone.
+    /// Writes until the start of the log is purged.
     async fn put_until_purged(&self) {
         for n in 0..300 {
             let (key, value) = (format!("k{}", n % 7), n.to_string());
@@ -270,7 +273,7 @@ impl Member {
     }
 }
 
-/// As sled leaves it when a record of its own log is damaged.
+/// sled rolls back like this when a record in its own log is corrupt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_that_ends_before_its_log_begins_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -292,7 +295,7 @@ async fn an_engine_that_ends_before_its_log_begins_is_refused() {
     let refused = RaftNode::start(options(dir.path()), store, apply).await;
     let error = refused.unwrap_err().to_string();
     assert!(
-        error.contains("the end of the engine is missing"),
+        error.contains("the end of the database is missing"),
         "{error}"
     );
     assert!(error.contains("db/000001.redb"), "{error}");
@@ -346,8 +349,8 @@ async fn a_directory_made_from_a_snapshot_goes_on_behind_it() {
     member.stop().await;
 }
 
-/// Whoever asked for a change may give up before it is made. What comes next must not be derived from the group as it was before: a member that was
-/// removed came back with new URLs, and two had the same.
+/// A cancelled change may still take effect. If the next one were derived from the earlier
+/// membership, an update could bring a removed member back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_caller_gave_up_is_known_to_the_next() {
     let dir = tempfile::tempdir().unwrap();
@@ -389,7 +392,8 @@ async fn a_change_whose_caller_gave_up_is_known_to_the_next() {
     member.stop().await;
 }
 
-/// `ballast rebuild` on one that led in term 3 and appended what nobody else has; the others went on from there in term 5.
+/// `ballast rebuild` ran on the leader of term 3, which had unreplicated entries. The other members
+/// have moved on to term 5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_rebuilt_member_had_appended_alone_is_gone() {
     let dir = tempfile::tempdir().unwrap();
@@ -425,13 +429,13 @@ async fn what_a_rebuilt_member_had_appended_alone_is_gone() {
         member.put("k", "v").await.unwrap();
         let status = member.node.status();
         assert_eq!(status.term, term);
-        // With each start a leader's entry, and the put.
+        // Each start adds the new leader's entry and the put.
         assert_eq!(status.last_index, 20 + 2 * (term - 5));
         member.stop().await;
     }
 }
 
-/// A leader that lost its office while it began to send has applied what its successor wrote. The consensus library ended the process over it.
+/// A deposed leader may have applied its successor's entries. openraft panics on such a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_of_a_later_term_than_its_sender_led_in_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -455,7 +459,7 @@ async fn a_snapshot_of_a_later_term_than_its_sender_led_in_is_refused() {
     let parts = futures::stream::iter([Ok(part)]);
     let refused = member.node.receive_snapshot(&member.store, 9, parts).await;
     let error = refused.unwrap_err();
-    assert!(error.message().contains("leads in term 8 only"), "{error}");
+    assert!(error.message().contains("leader of term 8"), "{error}");
     member.put("k", "v").await.unwrap();
     member.stop().await;
 }
@@ -504,7 +508,7 @@ async fn many_proposals_at_once_are_all_answered_in_one_order() {
     Arc::into_inner(member).unwrap().stop().await;
 }
 
-/// Two founders with empty disks found the cluster a second time, and may go through the same terms.
+/// Two founders with empty disks bootstrap the cluster again, and may repeat its terms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_another_command_at_a_committed_position_stops_the_member() {
     let dir = tempfile::tempdir().unwrap();
@@ -528,14 +532,14 @@ async fn a_leader_with_another_command_at_a_committed_position_stops_the_member(
         })
     };
     check(at.term, checksum).unwrap();
-    check(at.term - 1, !checksum).expect("the library refuses a deposed leader");
+    check(at.term - 1, !checksum).expect("openraft itself rejects a deposed leader");
     check(at.term, !checksum).unwrap_err();
     let why = member.node.failed().await.to_string();
     assert!(why.contains("conflict with committed entry"), "{why}");
     member.stop().await;
 }
 
-/// With one worker, anything that blocks it holds up the library's loop.
+/// With one worker, anything that blocks the worker also blocks openraft's core loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_library_answers_while_apply_waits_for_the_database() {
     let dir = tempfile::tempdir().unwrap();
@@ -558,7 +562,7 @@ async fn the_library_answers_while_apply_waits_for_the_database() {
     tokio::spawn({
         let member = Arc::clone(&member);
         async move {
-            // The second is committed after apply has been given the first.
+            // The second put is committed after apply has received the first.
             for index in applied + 1..=applied + 2 {
                 let writer = Arc::clone(&member);
                 tokio::spawn(async move { writer.put("k", "waits").await });
@@ -569,7 +573,7 @@ async fn the_library_answers_while_apply_waits_for_the_database() {
             answered.send(member.node.confirmed_index().await).unwrap();
         }
     });
-    // Not a timer of the runtime, which a blocked worker would not fire.
+    // Not a tokio timer, which a blocked worker would never fire.
     let answer = answer.recv_timeout(Duration::from_mins(1));
     let applied_meanwhile = member.node.status().applied_index;
     while !member.store.has_room() {

@@ -1,7 +1,7 @@
-//! Moving the leadership to another member.
+//! Transfers the leadership to another member.
 //!
-//! The library takes any target and refuses writes until it has moved or a while has passed, so the target is looked at first: a voter that answers and
-//! has nearly all of the log.
+//! openraft accepts any target and rejects writes during the transfer. So the target is checked
+//! first: it must be a reachable voter that has nearly the whole log.
 //!
 //! etcd: MoveLeader and TransferLeadership in server/etcdserver/server.go.
 
@@ -12,13 +12,13 @@ use tokio::time::timeout;
 use crate::clock::Clock;
 use crate::raft::node::RaftNode;
 
-/// So many entries behind is near enough: they are sent before the target votes for itself.
+/// The target may lag by this many entries. It receives them before it campaigns.
 const LAG_MAX: u64 = 1000;
-/// How long a target may take to get near.
+/// How often the leader checks whether the target has caught up.
 const CATCH_UP_STEP: Duration = Duration::from_millis(20);
 
 impl RaftNode {
-    /// As the leader: makes `target` the leader. False when it did not become that within a few elections.
+    /// Makes `target` the leader. Returns false if that takes more than three election timeouts.
     pub async fn transfer_leadership(&self, target: u64) -> bool {
         let started = Clock::default().now();
         tracing::info!(
@@ -42,7 +42,7 @@ impl RaftNode {
         if moved {
             tracing::info!(new_leader_member_id = %target, ?took, "leadership transfer finished");
         } else {
-            tracing::warn!(transferee_member_id = %target, ?took, "leadership was not transferred");
+            tracing::warn!(transferee_member_id = %target, ?took, "leadership transfer failed; check that the transferee is reachable and caught up");
         }
         moved
     }
@@ -55,7 +55,7 @@ impl RaftNode {
                 .is_some_and(|(matched, last)| matched + LAG_MAX >= last)
     }
 
-    /// Before a stop: nobody shall wait for an election that can be spared.
+    /// Transfers the leadership before a shutdown, to spare clients an election timeout.
     pub async fn hand_over(&self) {
         if !self.is_leader() {
             return;
@@ -67,7 +67,7 @@ impl RaftNode {
         if let Some(target) = target {
             self.transfer_leadership(target).await;
         } else {
-            tracing::info!("no other member to take over the leadership");
+            tracing::info!("skipped leadership transfer; no other voter is ready to take over");
         }
     }
 }

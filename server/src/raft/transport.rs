@@ -1,7 +1,7 @@
-//! What the library sends to the other members.
+//! Sends openraft's messages to the other members.
 //!
-//! Each of its clients has a role: the log's stream, heartbeats, a snapshot. They share no connection (`peer.rs`). Votes and transfers go with the
-//! heartbeats.
+//! openraft creates separate clients for log replication, heartbeats and snapshots, and each has
+//! its own connection (`peer.rs`). Votes and leadership transfers use the heartbeat connection.
 //!
 //! etcd: server/etcdserver/api/rafthttp/{stream,pipeline,snapshot_sender}.go.
 
@@ -41,17 +41,18 @@ use crate::raft::state_machine::Content;
 use crate::raft::wire::{self, WireError};
 use crate::spool;
 
-/// Between attempts at a peer that does not answer.
+/// The delay between attempts to reach a peer.
 const RETRY: Duration = Duration::from_millis(100);
-/// A member that is to take a snapshot answers within this.
+/// A member must answer a ping within this time to be sent a snapshot.
 const PING_MAX: Duration = Duration::from_secs(5);
-/// After a snapshot that did not arrive, and twice as long after each further one: to send it is to read the whole store.
+/// The delay after a failed snapshot. It doubles with each failure, because each attempt reads the
+/// whole store.
 const SNAPSHOT_REST: Duration = Duration::from_millis(500);
 const SNAPSHOT_REST_MAX: Duration = Duration::from_secs(30);
-/// So often at most the log's stream begins to a member that takes a snapshot.
+/// While a member receives a snapshot, its append stream is opened at most this often.
 const NOTHING_TO_SAY: Duration = Duration::from_secs(1);
 
-/// Makes connections to members by id.
+/// Creates openraft's network clients.
 #[derive(Clone, Debug)]
 pub struct Transport {
     pub(crate) peers: Arc<Peers>,
@@ -63,7 +64,7 @@ pub struct Transport {
     pub(crate) failure: Failure,
 }
 
-/// To one member, for one purpose.
+/// openraft's client for one member and one purpose.
 #[derive(Debug)]
 pub struct Peer {
     peers: Arc<Peers>,
@@ -74,15 +75,14 @@ pub struct Peer {
     accepted: Accepted,
     failure: Failure,
     target: u64,
-    /// The log's stream, or the heartbeats.
     purpose: Purpose,
     beats: Option<Beats>,
-    /// After the next snapshot that does not arrive.
+    /// The delay after the next failed snapshot.
     rest: Duration,
 }
 
-/// The way of the heartbeats: each round of linearizable reads sends one, and a call of its own for each took an eighth of the CPU time of
-/// such reads.
+/// A long-lived stream for heartbeats. Each ReadIndex round sends a heartbeat, and a separate RPC
+/// for each would cost an eighth of the CPU time of linearizable reads.
 #[derive(Debug)]
 struct Beats {
     requests: mpsc::Sender<pb::AppendRequest>,
@@ -90,10 +90,10 @@ struct Beats {
 }
 
 impl Beats {
-    /// With the first request, which travels with what opens the stream: the library waits for an answer no longer than a heartbeat's interval,
-    /// and only one round trip is promised to fit into it.
+    /// Opens the stream and sends the first request in the same round trip. openraft waits only one
+    /// heartbeat interval for the reply, and a second round trip may not fit into that.
     async fn open(mut client: Client, first: pb::AppendRequest) -> Result<Self, Status> {
-        // One at a time is under way.
+        // Only one heartbeat is in flight at a time.
         let (requests, out) = mpsc::channel(1);
         requests.try_send(first).map_err(|_| Self::ended())?;
         let answers = client.heartbeat(ReceiverStream::new(out)).await?;
@@ -113,13 +113,14 @@ impl Beats {
     }
 
     fn ended() -> Status {
-        Status::unavailable("the member ended the heartbeats' stream")
+        Status::unavailable("the peer closed the heartbeat stream")
     }
 }
 
 impl Transport {
     fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
-        // The members' list may not have it yet: a change counts for the library as soon as it is in the log.
+        // The member list may not have the target yet: openraft uses a membership as soon as it is
+        // appended, before it is applied.
         if self.peers.client(target, purpose).is_none() {
             self.peers.set(target, &node.urls);
         }
@@ -159,14 +160,15 @@ impl Peer {
     fn reach(&self, purpose: Purpose) -> Result<Client, Unreachable<TypeConfig>> {
         self.peers
             .client(self.target, purpose)
-            .ok_or_else(|| Unreachable::from_string("nobody said where this member is"))
+            .ok_or_else(|| Unreachable::from_string("no peer URL is known for the member"))
     }
 
     fn heard(&self) {
         self.peers.heard(self.target);
     }
 
-    /// What a refusal means for the library: all but strangers may answer later.
+    /// Records a failed RPC and converts it into the error that makes openraft back off and retry.
+    /// Stops this member if the peer reports that it was removed.
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
         self.peers.lost(self.target, status);
         if is_removed_member(status) {
@@ -175,7 +177,7 @@ impl Peer {
             tracing::error!(
                 remote_peer_id = %format!("{:x}", self.target),
                 error = status.message(),
-                "a peer refuses this member as a stranger"
+                "peer rejected the request because of an ID mismatch; check the peer URLs and --initial-cluster on both members"
             );
         }
         Unreachable::from_string(status)
@@ -240,7 +242,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.vote_reply(reply)
     }
 
-    /// The store as it is now, which may be further than the marker that the library has in mind: it goes on from the marker.
+    /// Sends the current state of the store, which may be ahead of openraft's snapshot marker.
+    /// Replication resumes from the marker.
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<TypeConfig>,
@@ -249,10 +252,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.reach(Purpose::Snapshot)?;
-        // The library asks again and again while a member does not answer, and to make a snapshot is to read the whole store.
+        // Ping first: openraft keeps retrying while a member is down, and each snapshot reads the
+        // whole store.
         let answer = probe::ping(&mut client, PING_MAX).await;
         let answer = answer.map_err(|status| {
-            tracing::debug!(to = %format!("{:x}", self.target), error = %status, "no snapshot for a member that does not answer");
+            tracing::debug!(to = %format!("{:x}", self.target), error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
         })?;
         let on_its_way = self.sending.begin();
@@ -314,7 +318,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 }
 
 impl Peer {
-    /// One request without entries, and its answer.
+    /// Sends one request without entries and waits for the reply.
     async fn beat(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -323,7 +327,8 @@ impl Peer {
         let (term, sent) = (request.vote.leader_id.term, Clock::default().now());
         let request = wire::append_out(&request);
         self.peers.sent(self.target, request.encoded_len());
-        // Whoever stops waiting for an answer drops the stream with it: the next one would be taken for it.
+        // Take the stream, so that cancelling this call drops it. Otherwise a late reply would be
+        // mistaken for the reply to the next heartbeat.
         let open = self.beats.take();
         let asked = async {
             let mut beats = match open.filter(|beats| !beats.requests.is_closed()) {
@@ -346,13 +351,13 @@ impl Peer {
         Ok(answer)
     }
 
-    /// Requests as they come, answers in their order, as many under way as the connection takes.
+    /// Pipelines append requests, as far as flow control allows. Replies arrive in request order.
     async fn stream<S>(&self, input: S) -> Result<Answers<'_>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // All that it would hear is how far the others are: a call for each commit, which cost both sides more than the snapshot. The heartbeats
-        // say it too.
+        // During a snapshot the stream would carry only commit indexes, one RPC each, and cost more
+        // than the snapshot. The heartbeats carry the commit index too.
         self.sending.taken_by(self.target, NOTHING_TO_SAY).await;
         let given_up = self.given_up.watch();
         let opened = match self.reach(Purpose::Log) {
@@ -376,7 +381,7 @@ impl Peer {
         let replies = match opened {
             Ok(replies) => replies,
             Err(unreachable) => {
-                // The library waits between requests, of which there was none.
+                // openraft backs off only between requests, and none was sent.
                 tokio::time::sleep(RETRY).await;
                 return Err(unreachable.into());
             }
@@ -391,7 +396,7 @@ impl Peer {
         let answers = futures::stream::unfold(Some(log), |log| async move {
             let mut log = log?;
             let answer = log.next().await?;
-            // Nothing follows an error.
+            // The stream ends after an error.
             let log = answer.is_ok().then_some(log);
             Some((answer, log))
         });
@@ -408,12 +413,12 @@ impl Peer {
     }
 }
 
-/// What a member says to the log's stream.
+/// A follower's replies on the append stream.
 struct LogAnswers<'a> {
     peer: &'a Peer,
     replies: Streaming<pb::AppendReply>,
     given_up: watch::Receiver<u64>,
-    /// It has acknowledged all up to here.
+    /// The last index that the follower has acknowledged.
     reached: u64,
     behind: Behind,
 }
@@ -425,7 +430,7 @@ impl LogAnswers<'_> {
         loop {
             let reply = tokio::select! {
                 reply = self.replies.next() => reply?,
-                // The peer has the other end.
+                // Cannot fail: `self.peer` holds the sender.
                 _ = self.given_up.changed() => {
                     let given_up = *self.given_up.borrow_and_update();
                     if self.behind.comes_no_nearer(self.reached, given_up) {
@@ -450,17 +455,15 @@ impl LogAnswers<'_> {
         }
     }
 
-    /// The library purges once nobody reads, and sends a snapshot to whom it is too late for.
+    /// The error that ends a stalled follower's stream. openraft can then purge the log, and sends
+    /// the follower a snapshot.
     fn left_behind(&self, given_up: u64) -> RPCError<TypeConfig> {
         tracing::warn!(
             remote_peer_id = %format!("{:x}", self.peer.target),
             reached = self.reached,
             given_up,
-            "a member is far behind and comes no nearer: the log does not wait for it"
+            "member is not catching up; purging the log, it will need a snapshot; check its disk and network"
         );
-        Unreachable::from_string(
-            "it is far behind and comes no nearer: the log does not wait for it",
-        )
-        .into()
+        Unreachable::from_string("the member is not catching up and will need a snapshot").into()
     }
 }

@@ -1,6 +1,6 @@
-//! The library's messages as those of `peer.proto`, and back.
+//! Converts between openraft's messages and those of `peer.proto`.
 //!
-//! An entry travels in the bytes that lie in the log. Positions count from 1, as everywhere outside this folder.
+//! An entry is sent in its WAL encoding. Indexes start at 1, as everywhere outside this folder.
 
 use ballast_api::ballastpeerpb as pb;
 use ballast_storage::LogPosition;
@@ -15,10 +15,10 @@ use crate::raft::command::{
     CommandError, LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id, position,
 };
 
-/// A message lacks what every message of its kind has.
+/// A peer's message cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("a message without a vote")]
+    #[error("the message has no vote")]
     NoVote,
     #[error(transparent)]
     Entry(#[from] CommandError),
@@ -91,7 +91,7 @@ pub(crate) fn append_in(
                 term: entry.term,
                 index: entry.index,
             },
-            // A kind beyond is one that no version knows.
+            // No release writes a kind above 255, so it is decoded as unknown.
             kind: u8::try_from(entry.kind).unwrap_or(u8::MAX),
             payload: entry.payload,
         })
