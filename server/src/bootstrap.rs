@@ -33,8 +33,8 @@ use crate::tls::Tls;
 
 /// A joining member retries, because names may resolve late and members may start together.
 const JOIN_ATTEMPTS_MAX: u32 = 60;
-const JOIN_RETRY: Duration = Duration::from_secs(1);
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why the member's identity cannot be determined.
 #[derive(Debug, thiserror::Error)]
@@ -56,11 +56,11 @@ pub enum BootstrapError {
     #[error(
         "--initial-cluster-state=existing: cannot fetch cluster info from peer urls: none of {urls} answers"
     )]
-    NobodyAnswers { urls: String },
+    PeersUnreachable { urls: String },
     #[error(
         "--initial-cluster-state=existing needs data, or another member in --initial-cluster to ask"
     )]
-    NobodyToAsk,
+    NoPeers,
 }
 
 /// This member's ids, and how it enters the cluster.
@@ -81,7 +81,7 @@ pub async fn identity(
     store: &Store,
     path: &Path,
 ) -> Result<Identity, BootstrapError> {
-    if let Some(identity) = stored(config, store)? {
+    if let Some(identity) = load_identity(config, store)? {
         return Ok(identity);
     }
     if store.applied() != LogPosition::default() {
@@ -92,13 +92,14 @@ pub async fn identity(
     let initial_cluster = config.initial_cluster.clone();
     let listed = spawn_blocking(move || initial_cluster.members()).await?;
     let listed = listed.map_err(BootstrapError::InitialCluster)?;
-    let dial = Dial::new(Some(Arc::clone(tls)), ANSWER_MAX).bound_to(config.peer_local_address);
+    let dial =
+        Dial::new(Some(Arc::clone(tls)), REQUEST_TIMEOUT).bound_to(config.peer_local_address);
     let identity = if config.initial_cluster.is_new {
-        found(config, &listed, &dial).await?
+        new_cluster(config, &listed, &dial).await?
     } else {
         join(config, &listed, &dial).await?
     };
-    remember(store, &identity)?;
+    save_identity(store, &identity)?;
     tracing::info!(
         cluster_id = %format!("{:x}", identity.cluster_id),
         local_member_id = %format!("{:x}", identity.member_id),
@@ -108,7 +109,7 @@ pub async fn identity(
 }
 
 /// Saves a new member's ids and, for a founder, the initial member list. Blocking.
-pub fn remember(store: &Store, identity: &Identity) -> Result<(), StorageError> {
+pub fn save_identity(store: &Store, identity: &Identity) -> Result<(), StorageError> {
     let mut txn = store.begin(LogPosition::default());
     let bytes = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
     txn.table_put(Table::Meta, meta::CLUSTER_ID, bytes(identity.cluster_id));
@@ -126,7 +127,7 @@ pub fn remember(store: &Store, identity: &Identity) -> Result<(), StorageError> 
     store.flush().map(drop)
 }
 
-fn stored(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapError> {
+fn load_identity(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapError> {
     let stored = store.table(Table::Meta)?;
     let id = |name: &[u8]| {
         let (_, value) = stored.iter().find(|(key, _)| key == name)?;
@@ -136,7 +137,7 @@ fn stored(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapE
         return Ok(None);
     };
     if config.force_new_cluster {
-        forget_others(store, member_id)?;
+        remove_other_members(store, member_id)?;
     }
     let own = member_id.to_be_bytes();
     let is_listed = store
@@ -154,7 +155,11 @@ fn stored(config: &Config, store: &Store) -> Result<Option<Identity>, BootstrapE
 
 /// Derives the identity from the flags. Every founder derives the same member list, which is the
 /// state before the first entry.
-async fn found(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity, BootstrapError> {
+async fn new_cluster(
+    config: &Config,
+    listed: &Members,
+    dial: &Dial,
+) -> Result<Identity, BootstrapError> {
     let founders = cluster::founders(listed, &config.initial_cluster_token);
     let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let own = founders
@@ -162,7 +167,7 @@ async fn found(config: &Config, listed: &Members, dial: &Dial) -> Result<Identit
         .find(|member| member.name == config.name)
         .map_or(0, |member| member.id);
     let cluster_id = cluster::cluster_id(&ids);
-    let asked = ask_each(others(config, listed), dial).await;
+    let asked = fetch_views(others(config, listed), dial).await;
     let started = asked
         .iter()
         .filter(|known| known.cluster_id == cluster_id)
@@ -190,25 +195,25 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
     let own = &listed[&config.name];
     let others = others(config, listed);
     if others.is_empty() {
-        return Err(BootstrapError::NobodyToAsk);
+        return Err(BootstrapError::NoPeers);
     }
     let asked = texts(&others).join(",");
     let mut answered = false;
     for attempt in 0..JOIN_ATTEMPTS_MAX {
         if attempt > 0 {
-            tokio::time::sleep(JOIN_RETRY).await;
+            tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
         }
-        let answers = ask_each(others.clone(), dial).await;
+        let views = fetch_views(others.clone(), dial).await;
         // A member that is itself still joining returns an empty list.
-        answered = answers.iter().any(|known| !known.members.is_empty());
-        let own = own_urls_in(&answers, own.clone()).await?;
+        answered = views.iter().any(|known| !known.members.is_empty());
+        let own = own_urls_in(&views, own.clone()).await?;
         let is_me = |member: &&Member| member.peer_ur_ls.iter().any(|url| own.contains(url));
         // Some members may lag, so one report that this member has run is enough.
-        let mut listed = answers.iter().flat_map(|known| &known.members);
+        let mut listed = views.iter().flat_map(|known| &known.members);
         if let Some(me) = listed.find(|member| is_me(member) && has_run(member)) {
             return Err(BootstrapError::AlreadyBootstrapped { id: me.id });
         }
-        for known in answers {
+        for known in views {
             let me = known.members.iter().find(is_me);
             if let Some(member_id) = me.map(|me| me.id) {
                 return Ok(Identity {
@@ -229,12 +234,12 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
             urls: texts(own).join(","),
         });
     }
-    Err(BootstrapError::NobodyAnswers { urls: asked })
+    Err(BootstrapError::PeersUnreachable { urls: asked })
 }
 
 /// This member's peer URLs as the cluster spells them.
-async fn own_urls_in(answers: &[KnownCluster], own: Vec<Url>) -> Result<Vec<String>, JoinError> {
-    let members = answers.iter().flat_map(|known| &known.members);
+async fn own_urls_in(views: &[ClusterView], own: Vec<Url>) -> Result<Vec<String>, JoinError> {
+    let members = views.iter().flat_map(|known| &known.members);
     let urls = members
         .flat_map(|member| member.peer_ur_ls.clone())
         .collect();
@@ -248,19 +253,19 @@ fn has_run(member: &Member) -> bool {
 }
 
 /// One member's view of its cluster.
-struct KnownCluster {
+struct ClusterView {
     cluster_id: u64,
     members: Vec<Member>,
     removed: Vec<u64>,
 }
 
 /// Drops each member that any reply lists as removed, because the other replies may be stale.
-fn leave_out_removed(answers: &mut [KnownCluster]) {
-    let removed: HashSet<(u64, u64)> = answers
+fn drop_removed(views: &mut [ClusterView]) {
+    let removed: HashSet<(u64, u64)> = views
         .iter()
         .flat_map(|known| known.removed.iter().map(|id| (known.cluster_id, *id)))
         .collect();
-    for known in answers {
+    for known in views {
         let cluster_id = known.cluster_id;
         known
             .members
@@ -275,9 +280,9 @@ fn others(config: &Config, listed: &Members) -> Vec<Url> {
 }
 
 /// Queries all URLs concurrently, and returns the replies that arrive in time.
-async fn ask_each(urls: Vec<Url>, dial: &Dial) -> Vec<KnownCluster> {
+async fn fetch_views(urls: Vec<Url>, dial: &Dial) -> Vec<ClusterView> {
     let asked = urls.into_iter().map(|url| async move {
-        match tokio::time::timeout(ANSWER_MAX, ask(&url, dial)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, fetch_view(&url, dial)).await {
             Ok(Ok(known)) => Some(known),
             Ok(Err(error)) => {
                 tracing::debug!(%url, %error, "failed to get the member list from a peer");
@@ -286,17 +291,17 @@ async fn ask_each(urls: Vec<Url>, dial: &Dial) -> Vec<KnownCluster> {
             Err(_) => None,
         }
     });
-    let answers = futures::future::join_all(asked).await;
-    let mut answers: Vec<_> = answers.into_iter().flatten().collect();
-    leave_out_removed(&mut answers);
-    answers
+    let views = futures::future::join_all(asked).await;
+    let mut views: Vec<_> = views.into_iter().flatten().collect();
+    drop_removed(&mut views);
+    views
 }
 
-async fn ask(url: &Url, dial: &Dial) -> Result<KnownCluster, tonic::Status> {
+async fn fetch_view(url: &Url, dial: &Dial) -> Result<ClusterView, tonic::Status> {
     let channel = channel::open(std::slice::from_ref(url), dial);
     let reply = PeerClient::new(channel).members(MembersRequest {}).await?;
     let reply = reply.into_inner();
-    Ok(KnownCluster {
+    Ok(ClusterView {
         cluster_id: reply.cluster_id,
         members: reply.members,
         removed: reply.removed,
@@ -304,7 +309,7 @@ async fn ask(url: &Url, dial: &Dial) -> Result<KnownCluster, tonic::Status> {
 }
 
 /// Removes all other members from the member list. Their ids are never reused.
-fn forget_others(store: &Store, member_id: u64) -> Result<(), StorageError> {
+fn remove_other_members(store: &Store, member_id: u64) -> Result<(), StorageError> {
     let at = store.applied();
     let members = store.table(Table::Member)?;
     let mut txn = store.begin(at);
@@ -329,23 +334,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_is_behind_is_not_believed_over_one_that_knows_of_a_removal() {
+    fn a_reported_removal_overrides_a_stale_member_list() {
         let member = |id| Member {
             id,
             ..Member::default()
         };
-        let known = |cluster_id, members: &[u64], removed: &[u64]| KnownCluster {
+        let known = |cluster_id, members: &[u64], removed: &[u64]| ClusterView {
             cluster_id,
             members: members.iter().copied().map(member).collect(),
             removed: removed.to_vec(),
         };
-        let mut answers = [
+        let mut views = [
             known(1, &[7, 8], &[]),
             known(1, &[7, 9], &[8]),
             known(2, &[8], &[]),
         ];
-        leave_out_removed(&mut answers);
-        let left = answers.map(|known| known.members.iter().map(|m| m.id).collect::<Vec<_>>());
+        drop_removed(&mut views);
+        let left = views.map(|known| known.members.iter().map(|m| m.id).collect::<Vec<_>>());
         assert_eq!(left, [vec![7], vec![7, 9], vec![8]]);
     }
 }

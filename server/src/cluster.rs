@@ -188,7 +188,7 @@ pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Ve
 pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
-    first_eight(&format!("{}{token}", urls.concat()).into_bytes())
+    sha1_prefix(&format!("{}{token}", urls.concat()).into_bytes())
 }
 
 /// Derives the cluster id from the founding members' ids.
@@ -196,10 +196,10 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();
     let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_be_bytes()).collect();
-    first_eight(&bytes)
+    sha1_prefix(&bytes)
 }
 
-fn first_eight(bytes: &[u8]) -> u64 {
+fn sha1_prefix(bytes: &[u8]) -> u64 {
     let digest = Sha1::digest(bytes);
     u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }
@@ -210,7 +210,7 @@ mod tests {
 
     /// Ids of an etcd started with defaults, well known from its documentation and logs.
     #[test]
-    fn the_ids_of_a_default_etcd() {
+    fn default_flags_give_the_same_ids_as_in_etcd() {
         let member = member_id(&["http://localhost:2380".to_owned()], "etcd-cluster");
         assert_eq!(format!("{member:x}"), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", cluster_id(&[member])), "cdf818194e3a8c32");

@@ -26,7 +26,7 @@ use crate::lease::Lessor;
 use crate::metrics::{self, GateState};
 use crate::net::connection_limit::{ConnectionLimit, TooFewFiles};
 use crate::net::url::Url;
-use crate::raft::{End, command};
+use crate::raft::{End, entry};
 use crate::replica::{LoadError, Replica};
 use crate::spans::Exporter;
 use crate::tasks::Group;
@@ -92,9 +92,9 @@ impl Node {
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
         if config.unsafe_ignore_auth {
-            command::ignore_auth_commands();
+            entry::ignore_auth_commands();
         }
-        command::refuse_newer_log(&data_dir.wal)?;
+        entry::refuse_newer_log(&data_dir.wal)?;
         let security = TlsSides::load(&config)?;
         let store = open_store(&config, &data_dir).await?;
         unenforced_auth::check(&store, config.unsafe_ignore_auth)?;

@@ -51,7 +51,7 @@ impl Purpose {
     /// The multiplier for this connection's ping timeout. A ping queues behind the connection's
     /// data, also in routers and proxies, and an interrupted snapshot must start over. The other
     /// connections detect a dead member.
-    pub const fn patience(self) -> u32 {
+    pub const fn ping_timeout_factor(self) -> u32 {
         match self {
             Self::Control | Self::Forward => 1,
             Self::Log => 5,
@@ -99,22 +99,22 @@ impl Dial {
 }
 
 /// How many of a member's previous URLs are still tried after an update.
-const EARLIER_URLS_MAX: usize = 4;
+const PREVIOUS_URLS_MAX: usize = 4;
 
 /// The other members, by id.
 #[derive(Debug)]
 pub struct Peers {
-    pub whose: MemberIdentity,
+    pub identity: MemberIdentity,
     dial: Dial,
     clock: Clock,
-    known: RwLock<HashMap<u64, Known>>,
+    known: RwLock<HashMap<u64, PeerState>>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct PeerState {
     urls: Vec<String>,
     /// `urls`, followed by the member's previous URLs, newest first.
-    tried: Vec<String>,
+    dial_urls: Vec<String>,
     clients: Vec<Client>,
     /// When the peer became reachable.
     active_since: Option<Instant>,
@@ -124,9 +124,9 @@ struct Known {
 }
 
 impl Peers {
-    pub fn new(whose: MemberIdentity, dial: Dial, clock: Clock) -> Self {
+    pub fn new(identity: MemberIdentity, dial: Dial, clock: Clock) -> Self {
         Self {
-            whose,
+            identity,
             dial,
             clock,
             known: RwLock::default(),
@@ -136,7 +136,7 @@ impl Peers {
     /// Sets a member's peer URLs, and reconnects if they changed. The member listens on new URLs
     /// only after a restart, so this process keeps the previous ones as a fallback.
     pub fn set(&self, id: u64, urls: &[String]) {
-        if id == self.whose.member_id || urls.is_empty() {
+        if id == self.identity.member_id || urls.is_empty() {
             return;
         }
         let mut known = self.known.write();
@@ -144,24 +144,24 @@ impl Peers {
             return;
         }
         let before = known.remove(&id);
-        let last = before.iter().flat_map(|peer| &peer.tried);
+        let last = before.iter().flat_map(|peer| &peer.dial_urls);
         let last = last.filter(|url| !urls.contains(url));
-        let tried = urls.iter().chain(last);
-        let tried = tried.take(urls.len() + EARLIER_URLS_MAX);
-        let tried: Vec<String> = tried.cloned().collect();
-        let parsed: Vec<Url> = (tried.iter())
+        let dial_urls = urls.iter().chain(last);
+        let dial_urls = dial_urls.take(urls.len() + PREVIOUS_URLS_MAX);
+        let dial_urls: Vec<String> = dial_urls.cloned().collect();
+        let parsed: Vec<Url> = (dial_urls.iter())
             .filter_map(|url| Url::parse(url).ok())
             .collect();
         let clients = PURPOSES
             .iter()
             .map(|purpose| {
                 let dial = Dial {
-                    ping_timeout: self.dial.ping_timeout * purpose.patience(),
+                    ping_timeout: self.dial.ping_timeout * purpose.ping_timeout_factor(),
                     ..self.dial.clone()
                 };
                 let channel = channel::open(&parsed, &dial);
-                let introduce = IdentityHeader::new(self.whose, id);
-                PeerClient::with_interceptor(channel, introduce)
+                let header = IdentityHeader::new(self.identity, id);
+                PeerClient::with_interceptor(channel, header)
                     .max_decoding_message_size(usize::MAX)
                     .max_encoding_message_size(usize::MAX)
             })
@@ -169,21 +169,21 @@ impl Peers {
         let urls = urls.to_vec();
         let peer = if let Some(before) = before {
             tracing::info!(remote_peer_id = %format!("{id:x}"), urls = %urls.join(","), "updated remote peer");
-            Known {
+            PeerState {
                 urls,
-                tried,
+                dial_urls,
                 clients,
                 ..before
             }
         } else {
             tracing::info!(remote_peer_id = %format!("{id:x}"), urls = %urls.join(","), "added remote peer");
-            Known {
+            PeerState {
                 urls,
-                tried,
+                dial_urls,
                 clients,
                 active_since: None,
                 unanswered: false,
-                metrics: PeerMetrics::new(self.whose.member_id, id),
+                metrics: PeerMetrics::new(self.identity.member_id, id),
             }
         };
         known.insert(id, peer);
@@ -224,23 +224,24 @@ impl Peers {
     }
 
     /// Records that a member replied to a request.
-    pub fn heard(&self, id: u64) {
-        self.reachable(id, true);
+    pub fn record_reply(&self, id: u64) {
+        self.mark_active(id, true);
     }
 
     /// Records a request from a member. It proves only the inbound direction, so after a failed
     /// request only a reply makes the member active again.
-    pub fn asked_by(&self, id: u64) {
-        self.reachable(id, false);
+    pub fn record_request(&self, id: u64) {
+        self.mark_active(id, false);
     }
 
-    fn reachable(&self, id: u64, answered: bool) {
-        let is_news = |peer: &Known| peer.active_since.is_none() && (answered || !peer.unanswered);
-        if !self.known.read().get(&id).is_some_and(is_news) {
+    fn mark_active(&self, id: u64, answered: bool) {
+        let becomes_active =
+            |peer: &PeerState| peer.active_since.is_none() && (answered || !peer.unanswered);
+        if !self.known.read().get(&id).is_some_and(becomes_active) {
             return;
         }
         if let Some(peer) = self.known.write().get_mut(&id)
-            && is_news(peer)
+            && becomes_active(peer)
         {
             peer.active_since = Some(self.clock.now());
             peer.unanswered = false;
@@ -250,7 +251,7 @@ impl Peers {
     }
 
     /// Records that a request to a member failed.
-    pub fn lost(&self, id: u64, why: &dyn std::fmt::Display) {
+    pub fn record_failure(&self, id: u64, why: &dyn std::fmt::Display) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.unanswered = true;
             peer.metrics.send_failed();
@@ -274,7 +275,7 @@ impl Peers {
         }
     }
 
-    fn answered_in(&self, id: u64, took: Duration) {
+    fn record_round_trip(&self, id: u64, took: Duration) {
         if let Some(peer) = self.known.read().get(&id) {
             peer.metrics.answered_in(took);
         }
@@ -301,20 +302,20 @@ mod tests {
 
     /// Otherwise the peer would flap between active and inactive on a one-way link.
     #[tokio::test]
-    async fn who_asks_and_does_not_answer_is_not_reachable() {
-        let whose = MemberIdentity {
+    async fn a_peer_that_sends_requests_but_does_not_reply_stays_inactive() {
+        let identity = MemberIdentity {
             cluster_id: 1,
             member_id: 2,
         };
         let dial = Dial::new(None, Duration::from_secs(1));
-        let peers = Peers::new(whose, dial, Clock::default());
+        let peers = Peers::new(identity, dial, Clock::default());
         peers.set(3, &["http://127.0.0.1:1".to_owned()]);
-        peers.asked_by(3);
+        peers.record_request(3);
         assert_eq!(peers.active(), 1);
-        peers.lost(3, &"refused");
-        peers.asked_by(3);
+        peers.record_failure(3, &"refused");
+        peers.record_request(3);
         assert_eq!(peers.active(), 0);
-        peers.heard(3);
+        peers.record_reply(3);
         assert_eq!(peers.active(), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! Relays snapshot chunks to a reader, through a temporary file if the reader delays a compaction.
 //!
-//!     store --pieces--> reader                until a compaction has waited too long
-//!     store --pieces--> file --> reader       then: the store is read at disk speed and released
+//!     store --chunks--> reader                until a compaction has waited too long
+//!     store --chunks--> file --> reader       then: the store is read at disk speed and released
 //!
 //! Promises: chunks keep their order. The file is unnamed, so a crash leaves nothing behind, and it
 //! never fills the disk. Without disk space the compaction waits longer, and then the snapshot is
@@ -36,13 +36,13 @@ const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(10);
 const FREE_BYTES_MIN: u64 = 512 << 20;
 /// The file is synced after this many bytes, so that a WAL sync never waits behind gigabytes.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Chunks buffered for the reader.
-const PIECES_AHEAD: usize = 2;
+const CHUNKS_AHEAD: usize = 2;
 
-/// Why the reader did not get all pieces.
+/// Why the reader did not get all chunks.
 #[derive(Debug, thiserror::Error)]
-pub enum GivenUp {
+pub enum RelayError {
     #[error("the snapshot reader disconnected")]
     Gone,
     #[error("the snapshot was not read in time")]
@@ -55,12 +55,12 @@ pub enum GivenUp {
     File(#[from] io::Error),
 }
 
-impl From<GivenUp> for Status {
-    fn from(why: GivenUp) -> Self {
+impl From<RelayError> for Status {
+    fn from(why: RelayError) -> Self {
         let text = format!("ballast: {why}");
         match why {
-            GivenUp::Stalled | GivenUp::TooSlow => Status::deadline_exceeded(text),
-            GivenUp::Gone | GivenUp::File(_) => Status::aborted(text),
+            RelayError::Stalled | RelayError::TooSlow => Status::deadline_exceeded(text),
+            RelayError::Gone | RelayError::File(_) => Status::aborted(text),
         }
     }
 }
@@ -72,14 +72,14 @@ pub fn relay<M: Message + Default>(
     source: mpsc::Receiver<M>,
 ) -> (
     mpsc::Receiver<M>,
-    impl Future<Output = Result<(), GivenUp>> + Send,
+    impl Future<Output = Result<(), RelayError>> + Send,
 ) {
     let mut dir = store.database_path();
     dir.pop();
-    let (reader, pieces) = mpsc::channel(PIECES_AHEAD);
+    let (reader, chunks) = mpsc::channel(CHUNKS_AHEAD);
     let spool = Spool::new(dir, FREE_BYTES_MIN);
     (
-        pieces,
+        chunks,
         run(source, reader, spool, move || store.is_compacting()),
     )
 }
@@ -89,55 +89,55 @@ async fn run<M: Message + Default>(
     reader: mpsc::Sender<M>,
     mut spool: Spool,
     is_compacting: impl Fn() -> bool,
-) -> Result<(), GivenUp> {
-    let mut looks = tokio::time::interval(LOOK_INTERVAL);
-    let mut taken_at = Instant::now();
+) -> Result<(), RelayError> {
+    let mut checks = tokio::time::interval(CHECK_INTERVAL);
+    let mut last_read = Instant::now();
     let mut compaction_since = None;
     let mut spools = false;
     loop {
         tokio::select! {
             biased;
-            _ = looks.tick() => {
-                if taken_at.elapsed() >= STALL_MAX {
-                    return Err(GivenUp::Stalled);
+            _ = checks.tick() => {
+                if last_read.elapsed() >= STALL_MAX {
+                    return Err(RelayError::Stalled);
                 }
-                let holds_up = !source.is_closed() && is_compacting();
-                compaction_since = holds_up.then(|| compaction_since.unwrap_or_else(Instant::now));
+                let blocks_compaction = !source.is_closed() && is_compacting();
+                compaction_since = blocks_compaction.then(|| compaction_since.unwrap_or_else(Instant::now));
                 let waited = compaction_since.map_or(Duration::ZERO, |since| since.elapsed());
                 spools = waited >= COMPACTION_WAIT && spool.has_room()?;
                 if !spools && waited >= COMPACTION_WAIT_MAX {
-                    return Err(GivenUp::TooSlow);
+                    return Err(RelayError::TooSlow);
                 }
             }
-            room = reader.reserve() => {
-                let room = room.map_err(|_| GivenUp::Gone)?;
-                let mut piece = spool.pop().await?;
-                if piece.is_none() {
-                    piece = tokio::select! {
+            permit = reader.reserve() => {
+                let permit = permit.map_err(|_| RelayError::Gone)?;
+                let mut chunk = spool.pop().await?;
+                if chunk.is_none() {
+                    chunk = tokio::select! {
                         biased;
-                        piece = source.recv() => piece,
-                        () = reader.closed() => return Err(GivenUp::Gone),
+                        chunk = source.recv() => chunk,
+                        () = reader.closed() => return Err(RelayError::Gone),
                     };
                 }
-                let Some(piece) = piece else { return Ok(()) };
-                room.send(piece);
-                taken_at = Instant::now();
+                let Some(chunk) = chunk else { return Ok(()) };
+                permit.send(chunk);
+                last_read = Instant::now();
             }
-            Some(piece) = source.recv(), if spools => {
-                spool.push(&piece).await?;
+            Some(chunk) = source.recv(), if spools => {
+                spool.push(&chunk).await?;
                 spools = spool.has_room()?;
             }
         }
     }
 }
 
-/// A queue of pieces in a file.
+/// A queue of chunks in a file.
 struct Spool {
     dir: PathBuf,
     free_bytes_min: u64,
     file: Option<Arc<File>>,
-    /// Offset and length of each piece.
-    pieces: VecDeque<(u64, usize)>,
+    /// Offset and length of each chunk.
+    chunks: VecDeque<(u64, usize)>,
     end: u64,
 }
 
@@ -147,7 +147,7 @@ impl Spool {
             dir,
             free_bytes_min,
             file: None,
-            pieces: VecDeque::new(),
+            chunks: VecDeque::new(),
             end: 0,
         }
     }
@@ -157,7 +157,7 @@ impl Spool {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize) > self.free_bytes_min)
     }
 
-    async fn push(&mut self, piece: &impl Message) -> io::Result<()> {
+    async fn push(&mut self, chunk: &impl Message) -> io::Result<()> {
         let file = if let Some(file) = &self.file {
             Arc::clone(file)
         } else {
@@ -168,8 +168,8 @@ impl Spool {
             let file = blocking(|| tempfile::tempfile_in(dir)).await??;
             Arc::clone(self.file.insert(Arc::new(file)))
         };
-        let (offset, bytes) = (self.end, piece.encode_to_vec());
-        self.pieces.push_back((offset, bytes.len()));
+        let (offset, bytes) = (self.end, chunk.encode_to_vec());
+        self.chunks.push_back((offset, bytes.len()));
         self.end += bytes.len() as u64;
         let syncs = offset / UNSYNCED_BYTES_MAX < self.end / UNSYNCED_BYTES_MAX;
         blocking(move || {
@@ -180,7 +180,7 @@ impl Spool {
     }
 
     async fn pop<M: Message + Default>(&mut self) -> io::Result<Option<M>> {
-        let Some(((offset, length), file)) = self.pieces.pop_front().zip(self.file.clone()) else {
+        let Some(((offset, length), file)) = self.chunks.pop_front().zip(self.file.clone()) else {
             return Ok(None);
         };
         let read = blocking(move || {
@@ -195,7 +195,7 @@ impl Spool {
 mod tests {
     use super::*;
 
-    const PIECES: u64 = 100;
+    const CHUNKS: u64 = 100;
 
     /// Reads one chunk per `pause`. Returns the chunks, how long the store was held, and the
     /// outcome.
@@ -203,21 +203,21 @@ mod tests {
         pause: Duration,
         compacting: bool,
         free_bytes_min: u64,
-    ) -> (Vec<u64>, Duration, Result<(), GivenUp>) {
+    ) -> (Vec<u64>, Duration, Result<(), RelayError>) {
         let dir = tempfile::tempdir().unwrap();
         let (store, source) = mpsc::channel(1);
-        let (reader, mut pieces) = mpsc::channel(1);
+        let (reader, mut chunks) = mpsc::channel(1);
         let began = Instant::now();
         let held = async move {
-            for piece in 0..PIECES {
-                let _ = store.send(piece).await;
+            for chunk in 0..CHUNKS {
+                let _ = store.send(chunk).await;
             }
             began.elapsed()
         };
         let got = async {
             let mut got = Vec::new();
-            while let Some(piece) = pieces.recv().await {
-                got.push(piece);
+            while let Some(chunk) = chunks.recv().await {
+                got.push(chunk);
                 tokio::time::sleep(pause).await;
             }
             got
@@ -227,26 +227,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_gets_every_piece_and_lets_the_compaction_go() {
+    async fn a_slow_reader_gets_every_chunk_and_unblocks_the_compaction() {
         let (got, held, outcome) = read(Duration::from_secs(50), true, 0).await;
-        assert_eq!(got, (0..PIECES).collect::<Vec<_>>());
+        assert_eq!(got, (0..CHUNKS).collect::<Vec<_>>());
         assert_eq!(held, COMPACTION_WAIT);
         outcome.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_room_a_slow_reader_is_given_up_only_for_a_compaction() {
+    async fn on_a_full_disk_a_slow_reader_is_aborted_only_if_a_compaction_waits() {
         let (_, held, outcome) = read(Duration::from_secs(50), true, u64::MAX).await;
         assert_eq!(held, COMPACTION_WAIT_MAX);
-        assert!(matches!(outcome, Err(GivenUp::TooSlow)));
+        assert!(matches!(outcome, Err(RelayError::TooSlow)));
         let (got, ..) = read(Duration::from_secs(50), false, u64::MAX).await;
-        assert_eq!(got, (0..PIECES).collect::<Vec<_>>());
+        assert_eq!(got, (0..CHUNKS).collect::<Vec<_>>());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_that_takes_nothing_is_given_up() {
+    async fn a_stalled_reader_is_aborted() {
         let (_, held, outcome) = read(2 * STALL_MAX, false, 0).await;
         assert_eq!(held, STALL_MAX);
-        assert!(matches!(outcome, Err(GivenUp::Stalled)));
+        assert!(matches!(outcome, Err(RelayError::Stalled)));
     }
 }

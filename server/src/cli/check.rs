@@ -15,7 +15,7 @@ use clap::Parser;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::data_dir::{DataDirError, RESTORING};
-use crate::raft::command::refuse_newer_log;
+use crate::raft::entry::refuse_newer_log;
 
 #[derive(Debug, Parser)]
 #[command(

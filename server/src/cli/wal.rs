@@ -14,7 +14,7 @@ use ballast_storage::wal::{WalEntry, dump};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::raft::command::{KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
+use crate::raft::entry::{KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 
 const USAGE: &str = "Usage: ballast wal dump DIR
 

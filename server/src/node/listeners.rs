@@ -33,7 +33,7 @@ impl Node {
             concurrent_streams_max: config.concurrent_streams_max,
             keepalive_interval: Some(PEER_PING_INTERVAL),
             // Any of these connections may carry a snapshot.
-            keepalive_timeout: config.election * Purpose::Snapshot.patience(),
+            keepalive_timeout: config.election * Purpose::Snapshot.ping_timeout_factor(),
             // Peers ping as often as they need to.
             keepalive_min_time: None,
         };

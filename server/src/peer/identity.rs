@@ -19,8 +19,8 @@ const TO: &str = "ballast-to";
 
 /// The error text from which a member learns that it was removed.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
-const OTHER_CLUSTER: &str = "cluster ID mismatch";
-const SOMEBODY_ELSE: &str = "member ID mismatch";
+const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+const MEMBER_ID_MISMATCH: &str = "member ID mismatch";
 
 /// A member of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +38,13 @@ pub struct IdentityHeader {
 }
 
 impl IdentityHeader {
-    pub fn new(whose: MemberIdentity, to: u64) -> Self {
+    pub fn new(identity: MemberIdentity, to: u64) -> Self {
         let value = |id: u64| {
             MetadataValue::try_from(format!("{id:x}")).expect("hexadecimal digits are ASCII")
         };
         Self {
-            cluster: value(whose.cluster_id),
-            from: value(whose.member_id),
+            cluster: value(identity.cluster_id),
+            from: value(identity.member_id),
             to: value(to),
         }
     }
@@ -82,7 +82,7 @@ pub fn check(
             local_cluster_id = %format!("{:x}", own.cluster_id),
             "request cluster ID mismatch"
         );
-        return Err(Status::failed_precondition(OTHER_CLUSTER));
+        return Err(Status::failed_precondition(CLUSTER_ID_MISMATCH));
     }
     if is_removed(from) {
         tracing::warn!(
@@ -98,7 +98,7 @@ pub fn check(
             local_member_id = %format!("{:x}", own.member_id),
             "request member ID mismatch; another member's peer URL points to this member, check `member list`"
         );
-        return Err(Status::failed_precondition(SOMEBODY_ELSE));
+        return Err(Status::failed_precondition(MEMBER_ID_MISMATCH));
     }
     Ok(from)
 }
@@ -111,7 +111,7 @@ pub fn is_removed_member(status: &Status) -> bool {
 /// True when the peer reports a cluster or member ID mismatch, which a retry cannot fix.
 pub fn is_unknown_member(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition
-        && matches!(status.message(), OTHER_CLUSTER | SOMEBODY_ELSE)
+        && matches!(status.message(), CLUSTER_ID_MISMATCH | MEMBER_ID_MISMATCH)
 }
 
 #[cfg(test)]
@@ -119,25 +119,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_and_the_removed_are_refused() {
+    fn requests_with_wrong_ids_or_from_removed_members_are_rejected() {
         let own = MemberIdentity {
             cluster_id: 1,
             member_id: 2,
         };
-        let asked = |cluster_id, member_id, to| {
-            let whose = MemberIdentity {
+        let check_request = |cluster_id, member_id, to| {
+            let identity = MemberIdentity {
                 cluster_id,
                 member_id,
             };
-            let request = IdentityHeader::new(whose, to)
+            let request = IdentityHeader::new(identity, to)
                 .call(Request::new(()))
                 .unwrap();
             check(request.metadata(), own, |id| id == 9)
         };
-        assert_eq!(asked(1, 7, 2).unwrap(), 7);
-        assert!(is_unknown_member(&asked(3, 7, 2).unwrap_err()));
-        assert!(is_unknown_member(&asked(1, 7, 4).unwrap_err()));
-        assert!(is_removed_member(&asked(1, 9, 2).unwrap_err()));
+        assert_eq!(check_request(1, 7, 2).unwrap(), 7);
+        assert!(is_unknown_member(&check_request(3, 7, 2).unwrap_err()));
+        assert!(is_unknown_member(&check_request(1, 7, 4).unwrap_err()));
+        assert!(is_removed_member(&check_request(1, 9, 2).unwrap_err()));
         assert!(check(&MetadataMap::new(), own, |_| false).is_err());
     }
 }

@@ -17,7 +17,7 @@ use crate::logging::Limit;
 
 /// The delay between two probes of the same member.
 const INTERVAL: Duration = Duration::from_secs(1);
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// The rate limit for warnings about slow peers.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 1;
 
@@ -39,8 +39,8 @@ pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
 }
 
 /// Pings a member, and fails if it does not reply within `timeout`.
-pub(crate) async fn ping(client: &mut Client, patience: Duration) -> Result<PingReply, Status> {
-    let answer = tokio::time::timeout(patience, client.ping(PingRequest {})).await;
+pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingReply, Status> {
+    let answer = tokio::time::timeout(timeout, client.ping(PingRequest {})).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("ping timed out")));
     answer.map(Response::into_inner)
 }
@@ -52,13 +52,13 @@ async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
     };
     let clock = Clock::default();
     let began = clock.now();
-    let answer = ping(&mut client, ANSWER_MAX).await;
+    let answer = ping(&mut client, PING_TIMEOUT).await;
     let now = clock.now();
     let took = now - began;
     match answer {
         Ok(_) => {
-            peers.heard(id);
-            peers.answered_in(id, took);
+            peers.record_reply(id);
+            peers.record_round_trip(id, took);
             if took > slow_after
                 && let Some(suppressed) = SLOW.pass(now)
             {
@@ -72,7 +72,7 @@ async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
             false
         }
         Err(status) => {
-            peers.lost(id, &status);
+            peers.record_failure(id, &status);
             is_removed_member(&status)
         }
     }

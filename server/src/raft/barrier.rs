@@ -23,9 +23,9 @@ use crate::raft::ProposeError;
 use crate::raft::node::RaftNode;
 
 /// A round is retried if the leader does not reply within this time (etcd: readIndexRetryTime).
-const ROUND_MAX: Duration = Duration::from_millis(500);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay after a failed round.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 type Waiter = oneshot::Sender<Result<(), ProposeError>>;
 
@@ -38,11 +38,11 @@ pub(crate) struct Barrier {
 
 impl Barrier {
     /// Joins the next round.
-    pub(crate) async fn pass(&self) -> Result<(), ProposeError> {
-        let (waiter, passed) = oneshot::channel();
+    pub(crate) async fn wait(&self) -> Result<(), ProposeError> {
+        let (waiter, result) = oneshot::channel();
         self.waiting.lock().push(waiter);
         self.wake.notify_one();
-        passed.await.unwrap_or(Err(ProposeError::Stopping))
+        result.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
     /// Takes the queued reads, and drops the cancelled ones.
@@ -52,7 +52,7 @@ impl Barrier {
         waiting
     }
 
-    fn join_again(&self, mut round: Vec<Waiter>) {
+    fn requeue(&self, mut round: Vec<Waiter>) {
         let mut waiting = self.waiting.lock();
         round.append(&mut waiting);
         *waiting = round;
@@ -81,9 +81,9 @@ impl RaftNode {
                 let leader = tokio::select! {
                     leader = self.wait_for_leader() => leader,
                     // Drop cancelled reads, so that the queue does not grow without a leader.
-                    () = tokio::time::sleep(ROUND_MAX) => {
+                    () = tokio::time::sleep(READ_INDEX_TIMEOUT) => {
                         let waiting = self.barrier.take();
-                        self.barrier.join_again(waiting);
+                        self.barrier.requeue(waiting);
                         continue;
                     }
                 };
@@ -91,18 +91,18 @@ impl RaftNode {
                     return answer(self.barrier.take(), Err(ProposeError::Stopping));
                 };
                 let round = self.barrier.take();
-                let asked = timeout(ROUND_MAX, self.ask_read_index(leader)).await;
-                if let Ok(Some(index)) = asked {
-                    tokio::spawn(Arc::clone(&self).answer_at(round, index));
+                let reply = timeout(READ_INDEX_TIMEOUT, self.request_read_index(leader)).await;
+                if let Ok(Some(index)) = reply {
+                    tokio::spawn(Arc::clone(&self).answer_when_applied(round, index));
                 } else {
-                    self.barrier.join_again(round);
-                    tokio::time::sleep(RETRY).await;
+                    self.barrier.requeue(round);
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }
     }
 
-    async fn answer_at(self: Arc<Self>, round: Vec<Waiter>, index: u64) {
+    async fn answer_when_applied(self: Arc<Self>, round: Vec<Waiter>, index: u64) {
         let mut applied = self.applied();
         let reached = applied.wait_for(|applied| *applied >= index).await;
         let result = reached.map(drop).map_err(|_| ProposeError::Stopping);
@@ -110,7 +110,7 @@ impl RaftNode {
     }
 
     /// Asks the leader for the index that must be applied before a read. None on failure.
-    async fn ask_read_index(&self, leader: u64) -> Option<u64> {
+    async fn request_read_index(&self, leader: u64) -> Option<u64> {
         if leader == self.member_id() {
             return self.read_index().await;
         }

@@ -46,20 +46,20 @@ pub(super) struct DiskWatch {
 #[derive(Debug, Default)]
 struct Stall {
     /// The progress at the last check, if work was pending.
-    waits_at: Option<u64>,
-    lasts: Duration,
+    pending_progress: Option<u64>,
+    duration: Duration,
 }
 
 impl Stall {
-    fn look(&mut self, waits_at: Option<u64>, interval: Duration) -> Duration {
-        let stands = waits_at.is_some() && waits_at == self.waits_at;
-        self.waits_at = waits_at;
-        self.lasts = if stands {
-            self.lasts + interval
+    fn check(&mut self, pending_progress: Option<u64>, interval: Duration) -> Duration {
+        let stalled = pending_progress.is_some() && pending_progress == self.pending_progress;
+        self.pending_progress = pending_progress;
+        self.duration = if stalled {
+            self.duration + interval
         } else {
             Duration::ZERO
         };
-        self.lasts
+        self.duration
     }
 }
 
@@ -80,22 +80,22 @@ impl RaftNode {
     pub(super) async fn watch_disks(self: Arc<Self>, store: Arc<Store>) {
         let mut stopping = self.stopping();
         let (mut log, mut database) = (Stall::default(), Stall::default());
-        let mut told = None;
+        let mut logged = None;
         loop {
             tokio::select! {
                 () = tokio::time::sleep(self.heartbeat) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
-            let log = log.look(self.log.waits_at(), self.heartbeat);
-            let waits_at = (!store.has_room()).then(|| store.durable().index);
-            let database = database.look(waits_at, self.heartbeat);
+            let log = log.check(self.log.pending_progress(), self.heartbeat);
+            let pending_progress = (!store.has_room()).then(|| store.durable().index);
+            let database = database.check(pending_progress, self.heartbeat);
             *self.disk.hang.lock() = if log >= self.election {
                 Some(DiskFault::LogHangs)
             } else {
                 (database >= 2 * self.election).then_some(DiskFault::DatabaseHangs)
             };
             let fault = self.disk_fault();
-            if fault != std::mem::replace(&mut told, fault) {
+            if fault != std::mem::replace(&mut logged, fault) {
                 if let Some(fault) = fault {
                     tracing::warn!(%fault, "disk is not accepting writes; check its free space and latency");
                 } else {
@@ -142,19 +142,19 @@ impl RaftNode {
     /// The healthy voter with the longest log, if the healthy voters form a quorum.
     async fn successor(&self, fault: DiskFault) -> Option<u64> {
         let others = self.other_voters();
-        let asked = others.iter().map(|&id| async move {
+        let pings = others.iter().map(|&id| async move {
             self.peers().active_since(id)?;
             let mut client = self.peers().client(id, Purpose::Control)?;
             let answer = probe::ping(&mut client, self.election / 2).await.ok()?;
             let (matched, _) = self.progress_of(id)?;
             (!answer.disk_fault).then_some((matched, id))
         });
-        let sound = futures::future::join_all(asked).await;
-        let sound: Vec<(u64, u64)> = sound.into_iter().flatten().collect();
-        let &(matched, id) = sound.iter().max()?;
+        let healthy = futures::future::join_all(pings).await;
+        let healthy: Vec<(u64, u64)> = healthy.into_iter().flatten().collect();
+        let &(matched, id) = healthy.iter().max()?;
         // The successor's disk may be stalled too without having noticed, so it must be ahead.
-        let does_better = fault != DiskFault::LogHangs || matched > self.wal.synced_index();
-        (2 * sound.len() > others.len() + 1 && does_better).then_some(id)
+        let is_ahead = fault != DiskFault::LogHangs || matched > self.wal.synced_index();
+        (2 * healthy.len() > others.len() + 1 && is_ahead).then_some(id)
     }
 }
 
@@ -163,9 +163,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_is_idle_or_gets_on_does_not_hang() {
+    fn an_idle_or_progressing_disk_is_not_stalled() {
         let mut stall = Stall::default();
-        let looks = [
+        let checks = [
             None,
             None,
             Some(1),
@@ -175,7 +175,7 @@ mod tests {
             Some(3),
             None,
         ];
-        let lasts = looks.map(|at| stall.look(at, Duration::from_secs(1)).as_secs());
-        assert_eq!(lasts, [0, 0, 0, 0, 1, 2, 0, 0]);
+        let duration = checks.map(|at| stall.check(at, Duration::from_secs(1)).as_secs());
+        assert_eq!(duration, [0, 0, 0, 0, 1, 2, 0, 0]);
     }
 }

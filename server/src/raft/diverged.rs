@@ -19,13 +19,13 @@ use crate::raft::node::RaftNode;
 
 /// What a message reveals about an entry in the leader's log.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct LeaderEntry {
     at: LogPosition,
     /// CRC-32C of the command.
     checksum: Option<u32>,
 }
 
-impl Told {
+impl LeaderEntry {
     fn at(at: Option<pb::LogPosition>, checksum: Option<u32>) -> Option<Self> {
         let pb::LogPosition { term, index } = at?;
         let at = LogPosition { term, index };
@@ -42,9 +42,9 @@ impl RaftNode {
     /// Rejects an append or heartbeat that contradicts a committed entry, and stops this member.
     pub(super) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
         let committed = self.committed_index();
-        let again = request.entries.iter();
-        let again = again.take_while(|entry| entry.index <= committed);
-        let again = again.map(|entry| Told {
+        let resent = request.entries.iter();
+        let resent = resent.take_while(|entry| entry.index <= committed);
+        let resent = resent.map(|entry| LeaderEntry {
             at: LogPosition {
                 term: entry.term,
                 index: entry.index,
@@ -52,15 +52,15 @@ impl RaftNode {
             checksum: Some(crc32c::crc32c(&entry.payload)),
         });
         let named = [
-            Told::at(request.previous, request.previous_checksum),
-            Told::at(request.committed, None),
+            LeaderEntry::at(request.previous, request.previous_checksum),
+            LeaderEntry::at(request.committed, None),
         ];
-        self.check_history(request.vote, named.into_iter().flatten().chain(again))
+        self.check_history(request.vote, named.into_iter().flatten().chain(resent))
     }
 
     /// Like [`Self::check_append`], for a snapshot.
     pub(super) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
-        self.check_history(head.vote, Told::at(head.applied, None).into_iter())
+        self.check_history(head.vote, LeaderEntry::at(head.applied, None).into_iter())
     }
 
     fn committed_index(&self) -> u64 {
@@ -70,11 +70,12 @@ impl RaftNode {
     fn check_history(
         &self,
         leader: Option<pb::Vote>,
-        mut told: impl Iterator<Item = Told>,
+        mut remote: impl Iterator<Item = LeaderEntry>,
     ) -> Result<(), Status> {
         let Some(leader) = leader else { return Ok(()) };
         let committed = self.committed_index();
-        let found = told.find_map(|told| Some((told.at, self.contradicted(told, committed)?)));
+        let found =
+            remote.find_map(|remote| Some((remote.at, self.conflicting_entry(remote, committed)?)));
         let Some((theirs, ours)) = found else {
             return Ok(());
         };
@@ -93,15 +94,15 @@ impl RaftNode {
     }
 
     /// Returns the position of a committed local entry that conflicts with the leader's entry.
-    fn contradicted(&self, told: Told, committed: u64) -> Option<LogPosition> {
-        let index = told.at.index.min(committed);
+    fn conflicting_entry(&self, remote: LeaderEntry, committed: u64) -> Option<LogPosition> {
+        let index = remote.at.index.min(committed);
         let ours = match self.wal.term_of(index) {
             Some(term) => LogPosition { term, index },
             None => self.wal.purged(),
         };
         let other_command = |theirs| self.log.checksum(ours).is_some_and(|own| own != theirs);
-        let differs = ours == told.at && told.checksum.is_some_and(other_command);
-        (differs || !fit_one_log(ours, told.at)).then_some(ours)
+        let differs = ours == remote.at && remote.checksum.is_some_and(other_command);
+        (differs || !fit_one_log(ours, remote.at)).then_some(ours)
     }
 }
 

@@ -25,12 +25,12 @@ use crate::raft::node::RaftNode;
 /// How much of the unapplied log is searched for published client URLs.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// How often the synced index is polled.
-const SYNC_STEP: Duration = Duration::from_millis(5);
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl RaftNode {
     /// Whether no leader has written to the log. The initial membership entry has term 0.
     fn log_is_empty(&self) -> bool {
-        self.began_empty && self.wal.last().term == 0
+        self.started_empty && self.wal.last().term == 0
     }
 
     /// Stops this member if `peer` knows that it has run before and its log is empty. Call it
@@ -41,7 +41,7 @@ impl RaftNode {
         }
         // A peer that joined later may be unknown here. Then any known member is asked.
         let known = self.peers().ids();
-        let ask = |id: &u64| Box::pin(self.has_run_as_known_to(*id));
+        let ask = |id: &u64| Box::pin(self.peer_reports_has_run(*id));
         let has_run = if known.contains(&peer) {
             ask(&peer).await?
         } else if known.is_empty() {
@@ -64,7 +64,7 @@ impl RaftNode {
         Err(Status::failed_precondition(why))
     }
 
-    async fn has_run_as_known_to(&self, peer: u64) -> Result<bool, Status> {
+    async fn peer_reports_has_run(&self, peer: u64) -> Result<bool, Status> {
         let client = self.peers().client(peer, Purpose::Control);
         let mut client = client.ok_or_else(|| Status::unavailable("the member was removed"))?;
         let known = client.members(MembersRequest {}).await.map_err(|status| {
@@ -97,7 +97,7 @@ impl RaftNode {
 
     /// Waits until a committed entry from a leader is synced, so that the log stays non-empty.
     pub async fn wait_for_first_entry(&self) {
-        if !self.began_empty {
+        if !self.started_empty {
             return;
         }
         let mut applied = self.applied();
@@ -105,7 +105,7 @@ impl RaftNode {
         // next proposal reports.
         if applied.wait_for(|index| *index > 1).await.is_ok() {
             while self.wal.synced_index() <= 1 {
-                tokio::time::sleep(SYNC_STEP).await;
+                tokio::time::sleep(SYNC_POLL_INTERVAL).await;
             }
         }
     }

@@ -33,7 +33,7 @@ const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The delay after a stream fails, before its unsent proposals are refused.
-const BROKEN_REST: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// The outcome of a forwarded proposal.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(crate) enum Outcome {
 
 /// The callers that wait for a forwarded proposal, by request id.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct ForwardedProposals {
     by_id: Mutex<HashMap<u64, oneshot::Sender<Outcome>>>,
     /// The size of `by_id`, readable without the lock.
     count: AtomicUsize,
@@ -52,20 +52,20 @@ pub(crate) struct Waiting {
 
 /// One caller's registration. Dropping it unregisters the request.
 #[derive(Debug)]
-pub(crate) struct Expected {
-    waiting: Arc<Waiting>,
+pub(crate) struct Registration {
+    forwarded: Arc<ForwardedProposals>,
     id: u64,
     outcome: oneshot::Receiver<Outcome>,
 }
 
-impl Waiting {
-    pub(crate) fn expect(self: &Arc<Self>, id: u64) -> Expected {
+impl ForwardedProposals {
+    pub(crate) fn register(self: &Arc<Self>, id: u64) -> Registration {
         let (sender, outcome) = oneshot::channel();
         if self.by_id.lock().insert(id, sender).is_none() {
             self.count.fetch_add(1, Ordering::AcqRel);
         }
-        Expected {
-            waiting: Arc::clone(self),
+        Registration {
+            forwarded: Arc::clone(self),
             id,
             outcome,
         }
@@ -95,16 +95,16 @@ impl Waiting {
     }
 }
 
-impl Expected {
+impl Registration {
     /// None only when the member is stopping.
     pub(crate) async fn outcome(&mut self) -> Option<Outcome> {
         (&mut self.outcome).await.ok()
     }
 }
 
-impl Drop for Expected {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.waiting.take(self.id);
+        self.forwarded.take(self.id);
     }
 }
 
@@ -119,13 +119,13 @@ pub(crate) fn request_id(request: &InternalRaftRequest) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     peers: Arc<Peers>,
-    waiting: Arc<Waiting>,
-    lane: tokio::sync::Mutex<Option<Lane>>,
+    forwarded: Arc<ForwardedProposals>,
+    stream: tokio::sync::Mutex<Option<ProposalStream>>,
 }
 
 /// An open stream of proposals to one leader.
 #[derive(Debug)]
-struct Lane {
+struct ProposalStream {
     leader: u64,
     queue: mpsc::Sender<Queued>,
 }
@@ -137,11 +137,11 @@ struct Queued {
 }
 
 impl Forwarder {
-    pub(crate) fn new(peers: Arc<Peers>, waiting: Arc<Waiting>) -> Self {
+    pub(crate) fn new(peers: Arc<Peers>, forwarded: Arc<ForwardedProposals>) -> Self {
         Self {
             peers,
-            waiting,
-            lane: tokio::sync::Mutex::default(),
+            forwarded,
+            stream: tokio::sync::Mutex::default(),
         }
     }
 
@@ -153,16 +153,16 @@ impl Forwarder {
         };
         let id = queued.id;
         let Some(queue) = self.queue_to(leader).await else {
-            return self.waiting.refuse(id, Reason::NotLeader);
+            return self.forwarded.refuse(id, Reason::NotLeader);
         };
         if queue.send(queued).await.is_err() {
-            self.waiting.refuse(id, Reason::NotLeader);
+            self.forwarded.refuse(id, Reason::NotLeader);
         }
     }
 
     async fn queue_to(&self, leader: u64) -> Option<mpsc::Sender<Queued>> {
-        let mut lane = self.lane.lock().await;
-        if let Some(open) = &*lane
+        let mut stream = self.stream.lock().await;
+        if let Some(open) = &*stream
             && open.leader == leader
             && !open.queue.is_closed()
         {
@@ -170,12 +170,12 @@ impl Forwarder {
         }
         let client = self.peers.client(leader, Purpose::Forward)?;
         let (queue, queued) = mpsc::channel(QUEUE_MAX);
-        let waiting = Arc::clone(&self.waiting);
+        let forwarded = Arc::clone(&self.forwarded);
         let peers = Arc::clone(&self.peers);
         tokio::spawn(async move {
-            run_lane(client, queued, &waiting, &peers, leader).await;
+            run_stream(client, queued, &forwarded, &peers, leader).await;
         });
-        *lane = Some(Lane {
+        *stream = Some(ProposalStream {
             leader,
             queue: queue.clone(),
         });
@@ -184,10 +184,10 @@ impl Forwarder {
 }
 
 /// Sends queued proposals until the leader closes the stream or the connection fails.
-async fn run_lane(
+async fn run_stream(
     mut client: Client,
     queued: mpsc::Receiver<Queued>,
-    waiting: &Waiting,
+    forwarded: &ForwardedProposals,
     peers: &Peers,
     leader: u64,
 ) {
@@ -199,20 +199,20 @@ async fn run_lane(
     let ended = async {
         let mut refusals = client.propose(requests).await?.into_inner();
         while let Some(refusal) = refusals.message().await? {
-            waiting.refuse(refusal.number, refusal.reason());
+            forwarded.refuse(refusal.number, refusal.reason());
         }
         Ok::<_, tonic::Status>(())
     };
     if let Err(status) = ended.await {
-        peers.lost(leader, &status);
+        peers.record_failure(leader, &status);
         // Without the delay, callers would retry a refused connection in a tight loop.
-        tokio::time::sleep(BROKEN_REST).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
     // The remaining proposals were never sent, so a retry is safe.
     let mut queued = queued.lock().await;
     queued.close();
     while let Some(left) = queued.recv().await {
-        waiting.refuse(left.id, Reason::NotLeader);
+        forwarded.refuse(left.id, Reason::NotLeader);
     }
 }
 
@@ -220,11 +220,11 @@ async fn next_batch(queued: &mut mpsc::Receiver<Queued>) -> Option<Vec<pb::Propo
     let mut bytes = 0;
     let mut batch = Vec::new();
     let mut next = Some(queued.recv().await?);
-    while let Some(queued_one) = next {
-        bytes += queued_one.request.len();
+    while let Some(proposal) = next {
+        bytes += proposal.request.len();
         batch.push(pb::Proposal {
-            number: queued_one.id,
-            request: queued_one.request,
+            number: proposal.id,
+            request: proposal.request,
         });
         next = if batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
             queued.try_recv().ok()

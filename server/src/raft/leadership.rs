@@ -18,21 +18,21 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
 
 use crate::clock::Clock;
-use crate::raft::command::{Stored, TypeConfig, position};
+use crate::raft::entry::{Stored, TypeConfig, position};
 use crate::raft::members::pending_voters;
 use crate::raft::node::RaftNode;
 use crate::raft::{ProposeError, RaftStatus};
 
 /// When the last message from the leader arrived.
 #[derive(Debug)]
-pub(crate) struct Heard {
+pub(crate) struct LeaderContact {
     clock: Clock,
     began: Instant,
     /// Milliseconds since `began`, plus one. 0 means never.
     at: AtomicU64,
 }
 
-impl Default for Heard {
+impl Default for LeaderContact {
     fn default() -> Self {
         let clock = Clock::default();
         Self {
@@ -43,7 +43,7 @@ impl Default for Heard {
     }
 }
 
-impl Heard {
+impl LeaderContact {
     pub(super) fn clock(&self) -> Clock {
         self.clock
     }
@@ -52,24 +52,24 @@ impl Heard {
         (self.clock.now() - self.began).as_millis() as u64 + 1
     }
 
-    /// Records a contact. Returns true if it is the first within `silence`, in which case requests
+    /// Records a contact. Returns true if it is the first within `window`, in which case requests
     /// may be waiting for a leader.
-    fn note(&self, silence: Duration) -> bool {
+    fn record(&self, window: Duration) -> bool {
         let now = self.now();
         let before = self.at.swap(now, Ordering::AcqRel);
-        before == 0 || now - before.min(now) > silence.as_millis() as u64
+        before == 0 || now - before.min(now) > window.as_millis() as u64
     }
 
-    fn within(&self, silence: Duration) -> bool {
+    fn within(&self, window: Duration) -> bool {
         let at = self.at.load(Ordering::Acquire);
-        at != 0 && self.now().saturating_sub(at) <= silence.as_millis() as u64
+        at != 0 && self.now().saturating_sub(at) <= window.as_millis() as u64
     }
 }
 
 /// openraft's view of leadership, and the flags derived from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
-struct Seen {
+struct LeadershipView {
     leader: u64,
     term: u64,
     is_learner: bool,
@@ -87,7 +87,7 @@ fn is_only_voter(me: u64, group: &Stored) -> bool {
 
 /// Whether no other member can have acknowledged a write that the only voter has not applied. A
 /// pending voter already serves clients, and a removed member served them until its removal.
-fn nobody_else_answers(committed: &Stored, effective: &Stored, applied: u64) -> bool {
+fn serves_alone(committed: &Stored, effective: &Stored, applied: u64) -> bool {
     let since = committed
         .log_id()
         .as_ref()
@@ -97,8 +97,8 @@ fn nobody_else_answers(committed: &Stored, effective: &Stored, applied: u64) -> 
 
 impl RaftNode {
     /// Records that a message from the leader was accepted.
-    pub(super) fn heard_leader(&self) {
-        if self.heard.note(self.election) {
+    pub(super) fn record_leader_contact(&self) {
+        if self.leader_contact.record(self.election) {
             self.wake_leadership.notify_one();
         }
     }
@@ -110,11 +110,11 @@ impl RaftNode {
         let mut stopping = self.stopping();
         loop {
             let server: RaftServerMetrics<TypeConfig> = metrics.borrow_watched().clone();
-            let seen = self.see(&server);
-            self.publish(seen);
+            let view = self.leadership_view(&server);
+            self.publish(view);
             // A single voter cannot lose its quorum, so it needs no timer.
-            let quiet = seen.alone && seen.leads;
-            let waits_for_apply = seen.elected && !seen.leads;
+            let quiet = view.alone && view.leads;
+            let waits_for_apply = view.elected && !view.leads;
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return; },
                 changed = applied.changed(), if waits_for_apply => if changed.is_err() { return; },
@@ -125,7 +125,7 @@ impl RaftNode {
         }
     }
 
-    fn see(&self, server: &RaftServerMetrics<TypeConfig>) -> Seen {
+    fn leadership_view(&self, server: &RaftServerMetrics<TypeConfig>) -> LeadershipView {
         let me = self.member_id;
         let term = server.vote.leader_id.term;
         let elected = server.state == ServerState::Leader && server.vote.committed;
@@ -136,25 +136,25 @@ impl RaftNode {
         // A membership takes effect as soon as it is appended.
         let only_voter = is_only_voter(me, committed) && is_only_voter(me, effective);
         let applied = *self.applied().borrow();
-        let alone = only_voter && nobody_else_answers(committed, effective, applied);
+        let alone = only_voter && serves_alone(committed, effective, applied);
         // A leader's first entry commits all earlier ones. Until it is applied, reads could miss
         // some.
         let leads = elected
             && self.wal.term_of(applied) == Some(term)
-            && (only_voter || self.majority_answers());
+            && (only_voter || self.has_quorum_contact());
         let leader = if leads {
             me
         } else {
             let other = server.current_leader.filter(|leader| *leader != me);
             other
-                .filter(|_| self.heard.within(self.election))
+                .filter(|_| self.leader_contact.within(self.election))
                 .unwrap_or_default()
         };
         let membership = committed.membership();
         let is_learner = membership
             .learner_ids()
             .any(|id| id == me && !membership.get_node(&id).is_some_and(|node| node.votes));
-        Seen {
+        LeadershipView {
             leader,
             term,
             is_learner,
@@ -166,7 +166,7 @@ impl RaftNode {
 
     /// Picks the error for a request that started at `began` and timed out (etcd:
     /// parseProposeCtxErr).
-    pub(super) fn why_late(&self, began: Instant) -> ProposeError {
+    pub(super) fn timeout_error(&self, began: Instant) -> ProposeError {
         let elected = *self.elected_at.lock();
         let failed = elected.is_some_and(|elected| {
             began < elected && elected.saturating_duration_since(began) < 2 * self.election
@@ -194,36 +194,36 @@ impl RaftNode {
         }
     }
 
-    fn majority_answers(&self) -> bool {
+    fn has_quorum_contact(&self) -> bool {
         let data = self.raft().data_metrics();
         let acked = data.borrow_watched().last_quorum_acked;
         acked.is_some_and(|at| at.elapsed() <= self.election)
     }
 
-    fn publish(&self, seen: Seen) {
+    fn publish(&self, view: LeadershipView) {
         if *self.stopping().borrow() {
             return;
         }
         // Subscribers are notified when `leads` changes, as well as when the leader does.
-        let led = self.leads.swap(seen.leads, Ordering::AcqRel);
-        let unchanging = self.changing.load(Ordering::Acquire) == 0;
+        let led = self.leads.swap(view.leads, Ordering::AcqRel);
+        let unchanging = self.changes_in_flight.load(Ordering::Acquire) == 0;
         self.leads_alone
-            .store(seen.leads && seen.alone && unchanging, Ordering::Release);
+            .store(view.leads && view.alone && unchanging, Ordering::Release);
         let status = RaftStatus {
-            leader: seen.leader,
-            term: seen.term,
-            is_learner: seen.is_learner,
+            leader: view.leader,
+            term: view.term,
+            is_learner: view.is_learner,
             ..self.status()
         };
-        if seen.leader != 0 && seen.leader != self.published.borrow().leader {
-            *self.elected_at.lock() = Some(self.heard.clock().now());
+        if view.leader != 0 && view.leader != self.published.borrow().leader {
+            *self.elected_at.lock() = Some(self.leader_contact.clock().now());
         }
-        self.published.send_if_modified(|held| {
-            let news = led != seen.leads
-                || (held.leader, held.term, held.is_learner)
+        self.published.send_if_modified(|current| {
+            let changed = led != view.leads
+                || (current.leader, current.term, current.is_learner)
                     != (status.leader, status.term, status.is_learner);
-            *held = status;
-            news
+            *current = status;
+            changed
         });
     }
 }
@@ -234,7 +234,7 @@ mod tests {
     use openraft::Membership;
 
     use super::*;
-    use crate::raft::command::{Nodes, PeerNode, log_id};
+    use crate::raft::entry::{Nodes, PeerNode, log_id};
 
     fn group(index: u64, voters: &[u64], pending: &[u64]) -> Stored {
         let node = |id: &u64| {
@@ -249,16 +249,16 @@ mod tests {
     }
 
     #[test]
-    fn the_only_voter_asks_others_while_one_of_them_may_have_answered_for_it() {
+    fn the_only_voter_is_not_alone_while_another_member_may_serve_clients() {
         let alone = group(10, &[1], &[]);
         assert!(is_only_voter(1, &alone) && !is_only_voter(2, &alone));
         assert!(!is_only_voter(1, &group(10, &[1, 2], &[])));
-        assert!(nobody_else_answers(&alone, &alone, 10));
+        assert!(serves_alone(&alone, &alone, 10));
         // The other member's removal is committed but not yet applied.
-        assert!(!nobody_else_answers(&alone, &alone, 9));
+        assert!(!serves_alone(&alone, &alone, 9));
         let grows = group(11, &[1], &[2]);
         assert!(is_only_voter(1, &grows));
-        assert!(!nobody_else_answers(&grows, &grows, 11));
-        assert!(!nobody_else_answers(&alone, &grows, 10));
+        assert!(!serves_alone(&grows, &grows, 11));
+        assert!(!serves_alone(&alone, &grows, 10));
     }
 }

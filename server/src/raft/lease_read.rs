@@ -39,7 +39,7 @@ use crate::clock::Clock;
 use crate::raft::node::RaftNode;
 
 /// How long the lease lasts, from the send time of a heartbeat that a quorum acknowledged.
-pub(crate) fn trust(shortest_election: Duration) -> Duration {
+pub(crate) fn lease_duration(shortest_election: Duration) -> Duration {
     shortest_election * 3 / 4
 }
 
@@ -48,29 +48,29 @@ pub(crate) fn trust(shortest_election: Duration) -> Duration {
 /// openraft's `last_quorum_acked` is not safe for a lease: it credits a late reply to an append to
 /// any later request without entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Accepted(Arc<Mutex<HashMap<u64, Beat>>>);
+pub(crate) struct HeartbeatAcks(Arc<Mutex<HashMap<u64, Ack>>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Beat {
+struct Ack {
     term: u64,
     sent: Instant,
 }
 
-impl Accepted {
-    pub(crate) fn note(&self, by: u64, term: u64, sent: Instant) {
-        self.0.lock().insert(by, Beat { term, sent });
+impl HeartbeatAcks {
+    pub(crate) fn record(&self, member: u64, term: u64, sent: Instant) {
+        self.0.lock().insert(member, Ack { term, sent });
     }
 
     /// Whether a majority of each voter set acknowledged a heartbeat of this term that was sent
     /// after `since`. The leader counts itself.
-    fn by_most(&self, sets: &[BTreeSet<u64>], leader: u64, term: u64, since: Instant) -> bool {
+    fn has_quorum(&self, sets: &[BTreeSet<u64>], leader: u64, term: u64, since: Instant) -> bool {
         let all = self.0.lock();
-        let accepts = |id: &&u64| {
-            let beat = all.get(id);
-            **id == leader || beat.is_some_and(|beat| beat.term == term && beat.sent > since)
+        let has_acked = |id: &&u64| {
+            let ack = all.get(id);
+            **id == leader || ack.is_some_and(|ack| ack.term == term && ack.sent > since)
         };
         sets.iter()
-            .all(|voters| 2 * voters.iter().filter(accepts).count() > voters.len())
+            .all(|voters| 2 * voters.iter().filter(has_acked).count() > voters.len())
     }
 }
 
@@ -78,29 +78,33 @@ impl Accepted {
 #[derive(Debug)]
 pub(crate) struct LeaseReads {
     /// None when lease reads are off.
-    trust: Option<Duration>,
+    lease: Option<Duration>,
     clock: Clock,
-    accepted: Accepted,
-    awake: Mutex<Awake>,
+    heartbeat_acks: HeartbeatAcks,
+    awake: Mutex<SuspendTracker>,
 }
 
 /// The machine's total time in suspend, and when it was last seen to grow.
 #[derive(Clone, Copy, Debug)]
-struct Awake {
+struct SuspendTracker {
     slept: Duration,
     since: Instant,
 }
 
 impl LeaseReads {
-    pub(crate) fn new(trust: Option<Duration>, clock: Clock, accepted: Accepted) -> Self {
-        let awake = Awake {
+    pub(crate) fn new(
+        lease: Option<Duration>,
+        clock: Clock,
+        heartbeat_acks: HeartbeatAcks,
+    ) -> Self {
+        let awake = SuspendTracker {
             slept: clock.slept().unwrap_or_default(),
             since: clock.now(),
         };
         Self {
-            trust,
+            lease,
             clock,
-            accepted,
+            heartbeat_acks,
             awake: Mutex::new(awake),
         }
     }
@@ -108,13 +112,13 @@ impl LeaseReads {
     /// The time since which the machine has not been suspended. None if it cannot be measured now.
     fn awake_since(&self) -> Option<Instant> {
         let slept = self.clock.slept()?;
-        Some(self.awake.lock().after(slept, self.clock.now()))
+        Some(self.awake.lock().update(slept, self.clock.now()))
     }
 }
 
-impl Awake {
+impl SuspendTracker {
     /// Takes the current total time in suspend, and returns when the last suspend was detected.
-    fn after(&mut self, slept: Duration, now: Instant) -> Instant {
+    fn update(&mut self, slept: Duration, now: Instant) -> Instant {
         if slept > self.slept + 2 * Clock::SLEPT_PRECISION {
             *self = Self { slept, since: now };
         }
@@ -127,36 +131,36 @@ impl RaftNode {
     /// reads are on and this member holds a valid leader lease.
     pub(super) async fn index_by_lease(&self) -> Option<u64> {
         let reads = &self.lease_reads;
-        let trust = reads.trust?;
-        let option = LinearizerOption::new(Some(trust), false).with_wait_timeout(Duration::ZERO);
+        let lease = reads.lease?;
+        let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
         let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
         // If the lease is valid now, no other leader existed when the index was read.
         let since = reads
             .awake_since()?
-            .max(reads.clock.now().checked_sub(trust)?);
+            .max(reads.clock.now().checked_sub(lease)?);
         let metrics = self.raft().server_metrics();
         let server = metrics.borrow_watched();
         let voters = server.membership_config.membership().get_joint_config();
         let term = server.vote.leader_id.term;
-        let accepted = &reads.accepted;
+        let heartbeat_acks = &reads.heartbeat_acks;
         // openraft's indexes start at 0.
-        (accepted.by_most(voters, self.member_id(), term, since))
+        (heartbeat_acks.has_quorum(voters, self.member_id(), term, since))
             .then(|| linearizer.read_log_id().index() + 1)
     }
 }
 
 /// Delays votes after a restart: the member may have renewed a leader's lease just before it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fresh(Option<tokio::time::Instant>);
+pub(crate) struct VoteDelay(Option<tokio::time::Instant>);
 
-impl Fresh {
+impl VoteDelay {
     /// `had_leader` is true if the member knew a leader before the restart.
-    pub(crate) fn new(heard: bool, shortest_election: Duration) -> Self {
-        Self(heard.then(|| tokio::time::Instant::now() + shortest_election))
+    pub(crate) fn new(had_leader: bool, shortest_election: Duration) -> Self {
+        Self(had_leader.then(|| tokio::time::Instant::now() + shortest_election))
     }
 
     /// Returns when this member may vote.
-    pub(crate) async fn passed(self) {
+    pub(crate) async fn wait(self) {
         if let Some(until) = self.0 {
             tokio::time::sleep_until(until).await;
         }
@@ -168,61 +172,61 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lease_is_that_of_heartbeats_which_most_of_each_set_accepted() {
-        let accepted = Accepted::default();
+    fn the_lease_needs_recent_acks_from_a_majority_of_each_voter_set() {
+        let heartbeat_acks = HeartbeatAcks::default();
         let now = Clock::default().now();
         let at = |millis| now + Duration::from_millis(millis);
         let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
-        let holds = |sets, term, since| accepted.by_most(sets, 1, term, at(since));
+        let holds = |sets, term, since| heartbeat_acks.has_quorum(sets, 1, term, at(since));
         assert!(!holds(&sets[..1], 7, 0));
-        accepted.note(2, 7, at(10));
+        heartbeat_acks.record(2, 7, at(10));
         assert!(holds(&sets[..1], 7, 9));
         assert!(!holds(&sets[..1], 7, 10), "it was sent too early");
         assert!(!holds(&sets[..1], 8, 9), "it belongs to an earlier term");
         assert!(!holds(&sets, 7, 9), "half of the second set");
-        accepted.note(4, 7, at(11));
+        heartbeat_acks.record(4, 7, at(11));
         assert!(holds(&sets, 7, 9));
     }
 
     #[test]
-    fn a_sleep_is_noticed_once_and_what_the_clocks_are_off_by_is_none() {
+    fn a_suspend_is_detected_once_and_clock_jitter_is_ignored() {
         let now = Clock::default().now();
         let at = |millis| now + Duration::from_millis(millis);
         let millis = Duration::from_millis;
-        let mut awake = Awake {
+        let mut awake = SuspendTracker {
             slept: millis(500),
             since: now,
         };
-        assert_eq!(awake.after(millis(501), at(1)), now);
-        assert_eq!(awake.after(millis(499), at(2)), now);
-        assert_eq!(awake.after(millis(700), at(3)), at(3));
-        assert_eq!(awake.after(millis(700), at(4)), at(3));
+        assert_eq!(awake.update(millis(501), at(1)), now);
+        assert_eq!(awake.update(millis(499), at(2)), now);
+        assert_eq!(awake.update(millis(700), at(3)), at(3));
+        assert_eq!(awake.update(millis(700), at(4)), at(3));
         // Short suspends add up.
-        assert_eq!(awake.after(millis(702), at(5)), at(3));
-        assert_eq!(awake.after(millis(704), at(6)), at(6));
+        assert_eq!(awake.update(millis(702), at(5)), at(3));
+        assert_eq!(awake.update(millis(704), at(6)), at(6));
     }
 
     #[test]
-    fn this_machine_can_say_how_long_it_slept() {
+    fn the_clock_reports_a_stable_suspend_time() {
         let clock = Clock::default();
-        let told = (0..1_000).filter_map(|_| clock.slept());
-        let told: Vec<Duration> = told.collect();
-        assert!(!told.is_empty());
-        let (least, most) = (told.iter().min().unwrap(), told.iter().max().unwrap());
+        let samples = (0..1_000).filter_map(|_| clock.slept());
+        let samples: Vec<Duration> = samples.collect();
+        assert!(!samples.is_empty());
+        let (least, most) = (samples.iter().min().unwrap(), samples.iter().max().unwrap());
         assert!(
             most.saturating_sub(*least) <= 2 * Clock::SLEPT_PRECISION,
-            "{told:?}"
+            "{samples:?}"
         );
     }
 
     #[tokio::test]
-    async fn who_heard_a_leader_in_its_last_life_does_not_vote_at_once() {
+    async fn a_restarted_member_that_had_a_leader_delays_its_vote() {
         let begun = tokio::time::Instant::now();
         let wait = Duration::from_millis(400);
-        let fresh = Fresh::new(true, wait);
+        let vote_delay = VoteDelay::new(true, wait);
         // A new member has renewed no lease, so it does not wait.
-        Fresh::new(false, Duration::MAX / 4).passed().await;
-        fresh.passed().await;
+        VoteDelay::new(false, Duration::MAX / 4).wait().await;
+        vote_delay.wait().await;
         assert!(begun.elapsed() >= wait);
     }
 }

@@ -20,7 +20,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::raft::command::{
+use crate::raft::entry::{
     Entry, LogId, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote, log_id,
     position,
 };
@@ -33,12 +33,12 @@ const RECENT_BYTES_MAX: usize = 16 << 20;
 const READ_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
-struct Recent {
+struct EntryCache {
     entries: VecDeque<(Entry, usize)>,
     bytes: usize,
 }
 
-impl Recent {
+impl EntryCache {
     fn push(&mut self, entry: Entry, bytes: usize) {
         self.entries.push_back((entry, bytes));
         self.bytes += bytes;
@@ -99,8 +99,8 @@ impl Recent {
 /// Counts the WAL writes that were submitted and those that have completed.
 #[derive(Debug, Default)]
 struct Writes {
-    begun: AtomicU64,
-    ended: AtomicU64,
+    submitted: AtomicU64,
+    completed: AtomicU64,
 }
 
 /// A handle to the log. Clones share it.
@@ -108,7 +108,7 @@ struct Writes {
 pub struct LogStore {
     wal: Arc<Wal>,
     store: Arc<Store>,
-    recent: Arc<Mutex<Recent>>,
+    recent: Arc<Mutex<EntryCache>>,
     committed: Arc<AtomicU64>,
     writes: Arc<Writes>,
     failure: Failure,
@@ -164,17 +164,17 @@ impl LogStore {
     }
 
     /// The number of completed writes, or None if no write is pending.
-    pub(super) fn waits_at(&self) -> Option<u64> {
-        let ended = self.writes.ended.load(Ordering::Relaxed);
-        (self.writes.begun.load(Ordering::Relaxed) > ended).then_some(ended)
+    pub(super) fn pending_progress(&self) -> Option<u64> {
+        let completed = self.writes.completed.load(Ordering::Relaxed);
+        (self.writes.submitted.load(Ordering::Relaxed) > completed).then_some(completed)
     }
 
     /// The callback of one write: counts it, and stops the member when it fails.
     fn done(&self, then: impl FnOnce(Result<(), Arc<StorageError>>) + Send + 'static) -> Done {
         let (writes, failure) = (Arc::clone(&self.writes), self.failure.clone());
-        writes.begun.fetch_add(1, Ordering::Relaxed);
+        writes.submitted.fetch_add(1, Ordering::Relaxed);
         Box::new(move |result| {
-            writes.ended.fetch_add(1, Ordering::Relaxed);
+            writes.completed.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = &result {
                 failure.set(error);
             }
@@ -342,7 +342,7 @@ mod tests {
     use ballast_storage::wal::{Identity, WalOptions};
 
     use super::*;
-    use crate::raft::tests::Disk;
+    use crate::raft::tests::ManualDisk;
 
     fn blank(term: u64, index: u64) -> Entry {
         Entry {
@@ -352,8 +352,8 @@ mod tests {
     }
 
     #[test]
-    fn what_one_message_carries_is_bounded_by_bytes_and_never_nothing() {
-        let mut recent = Recent::default();
+    fn a_cached_read_is_limited_by_bytes_but_returns_at_least_one_entry() {
+        let mut recent = EntryCache::default();
         for index in 1..=10 {
             recent.push(blank(1, index), 100);
         }
@@ -365,9 +365,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_takes_the_place_of_cut_entries_is_in_the_log_before_it_is_in_the_engine() {
+    async fn entries_appended_after_a_truncation_are_synced_before_they_reach_the_database() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, engine) = (Disk::default(), Disk::default());
+        let (log, engine) = (ManualDisk::default(), ManualDisk::default());
         let options = StoreOptions {
             dir: dir.path().join("db"),
             engine: Kind::Redb,

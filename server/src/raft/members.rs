@@ -27,14 +27,14 @@ use openraft::{ChangeMembers, EntryPayload, Membership};
 use tokio::time::timeout;
 
 use crate::raft::ProposeError;
-use crate::raft::command::{Nodes, PeerNode, Stored, TypeConfig, position};
+use crate::raft::entry::{Nodes, PeerNode, Stored, TypeConfig, position};
 use crate::raft::node::RaftNode;
 
 /// How often the leader checks whether a pending voter has caught up.
-const PENDING_INTERVAL: Duration = Duration::from_millis(100);
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many checks the leader warns that the cluster has fewer voters than the member list
 /// shows.
-const PENDING_LOOKS_UNTOLD: u32 = 100;
+const CHECKS_BEFORE_WARNING: u32 = 100;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,24 +59,24 @@ pub struct Group<'a> {
 
 /// Marks a change as in flight, so that a single voter leaves the fast read path before the cluster
 /// grows.
-struct Changing<'a>(&'a RaftNode);
+struct ChangeInFlight<'a>(&'a RaftNode);
 
-impl<'a> Changing<'a> {
+impl<'a> ChangeInFlight<'a> {
     fn new(node: &'a RaftNode) -> Self {
-        node.changing.fetch_add(1, Ordering::AcqRel);
+        node.changes_in_flight.fetch_add(1, Ordering::AcqRel);
         node.leads_alone.store(false, Ordering::Release);
         Self(node)
     }
 }
 
-impl Drop for Changing<'_> {
+impl Drop for ChangeInFlight<'_> {
     fn drop(&mut self) {
-        self.0.changing.fetch_sub(1, Ordering::AcqRel);
+        self.0.changes_in_flight.fetch_sub(1, Ordering::AcqRel);
         self.0.wake_leadership.notify_one();
     }
 }
 
-type Written =
+type WriteResult =
     Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
 impl RaftNode {
@@ -118,7 +118,7 @@ impl RaftNode {
         group: &mut Group<'_>,
         change: &Change,
     ) -> Result<u64, ProposeError> {
-        let _changing = Changing::new(self);
+        let _changing = ChangeInFlight::new(self);
         let proposed = timeout(self.timeout, self.propose_change(&group.base, change));
         let proposed = proposed.await.map_err(|_| ProposeError::Timeout)?;
         let response = match proposed {
@@ -149,7 +149,7 @@ impl RaftNode {
         Ok(index)
     }
 
-    async fn propose_change(&self, base: &Stored, change: &Change) -> Written {
+    async fn propose_change(&self, base: &Stored, change: &Change) -> WriteResult {
         let last = Precondition::LastMembershipLogId {
             last_membership_log_id: *base.log_id(),
         };
@@ -204,13 +204,13 @@ impl RaftNode {
         group: &mut Group<'_>,
         known: &[(u64, Vec<String>)],
     ) -> Result<(), ProposeError> {
-        let bare: Vec<u64> = group
+        let without_urls: Vec<u64> = group
             .base
             .nodes()
             .filter(|(_, node)| node.urls.is_empty())
             .map(|(id, _)| *id)
             .collect();
-        for id in bare {
+        for id in without_urls {
             if let Some((_, urls)) = known.iter().find(|(known, _)| *known == id) {
                 let urls = urls.clone();
                 self.change(group, &Change::Update { id, urls }).await?;
@@ -240,48 +240,51 @@ impl RaftNode {
     }
 
     /// Promotes pending voters that have caught up, while this member is the leader.
-    pub(super) async fn admit_pending_voters(self: Arc<Self>) {
-        let clock = self.heard.clock();
+    pub(super) async fn promote_pending_voters(self: Arc<Self>) {
+        let clock = self.leader_contact.clock();
         let mut stopping = self.stopping();
-        let mut round = Round::new(clock.now(), &self);
-        let mut looks = 0;
+        let mut round = CatchUpRound::new(clock.now(), &self);
+        let mut checks = 0;
         loop {
             tokio::select! {
-                () = tokio::time::sleep(PENDING_INTERVAL) => {}
+                () = tokio::time::sleep(CATCH_UP_CHECK_INTERVAL) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             let pending = self.pending_voters();
             if pending.is_empty() || !self.is_leader() {
-                looks = 0;
+                checks = 0;
                 continue;
             }
             let now = clock.now();
             if now.saturating_duration_since(round.began) >= self.election {
-                round = Round::new(now, &self);
+                round = CatchUpRound::new(now, &self);
             }
-            let ready = pending.iter().copied().find(|id| self.has(*id, round.last));
+            let ready = pending
+                .iter()
+                .copied()
+                .find(|id| self.has_matched(*id, round.last));
             let Some(id) = ready else {
-                looks += 1;
-                if looks == PENDING_LOOKS_UNTOLD {
+                checks += 1;
+                if checks == CHECKS_BEFORE_WARNING {
                     tracing::warn!(members = ?pending, "added members have not caught up and cannot vote yet; check that they are running and reachable");
                 }
                 continue;
             };
-            if let Err(error) = self.admit(id).await {
+            if let Err(error) = self.promote(id).await {
                 tracing::warn!(member_id = %format!("{id:x}"), %error, "failed to promote a member that has caught up; will retry");
             }
         }
     }
 
-    async fn admit(&self, id: u64) -> Result<(), ProposeError> {
+    async fn promote(&self, id: u64) -> Result<(), ProposeError> {
         let lock = self.lock_changes().await;
         let mut group = self.group(&lock).await?;
         // The member may have been removed in the meantime.
         if !self.pending_voters().contains(&id) {
             return Ok(());
         }
-        let admitted = self.change(&mut group, &Change::Promote { id }).await;
-        admitted.map(drop)
+        let promoted = self.change(&mut group, &Change::Promote { id }).await;
+        promoted.map(drop)
     }
 
     fn pending_voters(&self) -> Vec<u64> {
@@ -289,7 +292,7 @@ impl RaftNode {
         pending_voters(server.membership_config.membership())
     }
 
-    fn has(&self, id: u64, index: u64) -> bool {
+    fn has_matched(&self, id: u64, index: u64) -> bool {
         let progress = self.progress_of(id);
         progress.is_some_and(|(matched, _)| matched > 0 && matched >= index)
     }
@@ -298,12 +301,12 @@ impl RaftNode {
 /// The index that a pending voter must reach. Under steady load no follower ever has the whole log,
 /// so the target is the last index as of at most one election timeout ago (the rounds of section
 /// 4.2.1 of the Raft dissertation).
-struct Round {
+struct CatchUpRound {
     began: Instant,
     last: u64,
 }
 
-impl Round {
+impl CatchUpRound {
     fn new(began: Instant, node: &RaftNode) -> Self {
         let last = node.wal.last().index;
         Self { began, last }

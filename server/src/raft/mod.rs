@@ -5,17 +5,17 @@
 //! etcd: server/etcdserver/raft.go and the raft library.
 
 mod barrier;
-pub mod command;
+mod coalesce_commits;
 mod disk_watch;
 mod diverged;
 mod empty_log;
+pub mod entry;
 mod failure;
 mod forward;
-mod given_up;
 mod leadership;
 mod lease_read;
+mod log_cutoff;
 pub mod log_store;
-mod lone_commit;
 pub mod members;
 pub mod node;
 pub mod observe;
@@ -32,8 +32,8 @@ mod transfer;
 pub mod transport;
 mod wire;
 
-pub use command::{Nodes, PeerNode};
 pub use disk_watch::DiskFault;
+pub use entry::{Nodes, PeerNode};
 pub use failure::{End, ProposeError, StartError};
 pub use node::RaftNode;
 pub use options::RaftOptions;

@@ -27,17 +27,17 @@ use crate::apply::{Applied, Apply};
 use crate::clock::Clock;
 use crate::peer::Peers;
 use crate::raft::barrier::Barrier;
-use crate::raft::command::{Command, TypeConfig, committed_leader};
 use crate::raft::disk_watch::DiskWatch;
+use crate::raft::entry::{Command, TypeConfig, committed_leader};
 use crate::raft::failure::{Failure, raft_error};
-use crate::raft::forward::{Forwarder, Outcome, Waiting, request_id};
-use crate::raft::given_up::GivenUp;
-use crate::raft::leadership::Heard;
-use crate::raft::lease_read::{Accepted, Fresh, LeaseReads, trust};
+use crate::raft::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
+use crate::raft::leadership::LeaderContact;
+use crate::raft::lease_read::{HeartbeatAcks, LeaseReads, VoteDelay, lease_duration};
+use crate::raft::log_cutoff::LogCutoff;
 use crate::raft::log_store::LogStore;
 use crate::raft::open::open_parts;
 use crate::raft::options::APPLY_GAP_MAX;
-use crate::raft::snapshot::Sending;
+use crate::raft::snapshot::OutgoingSnapshots;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::transport::Transport;
 use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError};
@@ -47,7 +47,7 @@ use crate::tasks::blocking;
 const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
 /// The delay before a refused proposal is sent to the current leader again.
-const REFUSED_RETRY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running member of the Raft cluster.
 pub struct RaftNode {
@@ -55,15 +55,15 @@ pub struct RaftNode {
     pub(super) wal: Arc<Wal>,
     pub(super) log: LogStore,
     /// At startup, no leader had written to the log.
-    pub(super) began_empty: bool,
+    pub(super) started_empty: bool,
     pub(super) member_id: u64,
     peers: Arc<Peers>,
     forwarder: Forwarder,
-    waiting: Arc<Waiting>,
+    forwarded: Arc<ForwardedProposals>,
     pub(super) barrier: Barrier,
     pub(super) lease_reads: LeaseReads,
-    pub(super) fresh: Fresh,
-    pub(super) heard: Heard,
+    pub(super) vote_delay: VoteDelay,
+    pub(super) leader_contact: LeaderContact,
     pub(super) disk: DiskWatch,
     pub(super) wake_leadership: Notify,
     /// When this member learned of the current leader.
@@ -75,12 +75,12 @@ pub struct RaftNode {
     pub(super) leads_alone: AtomicBool,
     pub(super) leads: AtomicBool,
     /// Membership changes in flight, counted from before they are proposed.
-    pub(super) changing: AtomicUsize,
+    pub(super) changes_in_flight: AtomicUsize,
     pub(super) changes_lock: tokio::sync::Mutex<()>,
     /// The temporary file for the pages of an incoming snapshot that hold no records.
     pub(super) snapshot_path: PathBuf,
-    pub(super) sending: Sending,
-    pub(super) given_up: GivenUp,
+    pub(super) snapshots: OutgoingSnapshots,
+    pub(super) log_cutoff: LogCutoff,
     stopping: watch::Sender<bool>,
     pub(super) failure: Failure,
     pub(super) timeout: Duration,
@@ -113,21 +113,23 @@ impl RaftNode {
     ) -> Result<Arc<Self>, StartError> {
         let parts = open_parts(&options, &store, apply).await?;
         let applied = parts.machine.applied();
-        let sending = Sending::default();
-        let given_up = GivenUp::default();
-        let accepted = Accepted::default();
+        let snapshots = OutgoingSnapshots::default();
+        let log_cutoff = LogCutoff::default();
+        let heartbeat_acks = HeartbeatAcks::default();
         let shortest_election = Duration::from_millis(options.shortest_election_millis());
-        let trust = options.lease_reads.then(|| trust(shortest_election));
-        let heard_leader = parts.wal.vote().is_some_and(|vote| vote.committed);
-        let began_empty = parts.wal.last().term == 0;
+        let lease = options
+            .lease_reads
+            .then(|| lease_duration(shortest_election));
+        let had_leader = parts.wal.vote().is_some_and(|vote| vote.committed);
+        let started_empty = parts.wal.last().term == 0;
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
             peers: Arc::clone(&options.peers),
             store: Arc::clone(&store),
             log: parts.log.clone(),
-            sending: sending.clone(),
-            given_up: given_up.clone(),
-            accepted: accepted.clone(),
+            snapshots: snapshots.clone(),
+            log_cutoff: log_cutoff.clone(),
+            heartbeat_acks: heartbeat_acks.clone(),
             failure: parts.failure.clone(),
         };
         let raft = Raft::new(
@@ -152,15 +154,15 @@ impl RaftNode {
             raft,
             wal: parts.wal,
             log: parts.log,
-            began_empty,
+            started_empty,
             member_id: options.member_id,
-            forwarder: Forwarder::new(Arc::clone(&options.peers), Arc::clone(&parts.waiting)),
+            forwarder: Forwarder::new(Arc::clone(&options.peers), Arc::clone(&parts.forwarded)),
             peers: options.peers,
-            waiting: parts.waiting,
+            forwarded: parts.forwarded,
             barrier: Barrier::default(),
-            lease_reads: LeaseReads::new(trust, Clock::default(), accepted),
-            fresh: Fresh::new(heard_leader, shortest_election),
-            heard: Heard::default(),
+            lease_reads: LeaseReads::new(lease, Clock::default(), heartbeat_acks),
+            vote_delay: VoteDelay::new(had_leader, shortest_election),
+            leader_contact: LeaderContact::default(),
             disk: DiskWatch::default(),
             wake_leadership: Notify::new(),
             elected_at: parking_lot::Mutex::default(),
@@ -168,11 +170,11 @@ impl RaftNode {
             published: watch::channel(RaftStatus::default()).0,
             leads_alone: AtomicBool::default(),
             leads: AtomicBool::default(),
-            changing: AtomicUsize::default(),
+            changes_in_flight: AtomicUsize::default(),
             changes_lock: tokio::sync::Mutex::default(),
             snapshot_path: options.snapshot_path,
-            sending,
-            given_up,
+            snapshots,
+            log_cutoff,
             stopping: watch::channel(false).0,
             failure: parts.failure,
             // As in etcd: 5 s for queueing and the disk, plus time for an election.
@@ -183,11 +185,11 @@ impl RaftNode {
         tokio::spawn(Arc::clone(&node).follow_leadership());
         tokio::spawn(Arc::clone(&node).run_barriers());
         tokio::spawn(Arc::clone(&node).watch_disks(store));
-        tokio::spawn(Arc::clone(&node).admit_pending_voters());
+        tokio::spawn(Arc::clone(&node).promote_pending_voters());
         tokio::spawn(
             Arc::clone(&node).purge_regularly(options.snapshot_count, options.catchup_entries),
         );
-        node.elect_at_once_when_alone().await?;
+        node.campaign_if_only_voter().await?;
         Ok(node)
     }
 
@@ -205,7 +207,7 @@ impl RaftNode {
 
     async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_apply_gap()?;
-        let started = self.heard.clock().now();
+        let started = self.leader_contact.clock().now();
         let mut leaderless = false;
         let answer = timeout(self.timeout, async {
             // Fast path: this member is the leader.
@@ -222,7 +224,7 @@ impl RaftNode {
         match answer {
             Ok(answer) => answer,
             Err(_) if leaderless => Err(ProposeError::NeverProposed),
-            Err(_) => Err(self.why_late(started)),
+            Err(_) => Err(self.timeout_error(started)),
         }
     }
 
@@ -240,29 +242,29 @@ impl RaftNode {
             let outcome = if leader == self.member_id {
                 self.write(command.clone()).await
             } else {
-                self.pass_on(leader, &command.0).await
+                self.forward(leader, &command.0).await
             };
             match outcome {
                 Ok(applied) => return Ok(applied),
                 Err(NotApplied::Error(error)) => return Err(error),
                 // The leadership is changing, or the new leader is not ready yet.
-                Err(NotApplied::Refused) => tokio::time::sleep(REFUSED_RETRY).await,
+                Err(NotApplied::Refused) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
     /// Proposes the command as the leader.
     async fn write(&self, command: Command) -> Result<Applied, NotApplied> {
-        match self.check_log_takes_writes() {
+        match self.check_log_writable() {
             Ok(()) => {}
             Err(ProposeError::NoLeader) => return Err(NotApplied::Refused),
             Err(error) => return Err(NotApplied::Error(error)),
         }
         let written = self.raft.client_write(command).await;
-        self.written(written)
+        self.write_outcome(written)
     }
 
-    fn written(
+    fn write_outcome(
         &self,
         written: Result<
             openraft::raft::ClientWriteResponse<TypeConfig>,
@@ -292,16 +294,16 @@ impl RaftNode {
     }
 
     /// Forwards the request to the leader, and waits until it is refused or applied here.
-    async fn pass_on(
+    async fn forward(
         &self,
         leader: u64,
         request: &InternalRaftRequest,
     ) -> Result<Applied, NotApplied> {
-        let mut expected = self.waiting.expect(request_id(request));
+        let mut registration = self.forwarded.register(request_id(request));
         self.forwarder.send(leader, request).await;
         let mut stopping = self.stopping.subscribe();
         let outcome = tokio::select! {
-            outcome = expected.outcome() => outcome,
+            outcome = registration.outcome() => outcome,
             _ = stopping.wait_for(|stopping| *stopping) => None,
         };
         match outcome {
@@ -324,7 +326,7 @@ impl RaftNode {
         term: u64,
         request: impl Into<Arc<InternalRaftRequest>>,
     ) -> Result<Applied, ProposeError> {
-        self.room_for_proposals()?;
+        self.check_can_propose()?;
         let command = Command(request.into());
         let (responder, outcome) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
@@ -341,7 +343,7 @@ impl RaftNode {
             .await
             .map_err(|_| ProposeError::Timeout)?
             .map_err(|_| ProposeError::Stopping)?;
-        match self.written(written.map_err(RaftError::APIError)) {
+        match self.write_outcome(written.map_err(RaftError::APIError)) {
             Ok(applied) => Ok(applied),
             Err(NotApplied::Refused) => Err(ProposeError::NoLeader),
             Err(NotApplied::Error(error)) => Err(error),
@@ -349,8 +351,8 @@ impl RaftNode {
     }
 
     /// Checks that this member can append proposals to its own log now.
-    pub(super) fn room_for_proposals(&self) -> Result<(), ProposeError> {
-        self.check_log_takes_writes()?;
+    pub(super) fn check_can_propose(&self) -> Result<(), ProposeError> {
+        self.check_log_writable()?;
         self.check_apply_gap()
     }
 
@@ -365,7 +367,7 @@ impl RaftNode {
         Ok(())
     }
 
-    fn check_log_takes_writes(&self) -> Result<(), ProposeError> {
+    fn check_log_writable(&self) -> Result<(), ProposeError> {
         let has_room = self.wal.has_room();
         if self.is_resigning() {
             return Err(ProposeError::NoLeader);
@@ -400,21 +402,21 @@ impl RaftNode {
     }
 
     async fn wait_for_barrier(&self) -> Result<(), ProposeError> {
-        let asked = async {
-            timeout(self.timeout, self.barrier.pass())
+        let barrier = async {
+            timeout(self.timeout, self.barrier.wait())
                 .await
                 .map_err(|_| ProposeError::Timeout)?
         };
-        tokio::pin!(asked);
-        if let Ok(answered) = timeout(SLOW_BARRIER, asked.as_mut()).await {
-            return answered;
+        tokio::pin!(barrier);
+        if let Ok(result) = timeout(SLOW_BARRIER, barrier.as_mut()).await {
+            return result;
         }
         crate::metrics::SLOW_READ_INDEXES.inc();
-        let answered = asked.await;
-        if answered.is_err() {
+        let result = barrier.await;
+        if result.is_err() {
             crate::metrics::READ_INDEXES_FAILED.inc();
         }
-        answered
+        result
     }
 
     /// Watches this member's applied index.
@@ -496,7 +498,7 @@ impl RaftNode {
     }
 
     /// A single voter need not wait for an election timeout.
-    async fn elect_at_once_when_alone(&self) -> Result<(), StartError> {
+    async fn campaign_if_only_voter(&self) -> Result<(), StartError> {
         let me = self.member_id;
         // Query openraft's core loop, because its metrics may not be published yet.
         let alone = self

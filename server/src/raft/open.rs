@@ -14,9 +14,9 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::apply::Apply;
-use crate::raft::command::{KIND_MEMBERSHIP, PeerNode, alone};
+use crate::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::raft::failure::{Failure, raft_error};
-use crate::raft::forward::Waiting;
+use crate::raft::forward::ForwardedProposals;
 use crate::raft::log_store::LogStore;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::{RaftOptions, StartError};
@@ -30,7 +30,7 @@ pub fn begin_restored_log(options: &RaftOptions, at: LogPosition) -> Result<(), 
         ..options.wal()
     })?;
     // Whether it succeeded shows at closing.
-    wal.save_vote(vote_of(at.term, options), Box::new(|_| ()));
+    wal.save_vote(self_vote(at.term, options), Box::new(|_| ()));
     wal.close().map_err(|error| {
         let source = std::io::Error::other(error);
         StorageError::io("begin a log in", &options.wal_dir, source)
@@ -39,7 +39,7 @@ pub fn begin_restored_log(options: &RaftOptions, at: LogPosition) -> Result<(), 
 
 /// The member votes for itself so that it cannot vote for another candidate in a term whose
 /// election is over. It still follows the leader of that term.
-const fn vote_of(term: u64, options: &RaftOptions) -> WalVote {
+const fn self_vote(term: u64, options: &RaftOptions) -> WalVote {
     WalVote {
         term,
         voted_for: Some(options.member_id),
@@ -51,7 +51,7 @@ pub(crate) struct Parts {
     pub(crate) wal: Arc<Wal>,
     pub(crate) log: LogStore,
     pub(crate) machine: StateMachine,
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) forwarded: Arc<ForwardedProposals>,
     pub(crate) failure: Failure,
 }
 
@@ -65,8 +65,8 @@ pub(crate) async fn open_parts(
     let wal = blocking(move || open_wal(&opening, has_entries))
         .await
         .map_err(raft_error)??;
-    go_on_behind_snapshot(&wal, store, options).await?;
-    check_log_reaches_engine(&wal, store, options)?;
+    align_log_with_snapshot(&wal, store, options).await?;
+    check_log_covers_applied(&wal, store, options)?;
     if options.force_alone && wal.last() != LogPosition::default() {
         force_alone(&wal, store, options).await?;
     }
@@ -77,19 +77,19 @@ pub(crate) async fn open_parts(
     wal.on_failure(Box::new(move |error| on_failure.set(&error)));
     let log = LogStore::new(Arc::clone(&wal), Arc::clone(store), failure.clone());
     let observer = Arc::clone(&options.apply_observer);
-    let waiting = Arc::default();
+    let forwarded = Arc::default();
     let machine = StateMachine::new(
         Arc::clone(store),
         apply,
         observer,
-        Arc::clone(&waiting),
+        Arc::clone(&forwarded),
         failure.clone(),
     )?;
     Ok(Parts {
         wal,
         log,
         machine,
-        waiting,
+        forwarded,
         failure,
     })
 }
@@ -149,7 +149,7 @@ async fn force_alone(wal: &Wal, store: &Store, options: &RaftOptions) -> Result<
             index: last.index + 1,
         },
         kind: KIND_MEMBERSHIP,
-        payload: alone(options.member_id, node),
+        payload: single_voter_payload(options.member_id, node),
     };
     tracing::warn!(
         local_member_id = %format!("{:x}", options.member_id),
@@ -175,7 +175,7 @@ pub async fn open_storage(
 /// Makes the log continue after an installed snapshot, if it ends before the snapshot's index or
 /// has a different entry there. The latter happens after `ballast rebuild` on a former leader with
 /// entries that were never replicated.
-async fn go_on_behind_snapshot(
+async fn align_log_with_snapshot(
     wal: &Wal,
     store: &Store,
     options: &RaftOptions,
@@ -195,16 +195,16 @@ async fn go_on_behind_snapshot(
         return Ok(());
     }
     if differs {
-        let same_max = installed.index - 1;
+        let last_kept = installed.index - 1;
         synced(options, "truncate", |done| {
-            wal.truncate_after(same_max, done);
+            wal.truncate_after(last_kept, done);
         })
         .await?;
     }
     // A rebuilt member may have missed elections, and must not lead in a term that already had a
     // leader.
     if wal.vote().is_none_or(|vote| vote.term < installed.term) {
-        let vote = vote_of(installed.term, options);
+        let vote = self_vote(installed.term, options);
         synced(options, "save a vote in", |done| wal.save_vote(vote, done)).await?;
     }
     tracing::info!(
@@ -218,7 +218,7 @@ async fn go_on_behind_snapshot(
 /// Checks that the applied index lies within the log. An entry is synced in the log before it
 /// reaches the database, and is in the database before it is purged. A gap means that one of the
 /// two lost its tail, or that they do not belong together.
-fn check_log_reaches_engine(
+fn check_log_covers_applied(
     wal: &Wal,
     store: &Store,
     options: &RaftOptions,

@@ -11,7 +11,7 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use crate::clock::Clock;
 use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers};
-use crate::raft::command::{Nodes, PeerNode};
+use crate::raft::entry::{Nodes, PeerNode};
 use crate::raft::observe::ApplyObserver;
 
 /// Proposals are rejected while more entries than this are committed but not applied (etcd:
@@ -53,7 +53,7 @@ pub struct RaftOptions {
 
 impl RaftOptions {
     pub fn new(member_id: u64, cluster_id: u64, wal_dir: impl Into<PathBuf>) -> Self {
-        let whose = MemberIdentity {
+        let identity = MemberIdentity {
             cluster_id,
             member_id,
         };
@@ -64,7 +64,7 @@ impl RaftOptions {
             cluster_id,
             snapshot_path: wal_dir.with_file_name("snapshot.received"),
             founders: Some(Nodes::from([(member_id, PeerNode::default())])),
-            peers: Arc::new(Peers::new(whose, dial, Clock::default())),
+            peers: Arc::new(Peers::new(identity, dial, Clock::default())),
             force_alone: false,
             wal_dir,
             wal_segment_bytes: SEGMENT_BYTES,

@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use crate::raft::command::position;
+use crate::raft::entry::position;
 use crate::raft::node::RaftNode;
 
 /// Once the log exceeds its limit by this many times `snapshot_count` entries, a follower that
 /// still needs them must catch up or take a snapshot.
-const READ_BEHIND_ROUNDS: u64 = 3;
+const CUTOFF_AFTER_PURGES: u64 = 3;
 /// Extra entries kept while a follower receives a snapshot. If more are written meanwhile, the
 /// follower needs another snapshot.
 const KEPT_FOR_SNAPSHOT_MAX: u64 = 1_000_000;
@@ -36,9 +36,9 @@ impl RaftNode {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             // A follower that receives a snapshot needs the entries after it.
-            if self.sending.any() {
+            if self.snapshots.holds_log() {
                 tokio::select! {
-                    () = self.sending.ended() => {}
+                    () = self.snapshots.log_released() => {}
                     () = self.log_is_too_long(snapshot_count + catchup_entries) => {}
                     _ = stopping.wait_for(|stopping| *stopping) => return,
                 }
@@ -46,15 +46,15 @@ impl RaftNode {
             // openraft does not purge entries that are being replicated. The log may also be long
             // because of the wait above, so only stalled followers are cut off.
             let needed = last.saturating_sub(snapshot_count + catchup_entries);
-            if self.purged_index() + READ_BEHIND_ROUNDS * snapshot_count < needed {
-                self.given_up.up_to(needed);
+            if self.purged_index() + CUTOFF_AFTER_PURGES * snapshot_count < needed {
+                self.log_cutoff.set(needed);
             }
             if self.raft().trigger().snapshot().await.is_err() {
                 return;
             }
             // openraft ignores a trigger while it is still building the previous snapshot.
-            let marked = self.raft().wait(None);
-            let marked = marked.metrics(
+            let built = self.raft().wait(None);
+            let built = built.metrics(
                 |metrics| {
                     metrics
                         .snapshot
@@ -63,7 +63,7 @@ impl RaftNode {
                 "snapshot built",
             );
             tokio::select! {
-                marked = marked => if marked.is_err() { return },
+                built = built => if built.is_err() { return },
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }

@@ -16,12 +16,12 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::raft::ProposeError;
-use crate::raft::command::{TypeConfig, decode_proposal};
+use crate::raft::entry::{TypeConfig, decode_proposal};
 use crate::raft::node::RaftNode;
 use crate::raft::wire::{self, WireError};
 
 /// Append replies queued for sending. openraft's own pipeline has the same depth.
-const ANSWERS_MAX: usize = 64;
+const REPLIES_MAX: usize = 64;
 /// Refusals queued for sending.
 const REFUSALS_MAX: usize = 1024;
 
@@ -45,9 +45,9 @@ impl RaftNode {
     {
         // The first rejected request ends the stream, and the leader opens a new one.
         let readable = requests.scan(Arc::clone(&self), |node, request| {
-            ready(request.and_then(|request| node.take_append(request)).ok())
+            ready(request.and_then(|request| node.decode_append(request)).ok())
         });
-        let (sender, out) = mpsc::channel(ANSWERS_MAX);
+        let (sender, out) = mpsc::channel(REPLIES_MAX);
         tokio::spawn(async move {
             let answers = self.raft().stream_append(readable);
             futures::pin_mut!(answers);
@@ -57,12 +57,12 @@ impl RaftNode {
                     () = sender.closed() => return,
                 };
                 let Some(answer) = answer else { return };
-                let reply = answer.as_ref().map(wire::append_reply_out);
+                let reply = answer.as_ref().map(wire::append_reply_to_pb);
                 if reply
                     .as_ref()
                     .is_ok_and(|reply| reply.higher_vote.is_none())
                 {
-                    self.heard_leader();
+                    self.record_leader_contact();
                 }
                 // The leader may have disconnected.
                 let _ = sender.send(reply.map_err(stopped)).await;
@@ -71,12 +71,12 @@ impl RaftNode {
         tokio_stream::wrappers::ReceiverStream::new(out)
     }
 
-    fn take_append(
+    fn decode_append(
         &self,
         request: pb::AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         self.check_append(&request)?;
-        wire::append_in(request).map_err(|error| {
+        wire::append_from_pb(request).map_err(|error| {
             // This member can never get past that entry, and would serve ever older data.
             if matches!(&error, WireError::Entry(why) if why.is_newer()) {
                 self.failure.set(&error);
@@ -86,7 +86,7 @@ impl RaftNode {
     }
 
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
-        let request = self.take_append(request)?;
+        let request = self.decode_append(request)?;
         let previous = request.prev_log_id;
         let last = request
             .entries
@@ -94,35 +94,35 @@ impl RaftNode {
             .map(|entry| entry.log_id)
             .or(previous);
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;
-        let reply = wire::append_reply_out(&answer.into_stream_result(previous, last));
+        let reply = wire::append_reply_to_pb(&answer.into_stream_result(previous, last));
         if reply.higher_vote.is_none() {
-            self.heard_leader();
+            self.record_leader_contact();
         }
         Ok(reply)
     }
 
     pub async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
-        let request = wire::vote_request_in(request).map_err(|error| unreadable(&error))?;
+        let request = wire::vote_request_from_pb(request).map_err(|error| unreadable(&error))?;
         // A transfer needs no delay: the leader has given up its lease.
         if !request.leadership_transfer {
-            self.fresh.passed().await;
+            self.vote_delay.wait().await;
         }
         let reply = self.raft().vote(request).await.map_err(stopped)?;
-        Ok(wire::vote_reply_out(&reply))
+        Ok(wire::vote_reply_to_pb(&reply))
     }
 
     pub async fn pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
-        let request = wire::vote_request_in(request).map_err(|error| unreadable(&error))?;
-        self.fresh.passed().await;
+        let request = wire::vote_request_from_pb(request).map_err(|error| unreadable(&error))?;
+        self.vote_delay.wait().await;
         let reply = self.raft().pre_vote(request).await.map_err(stopped)?;
-        Ok(wire::vote_reply_out(&reply))
+        Ok(wire::vote_reply_to_pb(&reply))
     }
 
     pub async fn transfer(
         &self,
         request: pb::TransferLeaderRequest,
     ) -> Result<pb::TransferLeaderReply, Status> {
-        let request = wire::transfer_in(request).map_err(|error| unreadable(&error))?;
+        let request = wire::transfer_from_pb(request).map_err(|error| unreadable(&error))?;
         let outcome = self
             .raft()
             .handle_transfer_leader(request)
@@ -167,7 +167,7 @@ impl RaftNode {
             number,
             reason: reason as i32,
         };
-        let refused = match self.room_for_proposals() {
+        let refused = match self.check_can_propose() {
             Ok(()) => None,
             Err(ProposeError::Overloaded) => Some(Reason::Overloaded),
             Err(ProposeError::NoSpace) => Some(Reason::NoSpace),

@@ -24,12 +24,12 @@ use tokio::sync::{oneshot, watch};
 
 use crate::apply::{Apply, GroupMember};
 use crate::raft::End;
-use crate::raft::command::{
-    CommandError, LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id,
+use crate::raft::entry::{
+    DecodeError, LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id,
     position,
 };
 use crate::raft::failure::Failure;
-use crate::raft::forward::Waiting;
+use crate::raft::forward::ForwardedProposals;
 use crate::raft::observe::ApplyObserver;
 use crate::tasks::blocking;
 
@@ -39,20 +39,20 @@ const SETTLE_ENTRIES: u32 = 64;
 
 /// The data behind a snapshot marker.
 #[derive(Clone, Debug)]
-pub enum Content {
+pub enum SnapshotData {
     /// This member's own database, which is read when the snapshot is sent.
     Engine,
     /// A snapshot received from the leader. Installing it takes it out.
     Received(Arc<Mutex<Option<IncomingSnapshot>>>),
 }
 
-impl Content {
+impl SnapshotData {
     pub fn received(receiving: IncomingSnapshot) -> Self {
         Self::Received(Arc::new(Mutex::new(Some(receiving))))
     }
 }
 
-type Snapshot = SnapshotOf<TypeConfig, Content>;
+type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// Time for the snapshot reply to reach the leader before this process restarts.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -64,7 +64,7 @@ pub struct StateMachine {
     apply: Arc<dyn Apply>,
     observer: Arc<dyn ApplyObserver>,
     /// The callers that wait for proposals forwarded to the leader.
-    waiting: Arc<Waiting>,
+    forwarded: Arc<ForwardedProposals>,
     membership: Stored,
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
     /// Publishes the applied index.
@@ -79,7 +79,7 @@ impl StateMachine {
         store: Arc<Store>,
         apply: Arc<dyn Apply>,
         observer: Arc<dyn ApplyObserver>,
-        waiting: Arc<Waiting>,
+        forwarded: Arc<ForwardedProposals>,
         failure: Failure,
     ) -> Result<Self, StateError> {
         let membership = store
@@ -94,7 +94,7 @@ impl StateMachine {
             store,
             apply,
             observer,
-            waiting,
+            forwarded,
             membership,
             current: Arc::default(),
             applied,
@@ -120,14 +120,14 @@ impl StateMachine {
 
     fn apply_membership(&mut self, at: LogPosition, id: LogId, membership: Membership) {
         self.membership = StoredMembership::new(Some(id), membership);
-        let members = group(self.membership.membership());
+        let members = group_members(self.membership.membership());
         self.apply
             .apply_membership(at, &members, encode_stored(&self.membership));
     }
 }
 
 /// Converts a membership into the types that `apply` uses.
-pub(crate) fn group(membership: &Membership) -> Vec<GroupMember> {
+pub(crate) fn group_members(membership: &Membership) -> Vec<GroupMember> {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     membership
         .nodes()
@@ -147,12 +147,12 @@ pub enum StateError {
     #[error(transparent)]
     Storage(#[from] ballast_storage::StorageError),
     #[error("cannot decode the membership in the database: {0}")]
-    Membership(#[from] CommandError),
+    Membership(#[from] DecodeError),
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = Content;
-    type SnapshotBuilder = Builder;
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Stored), io::Error> {
         Ok((log_id(self.store.applied()), self.membership.clone()))
@@ -206,7 +206,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             });
             match (responder, request, &reply.0) {
                 (Some(responder), ..) => responder.send(reply),
-                (None, Some(request), Some(applied)) => self.waiting.applied(&request, applied),
+                (None, Some(request), Some(applied)) => self.forwarded.applied(&request, applied),
                 _ => {}
             }
             unsettled += 1;
@@ -226,8 +226,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder {
             store: Arc::clone(&self.store),
             meta: SnapshotMetaOf::<TypeConfig> {
                 last_log_id: log_id(self.store.applied()),
@@ -243,9 +243,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<TypeConfig>,
-        snapshot: Content,
+        snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        let Content::Received(received) = snapshot else {
+        let SnapshotData::Received(received) = snapshot else {
             return Err(io::Error::other(
                 "cannot install a snapshot of this member's own engine",
             ));
@@ -277,22 +277,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         Ok(self.current.lock().clone().map(|meta| Snapshot {
             meta,
-            snapshot: Content::Engine,
+            snapshot: SnapshotData::Engine,
         }))
     }
 }
 
 /// Builds a snapshot marker by flushing the database up to the position in `meta`.
 #[derive(Debug)]
-pub struct Builder {
+pub struct SnapshotBuilder {
     store: Arc<Store>,
     meta: SnapshotMetaOf<TypeConfig>,
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
     failure: Failure,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Content;
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (sender, flushed) = oneshot::channel();
@@ -314,7 +314,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         *self.current.lock() = Some(self.meta.clone());
         Ok(Snapshot {
             meta: self.meta.clone(),
-            snapshot: Content::Engine,
+            snapshot: SnapshotData::Engine,
         })
     }
 }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::command::{KIND_BLANK, restored_membership};
+use super::entry::{KIND_BLANK, restored_membership};
 use super::members::Change;
 use super::open::begin_restored_log;
 use super::{PeerNode, ProposeError, RaftNode};
@@ -27,9 +27,9 @@ use crate::raft::RaftOptions;
 
 /// An applier that handles only puts.
 #[derive(Debug)]
-struct Puts(Arc<Store>);
+struct PutApplier(Arc<Store>);
 
-impl Apply for Puts {
+impl Apply for PutApplier {
     fn apply(&self, at: LogPosition, request: &InternalRaftRequest) -> Applied {
         let mut txn = self.0.begin(at);
         if let Some(put) = &request.put {
@@ -54,22 +54,22 @@ impl Apply for Puts {
 
 /// A disk that makes progress only when the test calls `work`.
 #[derive(Default)]
-pub(super) struct Disk(Mutex<Vec<Box<dyn Worker>>>);
+pub(super) struct ManualDisk(Mutex<Vec<Box<dyn Worker>>>);
 
-impl std::fmt::Debug for Disk {
+impl std::fmt::Debug for ManualDisk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Disk")
+        f.write_str("ManualDisk")
     }
 }
 
-impl Runner for Disk {
+impl Runner for ManualDisk {
     fn start(&self, _: &str, worker: Box<dyn Worker>) -> std::io::Result<Option<JoinHandle<()>>> {
         self.0.lock().push(worker);
         Ok(None)
     }
 }
 
-impl Disk {
+impl ManualDisk {
     pub(super) fn work(&self) {
         for worker in &mut *self.0.lock() {
             worker.step(Wait::No);
@@ -113,7 +113,7 @@ async fn start(dir: &Path) -> Member {
 
 async fn start_with(dir: &Path, options: RaftOptions) -> Member {
     let store = store(dir);
-    let apply = Arc::new(Puts(Arc::clone(&store)));
+    let apply = Arc::new(PutApplier(Arc::clone(&store)));
     let node = RaftNode::start(options, Arc::clone(&store), apply)
         .await
         .unwrap();
@@ -150,15 +150,15 @@ impl Member {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_left_alone_is_forced_to_be_a_group_and_stays_one() {
+async fn force_new_cluster_makes_one_of_three_members_the_only_voter_for_good() {
     let dir = tempfile::tempdir().unwrap();
     let of_three = RaftOptions {
         founders: Some([7, 8, 9].map(|id| (id, PeerNode::default())).into()),
         ..options(dir.path())
     };
     let member = start_with(dir.path(), of_three).await;
-    let patience = Duration::from_secs(2);
-    let alone = tokio::time::timeout(patience, member.put("a", "1")).await;
+    let timeout = Duration::from_secs(2);
+    let alone = tokio::time::timeout(timeout, member.put("a", "1")).await;
     assert!(
         alone.is_err(),
         "a write succeeded without a quorum: {alone:?}"
@@ -183,7 +183,7 @@ async fn a_member_left_alone_is_forced_to_be_a_group_and_stays_one() {
 
 /// Lease expiry starts on this notification.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_begins_to_lead_says_so() {
+async fn a_new_leader_notifies_subscribers() {
     for _ in 0..10 {
         let dir = tempfile::tempdir().unwrap();
         let member = start(dir.path()).await;
@@ -199,7 +199,7 @@ async fn a_member_that_begins_to_lead_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_is_read_now_and_after_a_restart() {
+async fn acknowledged_writes_are_readable_before_and_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     for n in 0..20 {
@@ -226,7 +226,7 @@ async fn what_was_answered_is_read_now_and_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_killed_before_its_engine_was_written_gets_it_from_the_log() {
+async fn a_member_killed_before_a_database_commit_replays_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
@@ -291,7 +291,7 @@ async fn an_engine_that_ends_before_its_log_begins_is_refused() {
     std::fs::remove_dir_all(&db).unwrap();
     std::fs::rename(&old, &db).unwrap();
     let store = store(dir.path());
-    let apply = Arc::new(Puts(Arc::clone(&store)));
+    let apply = Arc::new(PutApplier(Arc::clone(&store)));
     let refused = RaftNode::start(options(dir.path()), store, apply).await;
     let error = refused.unwrap_err().to_string();
     assert!(
@@ -302,7 +302,7 @@ async fn an_engine_that_ends_before_its_log_begins_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_is_purged_behind_the_engine_and_a_restart_goes_on() {
+async fn the_log_is_purged_only_up_to_the_database_and_the_member_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     member.put_until_purged().await;
@@ -316,7 +316,7 @@ async fn the_log_is_purged_behind_the_engine_and_a_restart_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_made_from_a_snapshot_goes_on_behind_it() {
+async fn a_restored_member_continues_after_the_snapshot_index() {
     let dir = tempfile::tempdir().unwrap();
     let at = LogPosition {
         term: 4,
@@ -352,7 +352,7 @@ async fn a_directory_made_from_a_snapshot_goes_on_behind_it() {
 /// A cancelled change may still take effect. If the next one were derived from the earlier
 /// membership, an update could bring a removed member back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_whose_caller_gave_up_is_known_to_the_next() {
+async fn a_cancelled_membership_change_is_visible_to_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     let node = &member.node;
@@ -375,9 +375,9 @@ async fn a_change_whose_caller_gave_up_is_known_to_the_next() {
             let lock = node.lock_changes().await;
             let mut group = node.group(&lock).await.unwrap();
             node.change(&mut group, &add).await.unwrap();
-            let given_up = node.change(&mut group, &Change::Remove { id: 8 });
-            futures::pin_mut!(given_up);
-            assert!(futures::poll!(given_up).is_pending());
+            let cancelled = node.change(&mut group, &Change::Remove { id: 8 });
+            futures::pin_mut!(cancelled);
+            assert!(futures::poll!(cancelled).is_pending());
         }
         loop {
             let lock = node.lock_changes().await;
@@ -395,7 +395,7 @@ async fn a_change_whose_caller_gave_up_is_known_to_the_next() {
 /// `ballast rebuild` ran on the leader of term 3, which had unreplicated entries. The other members
 /// have moved on to term 5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_rebuilt_member_had_appended_alone_is_gone() {
+async fn a_rebuilt_member_drops_its_unreplicated_entries() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     let begin = LogPosition { term: 3, index: 10 };
@@ -437,7 +437,7 @@ async fn what_a_rebuilt_member_had_appended_alone_is_gone() {
 
 /// A deposed leader may have applied its successor's entries. openraft panics on such a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_of_a_later_term_than_its_sender_led_in_is_refused() {
+async fn a_snapshot_from_a_later_term_than_its_senders_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
     let head = pb::SnapshotHead {
@@ -472,7 +472,7 @@ async fn an_engine_without_its_log_is_refused() {
     member.stop().await;
     std::fs::remove_dir_all(dir.path().join("wal")).unwrap();
     let store = store(dir.path());
-    let apply = Arc::new(Puts(Arc::clone(&store)));
+    let apply = Arc::new(PutApplier(Arc::clone(&store)));
     let refused = RaftNode::start(options(dir.path()), store, apply).await;
     let error = refused.unwrap_err().to_string();
     assert!(error.contains("log is missing"), "{error}");
@@ -541,16 +541,16 @@ async fn a_leader_with_another_command_at_a_committed_position_stops_the_member(
 
 /// With one worker, anything that blocks the worker also blocks openraft's core loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_library_answers_while_apply_waits_for_the_database() {
+async fn raft_stays_responsive_while_apply_waits_for_the_database() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = Disk::default();
+    let disk = ManualDisk::default();
     let store = Store::open_on(store_options(dir.path()), &disk).unwrap();
-    let apply = Arc::new(Puts(Arc::clone(&store)));
-    let patient = RaftOptions {
+    let apply = Arc::new(PutApplier(Arc::clone(&store)));
+    let long_timeouts = RaftOptions {
         election: Duration::from_mins(1),
         ..options(dir.path())
     };
-    let node = RaftNode::start(patient, Arc::clone(&store), apply);
+    let node = RaftNode::start(long_timeouts, Arc::clone(&store), apply);
     let node = node.await.unwrap();
     let member = Arc::new(Member { node, store });
     let value = "v".repeat(8 << 20);

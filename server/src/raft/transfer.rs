@@ -15,7 +15,7 @@ use crate::raft::node::RaftNode;
 /// The target may lag by this many entries. It receives them before it campaigns.
 const LAG_MAX: u64 = 1000;
 /// How often the leader checks whether the target has caught up.
-const CATCH_UP_STEP: Duration = Duration::from_millis(20);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl RaftNode {
     /// Makes `target` the leader. Returns false if that takes more than three election timeouts.
@@ -28,7 +28,7 @@ impl RaftNode {
         );
         let moved = async {
             while !self.may_take_over(target) {
-                tokio::time::sleep(CATCH_UP_STEP).await;
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             }
             if self.raft().trigger().transfer_leader(target).await.is_err() {
                 return false;

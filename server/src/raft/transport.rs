@@ -30,27 +30,27 @@ use crate::clock::Clock;
 use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{is_removed_member, is_unknown_member};
 use crate::peer::{Client, Peers, Purpose, probe};
-use crate::raft::command::{PeerNode, TypeConfig, position};
+use crate::raft::coalesce_commits::coalesce_commits;
+use crate::raft::entry::{PeerNode, TypeConfig, position};
 use crate::raft::failure::Failure;
-use crate::raft::given_up::{Behind, GivenUp};
-use crate::raft::lease_read::Accepted;
+use crate::raft::lease_read::HeartbeatAcks;
+use crate::raft::log_cutoff::{FollowerLag, LogCutoff};
 use crate::raft::log_store::LogStore;
-use crate::raft::lone_commit;
-use crate::raft::snapshot::{self, Sending};
-use crate::raft::state_machine::Content;
+use crate::raft::snapshot::{self, OutgoingSnapshots};
+use crate::raft::state_machine::SnapshotData;
 use crate::raft::wire::{self, WireError};
 use crate::spool;
 
 /// The delay between attempts to reach a peer.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A member must answer a ping within this time to be sent a snapshot.
-const PING_MAX: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed snapshot. It doubles with each failure, because each attempt reads the
 /// whole store.
-const SNAPSHOT_REST: Duration = Duration::from_millis(500);
-const SNAPSHOT_REST_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_BACKOFF: Duration = Duration::from_millis(500);
+const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// While a member receives a snapshot, its append stream is opened at most this often.
-const NOTHING_TO_SAY: Duration = Duration::from_secs(1);
+const APPEND_INTERVAL_DURING_SNAPSHOT: Duration = Duration::from_secs(1);
 
 /// Creates openraft's network clients.
 #[derive(Clone, Debug)]
@@ -58,9 +58,9 @@ pub struct Transport {
     pub(crate) peers: Arc<Peers>,
     pub(crate) store: Arc<Store>,
     pub(crate) log: LogStore,
-    pub(crate) sending: Sending,
-    pub(crate) given_up: GivenUp,
-    pub(crate) accepted: Accepted,
+    pub(crate) snapshots: OutgoingSnapshots,
+    pub(crate) log_cutoff: LogCutoff,
+    pub(crate) heartbeat_acks: HeartbeatAcks,
     pub(crate) failure: Failure,
 }
 
@@ -70,26 +70,26 @@ pub struct Peer {
     peers: Arc<Peers>,
     store: Arc<Store>,
     log: LogStore,
-    sending: Sending,
-    given_up: GivenUp,
-    accepted: Accepted,
+    snapshots: OutgoingSnapshots,
+    log_cutoff: LogCutoff,
+    heartbeat_acks: HeartbeatAcks,
     failure: Failure,
     target: u64,
     purpose: Purpose,
-    beats: Option<Beats>,
+    heartbeats: Option<HeartbeatStream>,
     /// The delay after the next failed snapshot.
-    rest: Duration,
+    snapshot_backoff: Duration,
 }
 
 /// A long-lived stream for heartbeats. Each ReadIndex round sends a heartbeat, and a separate RPC
 /// for each would cost an eighth of the CPU time of linearizable reads.
 #[derive(Debug)]
-struct Beats {
+struct HeartbeatStream {
     requests: mpsc::Sender<pb::AppendRequest>,
     answers: Streaming<pb::AppendReply>,
 }
 
-impl Beats {
+impl HeartbeatStream {
     /// Opens the stream and sends the first request in the same round trip. openraft waits only one
     /// heartbeat interval for the reply, and a second round trip may not fit into that.
     async fn open(mut client: Client, first: pb::AppendRequest) -> Result<Self, Status> {
@@ -128,14 +128,14 @@ impl Transport {
             peers: Arc::clone(&self.peers),
             store: Arc::clone(&self.store),
             log: self.log.clone(),
-            sending: self.sending.clone(),
-            given_up: self.given_up.clone(),
-            accepted: self.accepted.clone(),
+            snapshots: self.snapshots.clone(),
+            log_cutoff: self.log_cutoff.clone(),
+            heartbeat_acks: self.heartbeat_acks.clone(),
             failure: self.failure.clone(),
             target,
             purpose,
-            beats: None,
-            rest: SNAPSHOT_REST,
+            heartbeats: None,
+            snapshot_backoff: SNAPSHOT_BACKOFF,
         }
     }
 }
@@ -157,20 +157,20 @@ impl RaftNetworkFactory<TypeConfig> for Transport {
 }
 
 impl Peer {
-    fn reach(&self, purpose: Purpose) -> Result<Client, Unreachable<TypeConfig>> {
+    fn client(&self, purpose: Purpose) -> Result<Client, Unreachable<TypeConfig>> {
         self.peers
             .client(self.target, purpose)
             .ok_or_else(|| Unreachable::from_string("no peer URL is known for the member"))
     }
 
-    fn heard(&self) {
-        self.peers.heard(self.target);
+    fn record_reply(&self) {
+        self.peers.record_reply(self.target);
     }
 
     /// Records a failed RPC and converts it into the error that makes openraft back off and retry.
     /// Stops this member if the peer reports that it was removed.
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
-        self.peers.lost(self.target, status);
+        self.peers.record_failure(self.target, status);
         if is_removed_member(status) {
             self.failure.set_removed();
         } else if is_unknown_member(status) {
@@ -188,24 +188,25 @@ fn unreadable(error: &WireError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
 }
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResults<'s> =
+    BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl RaftNetworkV2<TypeConfig> for Peer {
-    type SnapshotData = Content;
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Ok(self.beat(rpc).await?.into())
+        Ok(self.heartbeat(rpc).await?.into())
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -213,10 +214,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             if self.purpose == Purpose::Control {
                 let answers = futures::stream::unfold((self, input), |(peer, mut input)| async {
                     let request = input.next().await?;
-                    let answer = peer.beat(request).await;
+                    let answer = peer.heartbeat(request).await;
                     Some((answer, (peer, input)))
                 });
-                return Ok(Box::pin(answers) as Answers<'s>);
+                return Ok(Box::pin(answers) as AppendResults<'s>);
             }
             self.stream(input).await
         })
@@ -227,8 +228,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.reach(Purpose::Control)?;
-        let reply = client.vote(wire::vote_request_out(&rpc)).await;
+        let mut client = self.client(Purpose::Control)?;
+        let reply = client.vote(wire::vote_request_to_pb(&rpc)).await;
         self.vote_reply(reply)
     }
 
@@ -237,8 +238,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.reach(Purpose::Control)?;
-        let reply = client.pre_vote(wire::vote_request_out(&rpc)).await;
+        let mut client = self.client(Purpose::Control)?;
+        let reply = client.pre_vote(wire::vote_request_to_pb(&rpc)).await;
         self.vote_reply(reply)
     }
 
@@ -247,52 +248,52 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<TypeConfig>,
-        _marker: SnapshotOf<TypeConfig, Content>,
+        _marker: SnapshotOf<TypeConfig, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.reach(Purpose::Snapshot)?;
+        let mut client = self.client(Purpose::Snapshot)?;
         // Ping first: openraft keeps retrying while a member is down, and each snapshot reads the
         // whole store.
-        let answer = probe::ping(&mut client, PING_MAX).await;
+        let answer = probe::ping(&mut client, PING_TIMEOUT).await;
         let answer = answer.map_err(|status| {
             tracing::debug!(to = %format!("{:x}", self.target), error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
         })?;
-        let on_its_way = self.sending.begin();
-        let taking = self.sending.to(self.target);
+        let log_hold = self.snapshots.hold_log();
+        let receiver_guard = self.snapshots.mark_receiver(self.target);
         let target = format!("{:x}", self.target);
         tracing::info!(to = %target, "sending merged snapshot");
         let started = Clock::default().now();
         let timed = SnapshotTimer::sending(&target);
         let store = Arc::clone(&self.store);
-        let parts = snapshot::parts(store, wire::vote_out(&vote), answer.snapshot_format);
+        let parts = snapshot::parts(store, wire::vote_to_pb(&vote), answer.snapshot_format);
         let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
         tokio::pin!(cancel);
         let reply = tokio::select! {
             reply = client.snapshot(ReceiverStream::new(parts)) => reply,
-            status = snapshot::given_up(relayed) => Err(status),
+            status = snapshot::wait_for_failure(relayed) => Err(status),
             closed = cancel.as_mut() => return Err(StreamingError::Closed(closed)),
         };
         let reply = match reply {
             Ok(reply) => reply.into_inner(),
             Err(status) => {
-                drop((on_its_way, taking));
-                tracing::warn!(to = %target, error = %status, rest = ?self.rest, "failed to send merged snapshot");
+                drop((log_hold, receiver_guard));
+                tracing::warn!(to = %target, error = %status, rest = ?self.snapshot_backoff, "failed to send merged snapshot");
                 tokio::select! {
-                    () = tokio::time::sleep(self.rest) => {}
+                    () = tokio::time::sleep(self.snapshot_backoff) => {}
                     closed = cancel => return Err(StreamingError::Closed(closed)),
                 }
-                self.rest = (self.rest * 2).min(SNAPSHOT_REST_MAX);
+                self.snapshot_backoff = (self.snapshot_backoff * 2).min(SNAPSHOT_BACKOFF_MAX);
                 return Err(StreamingError::Unreachable(self.unreachable(&status)));
             }
         };
-        on_its_way.arrived();
-        self.heard();
+        log_hold.release_after_delay();
+        self.record_reply();
         timed.done();
         let took = Clock::default().now() - started;
         tracing::info!(to = %target, ?took, "sent merged snapshot");
-        let vote = wire::vote_in(reply.vote)
+        let vote = wire::vote_from_pb(reply.vote)
             .map_err(|error| StreamingError::Network(NetworkError::from_string(error)))?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -302,8 +303,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.reach(Purpose::Control)?;
-        let reply = client.transfer_leader(wire::transfer_out(&request)).await;
+        let mut client = self.client(Purpose::Control)?;
+        let reply = client.transfer_leader(wire::transfer_to_pb(&request)).await;
         let reply = reply.map_err(|status| self.unreachable(&status))?;
         let refusal = reply.into_inner().refusal;
         if refusal.is_empty() {
@@ -313,62 +314,64 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(RETRY)))
+        Some(Backoff::new(std::iter::repeat(RETRY_INTERVAL)))
     }
 }
 
 impl Peer {
     /// Sends one request without entries and waits for the reply.
-    async fn beat(
+    async fn heartbeat(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let client = self.reach(Purpose::Control)?;
+        let client = self.client(Purpose::Control)?;
         let (term, sent) = (request.vote.leader_id.term, Clock::default().now());
-        let request = wire::append_out(&request);
+        let request = wire::append_to_pb(&request);
         self.peers.sent(self.target, request.encoded_len());
         // Take the stream, so that cancelling this call drops it. Otherwise a late reply would be
         // mistaken for the reply to the next heartbeat.
-        let open = self.beats.take();
-        let asked = async {
-            let mut beats = match open.filter(|beats| !beats.requests.is_closed()) {
-                Some(beats) => {
-                    beats.send(request).await?;
-                    beats
+        let open = self.heartbeats.take();
+        let exchange = async {
+            let mut heartbeats = match open.filter(|heartbeats| !heartbeats.requests.is_closed()) {
+                Some(heartbeats) => {
+                    heartbeats.send(request).await?;
+                    heartbeats
                 }
-                None => Beats::open(client, request).await?,
+                None => HeartbeatStream::open(client, request).await?,
             };
-            let reply = beats.answer().await?;
-            Ok((beats, reply))
+            let reply = heartbeats.answer().await?;
+            Ok((heartbeats, reply))
         };
-        let (beats, reply) = asked.await.map_err(|status| self.unreachable(&status))?;
-        self.beats = Some(beats);
-        self.heard();
-        let answer = wire::append_reply_in(reply).map_err(|error| unreadable(&error))?;
+        let (heartbeats, reply) = exchange.await.map_err(|status| self.unreachable(&status))?;
+        self.heartbeats = Some(heartbeats);
+        self.record_reply();
+        let answer = wire::append_reply_from_pb(reply).map_err(|error| unreadable(&error))?;
         if answer.is_ok() {
-            self.accepted.note(self.target, term, sent);
+            self.heartbeat_acks.record(self.target, term, sent);
         }
         Ok(answer)
     }
 
     /// Pipelines append requests, as far as flow control allows. Replies arrive in request order.
-    async fn stream<S>(&self, input: S) -> Result<Answers<'_>, RPCError<TypeConfig>>
+    async fn stream<S>(&self, input: S) -> Result<AppendResults<'_>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // During a snapshot the stream would carry only commit indexes, one RPC each, and cost more
         // than the snapshot. The heartbeats carry the commit index too.
-        self.sending.taken_by(self.target, NOTHING_TO_SAY).await;
-        let given_up = self.given_up.watch();
-        let opened = match self.reach(Purpose::Log) {
+        self.snapshots
+            .wait_until_received(self.target, APPEND_INTERVAL_DURING_SNAPSHOT)
+            .await;
+        let log_cutoff = self.log_cutoff.watch();
+        let opened = match self.client(Purpose::Log) {
             Ok(mut client) => {
                 let (peers, target) = (Arc::clone(&self.peers), self.target);
                 let mut log = Some(self.log.clone());
-                let requests = lone_commit::in_company(input).map(move |request| {
+                let requests = coalesce_commits(input).map(move |request| {
                     let first = log.take().zip(request.prev_log_id);
                     let request = pb::AppendRequest {
                         previous_checksum: first.and_then(|(log, at)| log.checksum(position(&at))),
-                        ..wire::append_out(&request)
+                        ..wire::append_to_pb(&request)
                     };
                     peers.sent(target, request.encoded_len());
                     request
@@ -382,16 +385,16 @@ impl Peer {
             Ok(replies) => replies,
             Err(unreachable) => {
                 // openraft backs off only between requests, and none was sent.
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 return Err(unreachable.into());
             }
         };
-        let log = LogAnswers {
+        let log = AppendReplies {
             peer: self,
             replies: replies.into_inner(),
-            given_up,
-            reached: 0,
-            behind: Behind::default(),
+            log_cutoff,
+            matched: 0,
+            lag: FollowerLag::default(),
         };
         let answers = futures::stream::unfold(Some(log), |log| async move {
             let mut log = log?;
@@ -408,22 +411,22 @@ impl Peer {
         reply: Result<tonic::Response<pb::VoteReply>, Status>,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let reply = reply.map_err(|status| self.unreachable(&status))?;
-        self.heard();
-        wire::vote_reply_in(reply.into_inner()).map_err(|error| unreadable(&error))
+        self.record_reply();
+        wire::vote_reply_from_pb(reply.into_inner()).map_err(|error| unreadable(&error))
     }
 }
 
 /// A follower's replies on the append stream.
-struct LogAnswers<'a> {
+struct AppendReplies<'a> {
     peer: &'a Peer,
     replies: Streaming<pb::AppendReply>,
-    given_up: watch::Receiver<u64>,
+    log_cutoff: watch::Receiver<u64>,
     /// The last index that the follower has acknowledged.
-    reached: u64,
-    behind: Behind,
+    matched: u64,
+    lag: FollowerLag,
 }
 
-impl LogAnswers<'_> {
+impl AppendReplies<'_> {
     async fn next(
         &mut self,
     ) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
@@ -431,10 +434,10 @@ impl LogAnswers<'_> {
             let reply = tokio::select! {
                 reply = self.replies.next() => reply?,
                 // Cannot fail: `self.peer` holds the sender.
-                _ = self.given_up.changed() => {
-                    let given_up = *self.given_up.borrow_and_update();
-                    if self.behind.comes_no_nearer(self.reached, given_up) {
-                        return Some(Err(self.left_behind(given_up)));
+                _ = self.log_cutoff.changed() => {
+                    let log_cutoff = *self.log_cutoff.borrow_and_update();
+                    if self.lag.is_stalled(self.matched, log_cutoff) {
+                        return Some(Err(self.cut_off(log_cutoff)));
                     }
                     continue;
                 }
@@ -443,13 +446,13 @@ impl LogAnswers<'_> {
                 Ok(reply) => reply,
                 Err(status) => return Some(Err(self.peer.unreachable(&status).into())),
             };
-            self.peer.heard();
-            let answer = match wire::append_reply_in(reply) {
+            self.peer.record_reply();
+            let answer = match wire::append_reply_from_pb(reply) {
                 Ok(answer) => answer,
                 Err(error) => return Some(Err(unreadable(&error))),
             };
             if let Ok(matching) = &answer {
-                self.reached = matching.as_ref().map_or(0, |at| position(at).index);
+                self.matched = matching.as_ref().map_or(0, |at| position(at).index);
             }
             return Some(Ok(answer));
         }
@@ -457,11 +460,11 @@ impl LogAnswers<'_> {
 
     /// The error that ends a stalled follower's stream. openraft can then purge the log, and sends
     /// the follower a snapshot.
-    fn left_behind(&self, given_up: u64) -> RPCError<TypeConfig> {
+    fn cut_off(&self, log_cutoff: u64) -> RPCError<TypeConfig> {
         tracing::warn!(
             remote_peer_id = %format!("{:x}", self.peer.target),
-            reached = self.reached,
-            given_up,
+            reached = self.matched,
+            given_up = log_cutoff,
             "member is not catching up; purging the log, it will need a snapshot; check its disk and network"
         );
         Unreachable::from_string("the member is not catching up and will need a snapshot").into()

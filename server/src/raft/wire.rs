@@ -11,8 +11,8 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use crate::raft::command::{
-    CommandError, LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id, position,
+use crate::raft::entry::{
+    DecodeError, LogId, TypeConfig, Vote, decode_entry, encode_entry, log_id, position,
 };
 
 /// A peer's message cannot be decoded.
@@ -21,10 +21,10 @@ pub(crate) enum WireError {
     #[error("the message has no vote")]
     NoVote,
     #[error(transparent)]
-    Entry(#[from] CommandError),
+    Entry(#[from] DecodeError),
 }
 
-pub(crate) fn position_out(at: Option<&LogId>) -> Option<pb::LogPosition> {
+pub(crate) fn position_to_pb(at: Option<&LogId>) -> Option<pb::LogPosition> {
     let at = position(at?);
     Some(pb::LogPosition {
         term: at.term,
@@ -32,7 +32,7 @@ pub(crate) fn position_out(at: Option<&LogId>) -> Option<pb::LogPosition> {
     })
 }
 
-pub(crate) fn position_in(at: Option<pb::LogPosition>) -> Option<LogId> {
+pub(crate) fn position_from_pb(at: Option<pb::LogPosition>) -> Option<LogId> {
     let at = at?;
     log_id(LogPosition {
         term: at.term,
@@ -40,7 +40,7 @@ pub(crate) fn position_in(at: Option<pb::LogPosition>) -> Option<LogId> {
     })
 }
 
-pub(crate) fn vote_out(vote: &Vote) -> pb::Vote {
+pub(crate) fn vote_to_pb(vote: &Vote) -> pb::Vote {
     pb::Vote {
         term: vote.leader_id.term,
         voted_for: vote.leader_id.voted_for,
@@ -48,7 +48,7 @@ pub(crate) fn vote_out(vote: &Vote) -> pb::Vote {
     }
 }
 
-pub(crate) fn vote_in(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
+pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
     let vote = vote.ok_or(WireError::NoVote)?;
     Ok(Vote {
         leader_id: LeaderId {
@@ -59,7 +59,7 @@ pub(crate) fn vote_in(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
     })
 }
 
-pub(crate) fn append_out(request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
+pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
     let entry = |entry| {
         let WalEntry {
             position,
@@ -74,15 +74,15 @@ pub(crate) fn append_out(request: &AppendEntriesRequest<TypeConfig>) -> pb::Appe
         }
     };
     pb::AppendRequest {
-        vote: Some(vote_out(&request.vote)),
-        previous: position_out(request.prev_log_id.as_ref()),
-        committed: position_out(request.leader_commit.as_ref()),
+        vote: Some(vote_to_pb(&request.vote)),
+        previous: position_to_pb(request.prev_log_id.as_ref()),
+        committed: position_to_pb(request.leader_commit.as_ref()),
         entries: request.entries.iter().map(entry).collect(),
         previous_checksum: None,
     }
 }
 
-pub(crate) fn append_in(
+pub(crate) fn append_from_pb(
     request: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
     let entry = |entry: pb::Entry| {
@@ -97,9 +97,9 @@ pub(crate) fn append_in(
         })
     };
     Ok(AppendEntriesRequest {
-        vote: vote_in(request.vote)?,
-        prev_log_id: position_in(request.previous),
-        leader_commit: position_in(request.committed),
+        vote: vote_from_pb(request.vote)?,
+        prev_log_id: position_from_pb(request.previous),
+        leader_commit: position_from_pb(request.committed),
         entries: request
             .entries
             .into_iter()
@@ -108,84 +108,86 @@ pub(crate) fn append_in(
     })
 }
 
-pub(crate) fn append_reply_out(result: &StreamAppendResult<TypeConfig>) -> pb::AppendReply {
+pub(crate) fn append_reply_to_pb(result: &StreamAppendResult<TypeConfig>) -> pb::AppendReply {
     match result {
         Ok(matching) => pb::AppendReply {
-            matching: position_out(matching.as_ref()),
+            matching: position_to_pb(matching.as_ref()),
             ..Default::default()
         },
         Err(StreamAppendError::Conflict(at)) => pb::AppendReply {
-            conflict: position_out(Some(at)),
+            conflict: position_to_pb(Some(at)),
             ..Default::default()
         },
         Err(StreamAppendError::HigherVote(vote)) => pb::AppendReply {
-            higher_vote: Some(vote_out(vote)),
+            higher_vote: Some(vote_to_pb(vote)),
             ..Default::default()
         },
     }
 }
 
-pub(crate) fn append_reply_in(
+pub(crate) fn append_reply_from_pb(
     reply: pb::AppendReply,
 ) -> Result<StreamAppendResult<TypeConfig>, WireError> {
     if reply.higher_vote.is_some() {
-        let vote = vote_in(reply.higher_vote)?;
+        let vote = vote_from_pb(reply.higher_vote)?;
         return Ok(Err(StreamAppendError::HigherVote(vote)));
     }
-    Ok(match position_in(reply.conflict) {
+    Ok(match position_from_pb(reply.conflict) {
         Some(at) => Err(StreamAppendError::Conflict(at)),
-        None => Ok(position_in(reply.matching)),
+        None => Ok(position_from_pb(reply.matching)),
     })
 }
 
-pub(crate) fn vote_request_out(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
+pub(crate) fn vote_request_to_pb(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
-        vote: Some(vote_out(&request.vote)),
-        last: position_out(request.last_log_id.as_ref()),
+        vote: Some(vote_to_pb(&request.vote)),
+        last: position_to_pb(request.last_log_id.as_ref()),
         leadership_transfer: request.leadership_transfer,
     }
 }
 
-pub(crate) fn vote_request_in(
+pub(crate) fn vote_request_from_pb(
     request: pb::VoteRequest,
 ) -> Result<VoteRequest<TypeConfig>, WireError> {
-    let mut asked = VoteRequest::new(vote_in(request.vote)?, position_in(request.last));
-    asked.leadership_transfer = request.leadership_transfer;
-    Ok(asked)
+    let mut decoded = VoteRequest::new(vote_from_pb(request.vote)?, position_from_pb(request.last));
+    decoded.leadership_transfer = request.leadership_transfer;
+    Ok(decoded)
 }
 
-pub(crate) fn vote_reply_out(reply: &VoteResponse<TypeConfig>) -> pb::VoteReply {
+pub(crate) fn vote_reply_to_pb(reply: &VoteResponse<TypeConfig>) -> pb::VoteReply {
     pb::VoteReply {
-        vote: Some(vote_out(&reply.vote)),
-        last: position_out(reply.last_log_id.as_ref()),
+        vote: Some(vote_to_pb(&reply.vote)),
+        last: position_to_pb(reply.last_log_id.as_ref()),
         granted: reply.vote_granted,
     }
 }
 
-pub(crate) fn vote_reply_in(reply: pb::VoteReply) -> Result<VoteResponse<TypeConfig>, WireError> {
+pub(crate) fn vote_reply_from_pb(
+    reply: pb::VoteReply,
+) -> Result<VoteResponse<TypeConfig>, WireError> {
     Ok(VoteResponse::new(
-        vote_in(reply.vote)?,
-        position_in(reply.last),
+        vote_from_pb(reply.vote)?,
+        position_from_pb(reply.last),
         reply.granted,
     ))
 }
 
-pub(crate) fn transfer_out(
+pub(crate) fn transfer_to_pb(
     request: &TransferLeaderRequest<TypeConfig>,
 ) -> pb::TransferLeaderRequest {
     pb::TransferLeaderRequest {
-        from: Some(vote_out(request.from_leader())),
+        from: Some(vote_to_pb(request.from_leader())),
         to: *request.to_node_id(),
-        last: position_out(request.last_log_id()),
+        last: position_to_pb(request.last_log_id()),
     }
 }
 
-pub(crate) fn transfer_in(
+pub(crate) fn transfer_from_pb(
     request: pb::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<TypeConfig>, WireError> {
     Ok(TransferLeaderRequest::new(
-        vote_in(request.from)?,
+        vote_from_pb(request.from)?,
         request.to,
-        position_in(request.last),
+        position_from_pb(request.last),
     ))
 }

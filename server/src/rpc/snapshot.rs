@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::clock::Clock;
-use crate::spool::{self, GivenUp};
+use crate::spool::{self, RelayError};
 
 /// Many database pages per message, to keep the number of messages low.
 const CHUNK_BYTES: usize = 128 * 1024;
@@ -40,7 +40,7 @@ pub(super) fn stream(
     tokio::spawn(async move {
         let _permit = permit;
         let relayed = relayed.await.inspect_err(|error| match error {
-            GivenUp::Gone => tracing::info!("client disconnected during database snapshot"),
+            RelayError::Gone => tracing::info!("client disconnected during database snapshot"),
             error => tracing::warn!(error = %error, "failed to send database snapshot to client"),
         });
         let produced = producer

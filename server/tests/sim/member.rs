@@ -106,7 +106,7 @@ impl Machine {
         };
         // This store uses real threads, because the simulated disk does not run yet.
         let store = Store::open(options(&dir)).unwrap();
-        bootstrap::remember(&store, &identity).unwrap();
+        bootstrap::save_identity(&store, &identity).unwrap();
         store.close().unwrap();
         Arc::new(Self {
             number,

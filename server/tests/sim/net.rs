@@ -76,7 +76,7 @@ pub(crate) async fn serve(context: Arc<Context>) -> io::Result<()> {
         let connection = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(Some(PING_INTERVAL))
-            .keep_alive_timeout(ELECTION * Purpose::Snapshot.patience())
+            .keep_alive_timeout(ELECTION * Purpose::Snapshot.ping_timeout_factor())
             // The date would come from the real clock.
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);

@@ -10,16 +10,16 @@ use tokio::sync::watch;
 
 /// The index up to which the leader wants to purge, even if followers still need the entries.
 #[derive(Clone, Debug)]
-pub(crate) struct GivenUp(watch::Sender<u64>);
+pub(crate) struct LogCutoff(watch::Sender<u64>);
 
-impl Default for GivenUp {
+impl Default for LogCutoff {
     fn default() -> Self {
         Self(watch::channel(0).0)
     }
 }
 
-impl GivenUp {
-    pub(crate) fn up_to(&self, index: u64) {
+impl LogCutoff {
+    pub(crate) fn set(&self, index: u64) {
         self.0.send_replace(index);
     }
 
@@ -31,15 +31,15 @@ impl GivenUp {
 /// How far a follower is behind the cutoff. It keeps its stream while the gap shrinks, because a
 /// healthy follower is also far behind after a snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct Behind {
+pub(crate) struct FollowerLag {
     /// The gap in entries at the previous check.
     gap: Option<u64>,
 }
 
-impl Behind {
+impl FollowerLag {
     /// Whether the gap has failed to shrink. Call it each time the cutoff is set.
-    pub(crate) fn comes_no_nearer(&mut self, reached: u64, given_up: u64) -> bool {
-        let gap = given_up.checked_sub(reached).filter(|gap| *gap > 0);
+    pub(crate) fn is_stalled(&mut self, matched: u64, cutoff: u64) -> bool {
+        let gap = cutoff.checked_sub(matched).filter(|gap| *gap > 0);
         let before = std::mem::replace(&mut self.gap, gap);
         matches!((before, gap), (Some(before), Some(gap)) if gap >= before)
     }
@@ -50,17 +50,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_comes_no_nearer_is_left_behind() {
-        let mut behind = Behind::default();
+    fn a_follower_is_stalled_only_if_its_gap_does_not_shrink() {
+        let mut lag = FollowerLag::default();
         // The follower gains ten entries per hundred written.
         for round in 1..9 {
-            assert!(!behind.comes_no_nearer(round * 110, 1_000 + round * 100));
+            assert!(!lag.is_stalled(round * 110, 1_000 + round * 100));
         }
-        assert!(behind.comes_no_nearer(880, 1_900), "no progress");
-        let mut hangs = Behind::default();
-        assert!(!hangs.comes_no_nearer(0, 500), "its stream may be new");
-        assert!(hangs.comes_no_nearer(0, 500));
-        assert!(!hangs.comes_no_nearer(700, 600));
-        assert!(!hangs.comes_no_nearer(700, 800), "it had caught up");
+        assert!(lag.is_stalled(880, 1_900), "no progress");
+        let mut hangs = FollowerLag::default();
+        assert!(!hangs.is_stalled(0, 500), "its stream may be new");
+        assert!(hangs.is_stalled(0, 500));
+        assert!(!hangs.is_stalled(700, 600));
+        assert!(!hangs.is_stalled(700, 800), "it had caught up");
     }
 }

@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::sleep;
 
-use crate::raft::command::TypeConfig;
+use crate::raft::entry::TypeConfig;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -21,7 +21,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// Drops each commit-only request that the next request supersedes within [`WAIT_MAX`].
-pub(crate) fn in_company<S>(requests: S) -> impl Stream<Item = Request>
+pub(crate) fn coalesce_commits<S>(requests: S) -> impl Stream<Item = Request>
 where
     S: Stream<Item = Request> + Unpin,
 {
@@ -58,7 +58,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::raft::command::{Entry, LogId, Vote, log_id};
+    use crate::raft::entry::{Entry, LogId, Vote, log_id};
 
     const TERM: u64 = 1;
 
@@ -94,10 +94,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_commit_that_another_follows_waits_and_not_for_long() {
+    async fn a_commit_is_delayed_briefly_and_only_if_another_must_follow() {
         let (sender, requests) = mpsc::unbounded();
         let send = |request| sender.unbounded_send(request).unwrap();
-        let mut out = Box::pin(in_company(requests));
+        let mut out = Box::pin(coalesce_commits(requests));
         send(request(5, 5, false));
         assert_eq!(next(&mut out).await, Some((0, at(5), 0)), "all committed");
         send(request(5, 5, true));

@@ -156,9 +156,9 @@ struct Voters {
 
 /// Why an entry, a proposal or a stored membership cannot be decoded.
 #[derive(Debug, thiserror::Error)]
-pub enum CommandError {
+pub enum DecodeError {
     #[error("log entry {index}: {why}")]
-    Entry { index: u64, why: Box<CommandError> },
+    Entry { index: u64, why: Box<DecodeError> },
     #[error("its kind {0} is unknown; a newer release wrote it")]
     Kind(u8),
     #[error("it has format {0} and this release knows {FORMAT}; a newer release wrote it")]
@@ -180,7 +180,7 @@ pub enum CommandError {
     Membership(String),
 }
 
-impl CommandError {
+impl DecodeError {
     /// True when the bytes are intact but need a newer release.
     pub(crate) fn is_newer(&self) -> bool {
         match self {
@@ -247,13 +247,13 @@ pub(crate) fn encode_entry(entry: &Entry) -> WalEntry {
     }
 }
 
-pub(crate) fn decode_entry(entry: &WalEntry) -> Result<Entry, CommandError> {
-    let located = |why| CommandError::Entry {
+pub(crate) fn decode_entry(entry: &WalEntry) -> Result<Entry, DecodeError> {
+    let located = |why| DecodeError::Entry {
         index: entry.position.index,
         why: Box::new(why),
     };
     Ok(Entry {
-        log_id: log_id(entry.position).ok_or_else(|| located(CommandError::IndexZero))?,
+        log_id: log_id(entry.position).ok_or_else(|| located(DecodeError::IndexZero))?,
         payload: decode_payload(entry.kind, entry.payload.clone()).map_err(located)?,
     })
 }
@@ -261,32 +261,32 @@ pub(crate) fn decode_entry(entry: &WalEntry) -> Result<Entry, CommandError> {
 fn decode_payload(
     kind: u8,
     bytes: Bytes,
-) -> Result<EntryPayload<Command, u64, PeerNode>, CommandError> {
+) -> Result<EntryPayload<Command, u64, PeerNode>, DecodeError> {
     match kind {
         KIND_BLANK if bytes.is_empty() => Ok(EntryPayload::Blank),
-        KIND_BLANK => Err(CommandError::Field),
+        KIND_BLANK => Err(DecodeError::Field),
         KIND_REQUEST => {
             decode_command(bytes, IGNORES_AUTH.load(Ordering::Relaxed)).map(EntryPayload::Normal)
         }
-        KIND_MEMBERSHIP => membership(decode_whole(bytes)?).map(EntryPayload::Membership),
-        _ if kind >> FORMAT_SHIFT != FORMAT => Err(CommandError::Format(kind >> FORMAT_SHIFT)),
-        _ => Err(CommandError::Kind(kind)),
+        KIND_MEMBERSHIP => membership(decode_strict(bytes)?).map(EntryPayload::Membership),
+        _ if kind >> FORMAT_SHIFT != FORMAT => Err(DecodeError::Format(kind >> FORMAT_SHIFT)),
+        _ => Err(DecodeError::Kind(kind)),
     }
 }
 
 /// Decodes a forwarded proposal. The leader appends only commands that it fully understands.
-pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Command, CommandError> {
+pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Command, DecodeError> {
     decode_command(bytes, false)
 }
 
-fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, CommandError> {
-    let request = match decode_whole(bytes.clone()) {
-        Err(error @ CommandError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,
+fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, DecodeError> {
+    let request = match decode_strict(bytes.clone()) {
+        Err(error @ DecodeError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,
         decoded => decoded?,
     };
     match Kind::of(&request) {
-        Kind::Unknown => Err(CommandError::Command),
-        Kind::Auth if !ignores_auth => Err(CommandError::Auth),
+        Kind::Unknown => Err(DecodeError::Command),
+        Kind::Auth if !ignores_auth => Err(DecodeError::Auth),
         _ => Ok(Command(Arc::new(request))),
     }
 }
@@ -294,7 +294,7 @@ fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, CommandEr
 /// Decodes a transaction separately from its envelope. prost limits the nesting depth, and in the
 /// log a transaction is one level deeper than in the client's request. This way every accepted
 /// transaction can be read back.
-fn decode_deep_txn(bytes: Bytes) -> Result<InternalRaftRequest, CommandError> {
+fn decode_deep_txn(bytes: Bytes) -> Result<InternalRaftRequest, DecodeError> {
     #[derive(Message)]
     struct Envelope {
         #[prost(bytes = "bytes", tag = "6")]
@@ -302,21 +302,21 @@ fn decode_deep_txn(bytes: Bytes) -> Result<InternalRaftRequest, CommandError> {
         #[prost(message, optional, tag = "100")]
         header: Option<RequestHeader>,
     }
-    let Envelope { txn, header } = decode_whole(bytes)?;
+    let Envelope { txn, header } = decode_strict(bytes)?;
     Ok(InternalRaftRequest {
         header,
-        txn: Some(decode_whole(txn)?),
+        txn: Some(decode_strict(txn)?),
         ..InternalRaftRequest::default()
     })
 }
 
 /// Decodes a message and rejects unknown fields. prost drops them at any depth, which makes the
 /// message shorter than its input.
-fn decode_whole<M: Message + Default>(bytes: impl Buf) -> Result<M, CommandError> {
+fn decode_strict<M: Message + Default>(bytes: impl Buf) -> Result<M, DecodeError> {
     let length = bytes.remaining();
-    let message = M::decode(bytes).map_err(CommandError::Decode)?;
+    let message = M::decode(bytes).map_err(DecodeError::Decode)?;
     if message.encoded_len() != length {
-        return Err(CommandError::Field);
+        return Err(DecodeError::Field);
     }
     Ok(message)
 }
@@ -344,7 +344,7 @@ fn membership_bytes(membership: &Membership<u64, PeerNode>, at: LogPosition) -> 
     }
 }
 
-fn membership(bytes: MembershipBytes) -> Result<Membership<u64, PeerNode>, CommandError> {
+fn membership(bytes: MembershipBytes) -> Result<Membership<u64, PeerNode>, DecodeError> {
     let configurations: Vec<BTreeSet<u64>> = bytes
         .configurations
         .into_iter()
@@ -366,7 +366,7 @@ fn membership(bytes: MembershipBytes) -> Result<Membership<u64, PeerNode>, Comma
         (node.id, known)
     }));
     Membership::new(configurations, members)
-        .map_err(|error| CommandError::Membership(error.to_string()))
+        .map_err(|error| DecodeError::Membership(error.to_string()))
 }
 
 /// Encodes the applied membership for the database.
@@ -375,8 +375,8 @@ pub(crate) fn encode_stored(stored: &Stored) -> Bytes {
     Bytes::from(membership_bytes(stored.membership(), at).encode_to_vec())
 }
 
-pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, CommandError> {
-    let bytes: MembershipBytes = decode_whole(bytes)?;
+pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, DecodeError> {
+    let bytes: MembershipBytes = decode_strict(bytes)?;
     let at = LogPosition {
         term: bytes.term,
         index: bytes.index,
@@ -398,7 +398,7 @@ pub fn restored_membership(voters: impl IntoIterator<Item = u64>, at: LogPositio
 }
 
 /// The payload of a membership entry that makes `member_id` the only voter.
-pub(crate) fn alone(member_id: u64, node: PeerNode) -> Bytes {
+pub(crate) fn single_voter_payload(member_id: u64, node: PeerNode) -> Bytes {
     let members = Nodes::from([(member_id, node)]);
     let membership = Membership::from(members);
     Bytes::from(membership_bytes(&membership, LogPosition::default()).encode_to_vec())
@@ -436,11 +436,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_release_wrote_is_refused() {
+    fn an_entry_from_a_newer_release_is_rejected() {
         // Field 2047, with the value 1.
         let field = &b"\xf8\x7f\x01"[..];
         let put = &b"\x22\x03\x0a\x01k"[..];
-        let members = &alone(1, PeerNode::default())[..];
+        let members = &single_voter_payload(1, PeerNode::default())[..];
         for (kind, payload, why) in [
             (0x11, vec![put], "format 1"),
             (9, vec![], "kind 9"),
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_come_back_and_requests_are_etcds_bytes() {
+    fn entries_round_trip_and_requests_use_etcds_encoding() {
         let request = InternalRaftRequest {
             put: Some(PutRequest {
                 key: "k".into(),
