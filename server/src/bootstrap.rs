@@ -24,7 +24,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::task::{JoinError, spawn_blocking};
 
-use crate::cluster;
+use crate::cluster::{self, has_run};
 use crate::config::Config;
 use crate::config::initial_cluster::{self, Members};
 use crate::net::url::Url;
@@ -244,12 +244,6 @@ async fn own_urls_in(views: &[ClusterView], own: Vec<Url>) -> Result<Vec<String>
         .flat_map(|member| member.peer_ur_ls.clone())
         .collect();
     spawn_blocking(move || initial_cluster::spelling_in(urls, &own)).await
-}
-
-/// A member that has run may have voted, and acknowledged entries of the log: with its id and an
-/// empty disk it would take both back.
-fn has_run(member: &Member) -> bool {
-    !member.client_ur_ls.is_empty()
 }
 
 /// One member's view of its cluster.

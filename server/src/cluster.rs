@@ -170,6 +170,12 @@ fn by_id(members: Vec<Member>) -> BTreeMap<u64, Member> {
         .collect()
 }
 
+/// Whether the member has ever run, which it shows by publishing its client URLs. It may then have
+/// voted and acknowledged entries, so it must not return with the same id and an empty disk.
+pub fn has_run(member: &Member) -> bool {
+    !member.client_ur_ls.is_empty()
+}
+
 /// The founding members, with the names the flags give them.
 pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Vec<Member> {
     let founder = |(name, urls): (&String, &Vec<Url>)| {

@@ -19,6 +19,7 @@ use ballast_api::ballastpeerpb::MembersRequest;
 use openraft::EntryPayload;
 use tonic::Status;
 
+use crate::cluster;
 use crate::peer::Purpose;
 use crate::raft::node::RaftNode;
 
@@ -75,7 +76,7 @@ impl RaftNode {
         })?;
         let known = known.into_inner();
         let own = known.members.iter().find(|row| row.id == self.member_id);
-        Ok(own.is_some_and(|row| !row.client_ur_ls.is_empty())
+        Ok(own.is_some_and(cluster::has_run)
             || known.publishing.contains(&self.member_id)
             || known.removed.contains(&self.member_id))
     }

@@ -384,19 +384,6 @@ pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, DecodeError> {
     Ok(StoredMembership::new(log_id(at), membership(bytes)?))
 }
 
-/// What a directory made from a snapshot holds under `RAFT_MEMBERSHIP`, so that its members begin
-/// as a group.
-pub fn restored_membership(voters: impl IntoIterator<Item = u64>, at: LogPosition) -> Bytes {
-    let members: Nodes = voters
-        .into_iter()
-        .map(|id| (id, PeerNode::default()))
-        .collect();
-    encode_stored(&StoredMembership::new(
-        log_id(at),
-        Membership::from(members),
-    ))
-}
-
 /// The payload of a membership entry that makes `member_id` the only voter.
 pub(crate) fn single_voter_payload(member_id: u64, node: PeerNode) -> Bytes {
     let members = Nodes::from([(member_id, node)]);

@@ -8,7 +8,7 @@ use ballast_api::etcdserverpb::Member;
 use ballast_storage::committer::decode_position;
 use ballast_storage::mvcc::Store;
 use ballast_storage::schema::{Table, meta};
-use ballast_storage::wal::{Done, Wal, WalEntry, WalOptions, WalVote};
+use ballast_storage::wal::{Done, Wal, WalEntry, WalVote};
 use ballast_storage::{LogPosition, StorageError};
 use prost::Message;
 use tokio::sync::oneshot;
@@ -22,24 +22,9 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::{RaftOptions, StartError};
 use crate::tasks::blocking;
 
-/// Makes the log of a directory written from a snapshot: it begins behind `at`, which the engine
-/// holds.
-pub fn begin_restored_log(options: &RaftOptions, at: LogPosition) -> Result<(), StorageError> {
-    let wal = Wal::open(WalOptions {
-        start: at,
-        ..options.wal()
-    })?;
-    // Whether it succeeded shows at closing.
-    wal.save_vote(self_vote(at.term, options), Box::new(|_| ()));
-    wal.close().map_err(|error| {
-        let source = std::io::Error::other(error);
-        StorageError::io("begin a log in", &options.wal_dir, source)
-    })
-}
-
 /// The member votes for itself so that it cannot vote for another candidate in a term whose
 /// election is over. It still follows the leader of that term.
-const fn self_vote(term: u64, options: &RaftOptions) -> WalVote {
+pub(super) const fn self_vote(term: u64, options: &RaftOptions) -> WalVote {
     WalVote {
         term,
         voted_for: Some(options.member_id),

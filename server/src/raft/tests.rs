@@ -13,15 +13,15 @@ use ballast_storage::committer::encode_position;
 use ballast_storage::mvcc::{RangeOptions, Store, StoreOptions};
 use ballast_storage::runner::{Runner, Wait, Worker};
 use ballast_storage::schema::{Table, meta};
-use ballast_storage::wal::{Wal, WalEntry};
+use ballast_storage::wal::{Wal, WalEntry, WalOptions};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::entry::{KIND_BLANK, restored_membership};
+use super::entry::{KIND_BLANK, Stored, encode_stored, log_id};
 use super::members::Change;
-use super::open::begin_restored_log;
-use super::{PeerNode, ProposeError, RaftNode};
+use super::open::self_vote;
+use super::{Nodes, PeerNode, ProposeError, RaftNode};
 use crate::apply::{Answer, Applied, Apply, GroupMember};
 use crate::raft::RaftOptions;
 
@@ -105,6 +105,24 @@ fn options(dir: &Path) -> RaftOptions {
         catchup_entries: 10,
         ..RaftOptions::new(7, 0xc1, dir.join("wal"))
     }
+}
+
+/// Creates an empty log whose first entry will follow `start`.
+fn create_log_after(options: &RaftOptions, start: LogPosition) {
+    let wal = Wal::open(WalOptions {
+        start,
+        ..options.wal()
+    })
+    .unwrap();
+    // `close` reports a failure.
+    wal.save_vote(self_vote(start.term, options), Box::new(|_| ()));
+    wal.close().unwrap();
+}
+
+/// An encoded membership in which the member under test is the only voter.
+fn single_voter_membership(at: LogPosition) -> Bytes {
+    let members = Nodes::from([(7, PeerNode::default())]);
+    encode_stored(&Stored::new(log_id(at), members.into()))
 }
 
 async fn start(dir: &Path) -> Member {
@@ -330,12 +348,12 @@ async fn a_restored_member_continues_after_the_snapshot_index() {
         txn.table_put(
             Table::Meta,
             meta::RAFT_MEMBERSHIP,
-            restored_membership([7], at),
+            single_voter_membership(at),
         );
         txn.commit();
         store.flush().unwrap();
         store.close().unwrap();
-        begin_restored_log(&options(dir.path()), at).unwrap();
+        create_log_after(&options(dir.path()), at);
     }
     let member = start(dir.path()).await;
     assert_eq!(member.get("old").await.as_deref(), Some(&b"1"[..]));
@@ -399,7 +417,7 @@ async fn a_rebuilt_member_drops_its_unreplicated_entries() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
     let begin = LogPosition { term: 3, index: 10 };
-    begin_restored_log(&options, begin).unwrap();
+    create_log_after(&options, begin);
     let wal = Wal::open(options.wal()).unwrap();
     let alone = (11..=40).map(|index| WalEntry {
         position: LogPosition { term: 3, index },
@@ -415,7 +433,7 @@ async fn a_rebuilt_member_drops_its_unreplicated_entries() {
         store.set_log_synced(rebuilt.index);
         let mut txn = store.begin(rebuilt);
         txn.put("of all".into(), "1".into(), 0).unwrap();
-        let membership = restored_membership([7], rebuilt);
+        let membership = single_voter_membership(rebuilt);
         txn.table_put(Table::Meta, meta::RAFT_MEMBERSHIP, membership);
         let installed = encode_position(rebuilt).into();
         txn.table_put(Table::Meta, meta::INSTALLED, installed);

@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
 use super::{lease, maintenance, members};
+use crate::cluster::has_run;
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
@@ -262,11 +263,7 @@ impl Peer for PeerService {
         let cluster = &self.0.cluster;
         // Read the log before the member list, so that an entry applied in between appears in at
         // least one of them.
-        let publishing = if cluster
-            .members()
-            .iter()
-            .any(|row| row.client_ur_ls.is_empty())
-        {
+        let publishing = if cluster.members().iter().any(|row| !has_run(row)) {
             self.0.raft.members_publishing()?
         } else {
             Vec::new()
