@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::mvcc::Store;
+use ballast_storage::{StorageError, space};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -32,8 +33,9 @@ pub const STALL_MAX: Duration = Duration::from_mins(1);
 const COMPACTION_WAIT: Duration = Duration::from_secs(20);
 /// How long a compaction waits when the disk has no space for the file.
 const COMPACTION_WAIT_MAX: Duration = Duration::from_mins(10);
-/// The file leaves this much disk space to the database and the WAL.
-const FREE_BYTES_MIN: u64 = 512 << 20;
+/// The file leaves this much disk space to the database and the WAL, on top of the reserve of
+/// [`space::check`]: 512 MiB in all.
+const FREE_BYTES_MIN: u64 = 480 << 20;
 /// The file is synced after this many bytes, so that a WAL sync never waits behind gigabytes.
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -153,8 +155,11 @@ impl Spool {
     }
 
     fn has_room(&self) -> io::Result<bool> {
-        let disk = rustix::fs::statvfs(&self.dir)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize) > self.free_bytes_min)
+        match space::check(&self.dir, self.free_bytes_min) {
+            Ok(()) => Ok(true),
+            Err(StorageError::NoRoom { .. }) => Ok(false),
+            Err(error) => Err(io::Error::other(error)),
+        }
     }
 
     async fn push(&mut self, chunk: &impl Message) -> io::Result<()> {

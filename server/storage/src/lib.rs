@@ -25,7 +25,7 @@ pub mod mvcc;
 pub mod observer;
 pub mod runner;
 pub mod schema;
-mod space;
+pub mod space;
 mod sums;
 mod unsynced;
 pub mod wal;

@@ -11,7 +11,7 @@ use crate::error::StorageError;
 const RESERVE_BYTES: u64 = 32 << 20;
 
 /// Fails unless the file system of `dir` has `bytes` free in addition to the reserve.
-pub(crate) fn check(dir: &Path, bytes: u64) -> Result<(), StorageError> {
+pub fn check(dir: &Path, bytes: u64) -> Result<(), StorageError> {
     let stat = rustix::fs::statvfs(dir)
         .map_err(|error| StorageError::io("check free space in", dir, error.into()))?;
     let available = stat.f_bavail.saturating_mul(stat.f_frsize);
