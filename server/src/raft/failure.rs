@@ -28,6 +28,9 @@ pub enum ProposeError {
     /// The disk has no space for the next segment of the log.
     #[error("no space left for the log")]
     NoSpace,
+    /// The leader could not decode the forwarded request, so it had no effect.
+    #[error("the leader cannot decode this request; it may run an older release")]
+    Unreadable,
     #[error("server stopped")]
     Stopping,
 }

@@ -59,7 +59,7 @@ pub struct RaftNode {
     pub(super) member_id: u64,
     peers: Arc<Peers>,
     forwarder: Forwarder,
-    forwarded: Arc<ForwardedProposals>,
+    pub(super) forwarded: Arc<ForwardedProposals>,
     pub(super) barrier: Barrier,
     pub(super) lease_reads: LeaseReads,
     pub(super) vote_delay: VoteDelay,
@@ -313,6 +313,9 @@ impl RaftNode {
             }
             Some(Outcome::Refused(Reason::NoSpace)) => {
                 Err(NotApplied::Error(ProposeError::NoSpace))
+            }
+            Some(Outcome::Refused(Reason::Unreadable)) => {
+                Err(NotApplied::Error(ProposeError::Unreadable))
             }
             Some(Outcome::Refused(_)) => Err(NotApplied::Refused),
             None => Err(NotApplied::Error(ProposeError::Stopping)),

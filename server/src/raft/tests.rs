@@ -15,6 +15,7 @@ use ballast_storage::runner::{Runner, Wait, Worker};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::wal::{Wal, WalEntry, WalOptions};
 use bytes::Bytes;
+use futures::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
@@ -603,4 +604,33 @@ async fn raft_stays_responsive_while_apply_waits_for_the_database() {
     );
     member.node.shutdown().await;
     member.store.abandon();
+}
+
+/// On one thread no other task runs between the polls, so only this refusal can end the put.
+#[tokio::test]
+async fn a_proposal_that_the_leader_cannot_decode_fails_without_a_retry() {
+    let dir = tempfile::tempdir().unwrap();
+    let joining = RaftOptions {
+        founders: None,
+        election: Duration::from_mins(1),
+        ..options(dir.path())
+    };
+    let leader = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", leader.local_addr().unwrap());
+    joining.peers.set(8, &[url]);
+    let member = start_with(dir.path(), joining).await;
+    member
+        .node
+        .published
+        .send_modify(|status| status.leader = 8);
+
+    let mut put = Box::pin(member.put("k", "v"));
+    assert!(futures::poll!(&mut put).is_pending());
+    // A request without a header has id 0.
+    member
+        .node
+        .forwarded
+        .refuse(0, pb::refusal::Reason::Unreadable);
+    assert_eq!(put.now_or_never(), Some(Err(ProposeError::Unreadable)));
+    member.stop().await;
 }
