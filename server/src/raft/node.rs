@@ -182,15 +182,18 @@ impl RaftNode {
             heartbeat: options.heartbeat,
             election: options.election,
         });
-        tokio::spawn(Arc::clone(&node).follow_leadership());
-        tokio::spawn(Arc::clone(&node).run_barriers());
-        tokio::spawn(Arc::clone(&node).watch_disks(store));
-        tokio::spawn(Arc::clone(&node).promote_pending_voters());
-        tokio::spawn(
-            Arc::clone(&node).purge_regularly(options.snapshot_count, options.catchup_entries),
-        );
+        node.spawn_tasks(store, options.snapshot_count, options.catchup_entries);
         node.campaign_if_only_voter().await?;
         Ok(node)
+    }
+
+    /// Starts the background tasks, which end at [`Self::shutdown`].
+    fn spawn_tasks(self: &Arc<Self>, store: Arc<Store>, snapshot_count: u64, catchup_entries: u64) {
+        tokio::spawn(Arc::clone(self).follow_leadership());
+        tokio::spawn(Arc::clone(self).run_barriers());
+        tokio::spawn(Arc::clone(self).watch_disks(store));
+        tokio::spawn(Arc::clone(self).promote_pending_voters());
+        tokio::spawn(Arc::clone(self).purge_regularly(snapshot_count, catchup_entries));
     }
 
     /// Replicates a command through the current leader and waits until it is applied here.
