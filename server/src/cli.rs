@@ -179,10 +179,12 @@ fn serve(config: Config) -> ExitCode {
     }
 }
 
-/// In the environment of a process that took the place of another one: nobody started it, and what is asked of a start was done.
+/// In the environment of a process that took the place of another one: nobody started it, and what
+/// is asked of a start was done.
 const ANEW: &str = "BALLAST_BEGUN_ANEW";
 
-/// The same program with the same arguments, in this process's place: what is in memory is not what the directory holds.
+/// The same program with the same arguments, in this process's place: what is in memory is not what
+/// the directory holds.
 fn re_exec() -> ! {
     tracing::info!("beginning anew on the database of the snapshot");
     let mut args = std::env::args_os();
@@ -197,8 +199,8 @@ fn re_exec() -> ! {
     std::process::exit(1)
 }
 
-/// Ends the process as the signal would have, so that whoever sent it sees it; as the first process of a container there
-/// is nobody to tell.
+/// Ends the process as the signal would have, so that whoever sent it sees it; as the first process
+/// of a container there is nobody to tell.
 fn end_by(received: SignalKind) -> ExitCode {
     if std::process::id() != 1 {
         // Returns only when it cannot.

@@ -1,6 +1,7 @@
-//! etcd's flags, variables and file as one validated [`Config`].
+//! The server's validated [`Config`]. To add a flag or change a default, see `config/flags.rs`.
 //!
-//! Not here: the table of flags (`config/flags.rs`), how texts are collected (`config/values.rs`).
+//! `config/sources.rs` collects each flag's value from the command line, the environment or a file,
+//! and `config/validate.rs` turns those values into a [`Config`].
 //!
 //! etcd: server/embed/config.go.
 
@@ -35,21 +36,21 @@ pub use values::{Asked, Stop, Values};
 
 /// etcd's default quota.
 const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
-/// Above it etcd warns.
+/// etcd warns about a larger quota.
 const QUOTA_BYTES_ADVISED_MAX: u64 = 8 * 1024 * 1024 * 1024;
 const ELECTION_MS_MAX: u64 = 50_000;
-/// Above it etcd warns.
+/// etcd warns about a larger request limit.
 const REQUEST_BYTES_ADVISED_MAX: u64 = 10 * 1024 * 1024;
 /// What gRPC takes when `--grpc-keepalive-min-time` is 0.
 const KEEPALIVE_MIN_TIME_DEFAULT: Duration = Duration::from_mins(5);
-/// What a request may take beside two elections.
+/// The request timeout is this plus two election timeouts.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 
-/// When history is compacted without anyone asking.
+/// The policy for automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     Off,
-    /// Keep what was written within this time.
+    /// Keep the history of this period.
     Periodic(Duration),
     /// Keep this many revisions.
     Revision(i64),
@@ -61,7 +62,7 @@ pub enum AutoCompaction {
 pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
-    /// Apart from the data when given.
+    /// None keeps the WAL in the data directory.
     pub wal_dir: Option<PathBuf>,
     pub listen_client_urls: Vec<Url>,
     pub listen_client_http_urls: Vec<Url>,
@@ -72,17 +73,17 @@ pub struct Config {
     pub peer_local_address: Option<IpAddr>,
     pub initial_cluster: InitialCluster,
     pub initial_cluster_token: String,
-    /// Refuse membership changes that a majority of members that run would not survive.
+    /// Refuse membership changes that would leave the running members without a quorum.
     pub strict_reconfig_check: bool,
     pub learners_max: usize,
-    /// Begin anew with this member alone and the data it has.
+    /// Keep the data, but make this member the only one in the cluster.
     pub force_new_cluster: bool,
     pub client_tls: TlsOptions,
     pub peer_tls: TlsOptions,
 
     pub heartbeat: Duration,
     pub election: Duration,
-    /// The leader answers linearizable reads by its lease.
+    /// The leader serves linearizable reads under its lease, without a quorum round trip.
     pub lease_reads: bool,
     pub snapshot_count: u64,
     pub snapshot_catchup_entries: u64,
@@ -91,16 +92,16 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Serve data that has authentication enabled, to every client.
     pub unsafe_ignore_auth: bool,
-    /// Keep what is in memory there.
+    /// Lock the process's memory against swapping.
     pub memory_mlock: bool,
-    /// Defragment before serving when that frees at least so much; None never.
+    /// Defragment before serving if that frees at least this much. None disables it.
     pub bootstrap_defrag_bytes: Option<u64>,
 
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
-    /// As given, or the default: what Status and metrics tell, a negative one included.
+    /// The quota that Status and the metrics report. Negative when it is switched off.
     pub quota_reported: i64,
-    /// None leaves it to others.
+    /// None disables automatic defragmentation.
     pub auto_defrag: Option<AutoDefrag>,
     pub batch_interval: Duration,
     pub batch_limit: usize,
@@ -117,22 +118,22 @@ pub struct Config {
     /// None when pings are switched off.
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
-    /// Between two pings of a client.
+    /// The minimum interval between a client's pings.
     pub keepalive_min_time: Duration,
     pub reuse_port: bool,
     pub reuse_address: bool,
     pub watch_progress_interval: Duration,
-    /// How often the leader notes what remains of long leases.
+    /// How often the leader records the remaining TTL of long leases.
     pub lease_checkpoint_every: Duration,
 
-    /// How often the leader looks whether a downgrade is done; 0 never.
+    /// How often the leader checks whether a downgrade is complete. 0 disables the check.
     pub downgrade_check_every: Duration,
     /// How often the leader compares all members' data.
     pub corruption: CorruptionChecks,
-    /// Beyond these a request, or its applying, is told as slow.
+    /// A request that takes longer is logged as slow.
     pub warn_request_after: Duration,
     pub warn_apply_after: Duration,
-    /// Where spans go, if anywhere.
+    /// None disables distributed tracing.
     pub tracing: Option<Tracing>,
     /// `--metrics=extensive`.
     pub extensive_metrics: bool,
@@ -149,24 +150,24 @@ pub struct Config {
 }
 
 impl Config {
-    /// How long a request may wait for its answer: etcd's rule.
+    /// How long a request may wait for its response, by etcd's formula.
     pub fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT_BASE + 2 * self.election
     }
 
-    /// etcd's minimum: one and a half elections, rounded up to a second.
+    /// etcd's minimum TTL: 1.5 election timeouts, rounded up to a second.
     pub fn lease_ttl_secs_min(&self) -> i64 {
         let millis = self.election.as_millis() * 3 / 2;
         millis.div_ceil(1000) as i64
     }
 
-    /// None when the gate is off: then a restart begins every lease anew, as etcd does unless told otherwise.
+    /// None when the gate is off. A restart then resets every lease to its full TTL, which is
+    /// etcd's default.
     pub fn lease_checkpoint_interval(&self) -> Option<Duration> {
         self.gate("LeaseCheckpoint")
             .then_some(self.lease_checkpoint_every)
     }
 
-    /// What the Watch service needs to know.
     pub fn watch_config(&self) -> WatchConfig {
         WatchConfig {
             progress_interval: self.watch_progress_interval,
@@ -346,8 +347,7 @@ fn first_warnings(values: &Values) -> Vec<String> {
         );
     }
     if values.bool("enable-pprof") {
-        warnings
-            .push("--enable-pprof changes nothing: there is no Go runtime; use perf".to_owned());
+        warnings.push("--enable-pprof has no effect: there is no Go runtime; use perf".to_owned());
     }
     warnings
 }
@@ -398,7 +398,7 @@ fn quota(values: &Values, warnings: &mut Vec<String>) -> Option<u64> {
     Some(quota)
 }
 
-/// A number alone is hours or revisions, by the mode.
+/// A retention without a unit is in hours or revisions, depending on the mode.
 fn auto_compaction(
     mode: &str,
     retention: &str,
@@ -419,7 +419,7 @@ fn auto_compaction(
         ("revision", None) => {
             let revisions = duration(retention)?.as_nanos() as i64;
             warnings.push(format!(
-                "--auto-compaction-retention={retention} keeps {revisions} revisions, one for each nanosecond, as in etcd; a time needs --auto-compaction-mode=periodic"
+                "--auto-compaction-retention={retention} keeps {revisions} revisions, one for each nanosecond, as in etcd; a duration needs --auto-compaction-mode=periodic"
             ));
             AutoCompaction::Revision(revisions)
         }
@@ -442,7 +442,7 @@ fn gates(values: &Values) -> Result<Vec<&'static str>, String> {
     Ok(gates)
 }
 
-/// Where the lines go, and how files among them are rotated.
+/// The log targets, and the rotation settings if rotation is enabled.
 fn log_outputs(values: &Values) -> Result<(Vec<Target>, Option<Rotation>), String> {
     let mut texts: Vec<&str> = values.text("log-outputs").split(',').collect();
     texts.sort_unstable();
@@ -525,9 +525,8 @@ fn positive_or(given: i64, default: usize) -> usize {
         .unwrap_or(default)
 }
 
-/// The engine of this name, which the flag's form has checked.
 fn engine(name: &str) -> Result<Kind, String> {
-    Kind::named(name).ok_or_else(|| format!("there is no storage engine {name}"))
+    Kind::named(name).ok_or_else(|| format!("unknown storage engine {name}"))
 }
 
 #[cfg(test)]
@@ -622,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_means_etcds_default() {
+    fn zero_selects_etcds_default() {
         let config = config(
             "--snapshot-count 0 --snapshot-catchup-entries 0 --grpc-keepalive-min-time 0 --grpc-keepalive-timeout 0 --max-concurrent-streams 0",
         )
@@ -637,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_go_to_all_that_is_named() {
+    fn log_outputs_lists_every_target() {
         let config =
             config("--log-outputs stderr,/l/a.log,stdout,systemd/journal --enable-log-rotation")
                 .unwrap();
@@ -684,11 +683,11 @@ mod tests {
             auto_compaction("revision", "1h", &mut warnings),
             Ok(AutoCompaction::Revision(3_600_000_000_000))
         );
-        assert!(warnings[0].contains("a time needs --auto-compaction-mode=periodic"));
+        assert!(warnings[0].contains("a duration needs --auto-compaction-mode=periodic"));
     }
 
     #[test]
-    fn a_name_alone_names_the_cluster() {
+    fn the_default_initial_cluster_uses_the_members_name() {
         let config = config("--name a --initial-advertise-peer-urls http://h:1").unwrap();
         assert_eq!(config.initial_cluster.text, "a=http://h:1");
     }

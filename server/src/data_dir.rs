@@ -1,11 +1,11 @@
-//! The data directory: whose it is, and that only one process has it.
+//! Creates and locks the data directory, so that only one process uses it.
 //!
-//!     DIR/member/lock   held while a server runs
-//!     DIR/member/db     the database
-//!     DIR/member/wal    the log, unless --wal-dir says otherwise
-//!     DIR/member.restoring   a restore under way, or one that was cut short
+//!     DIR/member/lock        held while a server runs
+//!     DIR/member/db          the database
+//!     DIR/member/wal         the log, unless --wal-dir says otherwise
+//!     DIR/member.restoring   a running or interrupted restore
 //!
-//! Promises: a directory that is not ours is refused with a sentence that says what to do, and not touched.
+//! Promises: another program's directory is left untouched, and the error says what to do.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -17,14 +17,14 @@ use rustix::fs::{FlockOperation, flock};
 /// Only the owner may read the store.
 const DIR_MODE: u32 = 0o700;
 
-/// Where a restore builds what becomes `member`.
+/// The staging directory of a restore, renamed to `member` when it is complete.
 pub const RESTORING: &str = "member.restoring";
 
-/// True when a restore may make the directory: it is not there, or holds nothing but an earlier attempt.
+/// Whether the directory has no data: it is missing, empty, or holds only an interrupted restore.
 pub fn is_free(dir: &Path) -> bool {
     match fs::read_dir(dir) {
         Ok(entries) => entries.into_iter().all(|entry| {
-            // A fresh volume has the latter.
+            // A freshly formatted volume has lost+found.
             entry.is_ok_and(|entry| {
                 let name = entry.file_name();
                 name == RESTORING || name == "lost+found"
@@ -47,13 +47,13 @@ pub enum DataDirError {
         "{path} is in use by another process: stop that server, or give this one another --data-dir"
     )]
     InUse { path: PathBuf },
-    /// Whose it is, and what to do.
+    /// The directory belongs to another program, or cannot be created.
     #[error(transparent)]
     Foreign(#[from] StorageError),
     #[error(
-        "{path} holds a restore that was cut short: restore again, or remove {RESTORING} in it to begin with an empty store"
+        "{path} contains an interrupted restore: restore again, or remove {RESTORING} in it to start with an empty store"
     )]
-    HalfRestored { path: PathBuf },
+    InterruptedRestore { path: PathBuf },
 }
 
 /// A locked data directory.
@@ -61,17 +61,17 @@ pub enum DataDirError {
 pub struct DataDir {
     pub db: PathBuf,
     pub wal: PathBuf,
-    /// The lock ends with the file.
+    /// Closing the file releases the lock.
     _lock: File,
 }
 
 impl DataDir {
-    /// Makes the directory if need be and locks it.
+    /// Creates the directory if necessary and locks it.
     pub fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         let member = dir.join("member");
         foreign::check_data_dir(dir)?;
         if dir.join(RESTORING).exists() && !member.exists() {
-            return Err(DataDirError::HalfRestored {
+            return Err(DataDirError::InterruptedRestore {
                 path: dir.to_owned(),
             });
         }
@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_cut_short_is_no_empty_store() {
+    fn an_interrupted_restore_is_not_taken_for_an_empty_store() {
         let dir = tempfile::tempdir().unwrap();
         assert!(is_free(dir.path()) && is_free(&dir.path().join("absent")));
         fs::create_dir(dir.path().join(RESTORING)).unwrap();
         assert!(is_free(dir.path()));
         assert!(matches!(
             DataDir::open(dir.path(), None),
-            Err(DataDirError::HalfRestored { .. })
+            Err(DataDirError::InterruptedRestore { .. })
         ));
         assert!(!dir.path().join("member").exists());
         fs::create_dir(dir.path().join("member")).unwrap();

@@ -1,4 +1,4 @@
-//! Logs in etcd's form: one JSON object a line, with level, ts, caller, msg and the fields.
+//! Formats and filters logs as etcd does: JSON lines with level, ts, caller, msg and fields.
 //!
 //! Not here: where the lines go (`logging/output.rs`).
 //!
@@ -35,14 +35,14 @@ pub enum LogFormat {
     Console,
 }
 
-/// The level in force, as a number; see [`level`].
+/// The current level, as an index into [`LEVELS`].
 static LEVEL: AtomicU8 = AtomicU8::new(0);
 /// Changes the filter of the running subscriber.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
-/// Whether the consensus library was told to stop; see [`library_stops`].
-static LIBRARY_STOPS: AtomicBool = AtomicBool::new(false);
+/// Set by [`silence_openraft`].
+static OPENRAFT_SILENCED: AtomicBool = AtomicBool::new(false);
 
-/// From the least to the most told.
+/// From least to most verbose.
 const LEVELS: [(&str, LevelFilter); 4] = [
     ("error", LevelFilter::ERROR),
     ("warn", LevelFilter::WARN),
@@ -50,7 +50,7 @@ const LEVELS: [(&str, LevelFilter); 4] = [
     ("debug", LevelFilter::DEBUG),
 ];
 
-/// The level of a name of `--log-level`; those beyond "error" all mean errors.
+/// Parses a `--log-level`. The levels above "error" are treated as "error".
 pub fn level_of(name: &str) -> Option<LevelFilter> {
     if matches!(name, "dpanic" | "panic" | "fatal") {
         return Some(LevelFilter::ERROR);
@@ -64,36 +64,37 @@ pub fn level_name(level: LevelFilter) -> &'static str {
     found.map_or("error", |(name, _)| name)
 }
 
-/// The level in force.
+/// The current log level.
 pub fn level() -> LevelFilter {
     LEVELS[usize::from(LEVEL.load(Ordering::Relaxed))].1
 }
 
-/// Tells more or less from here on.
+/// Changes the log level at run time.
 pub fn set_level(level: LevelFilter) {
     let at = LEVELS.iter().position(|(_, known)| *known == level);
     LEVEL.store(at.unwrap_or_default() as u8, Ordering::Relaxed);
-    refilter();
+    reload_filter();
 }
 
-/// The consensus library is about to be told to stop. Each call under way then ends with an error, of which it tells as if nobody had
-/// wished it; whoever stops it learns from its answer whether anything is wrong.
+/// Call this before stopping openraft, which logs an error for every call that the shutdown
+/// interrupts. A real failure is still reported by the result of the shutdown.
 pub fn library_stops() {
-    LIBRARY_STOPS.store(true, Ordering::Relaxed);
-    refilter();
+    OPENRAFT_SILENCED.store(true, Ordering::Relaxed);
+    reload_filter();
 }
 
-fn refilter() {
+fn reload_filter() {
     if let Some(handle) = FILTER.get()
-        && let Err(error) = handle.reload(filter(level(), LIBRARY_STOPS.load(Ordering::Relaxed)))
+        && let Err(error) =
+            handle.reload(filter(level(), OPENRAFT_SILENCED.load(Ordering::Relaxed)))
     {
-        tracing::warn!(error = %error, "cannot change what the log tells");
+        tracing::warn!(error = %error, "failed to change the log level");
     }
 }
 
 fn filter(level: LevelFilter, library_stops: bool) -> Targets {
-    // The consensus library tells at `info` what interests only those who debug it, and at `warn` each attempt at a peer that is down.
-    let library = if level >= LevelFilter::DEBUG {
+    // openraft logs internals at `info`, and every attempt to reach a stopped peer at `warn`.
+    let openraft = if level >= LevelFilter::DEBUG {
         level
     } else if library_stops {
         LevelFilter::OFF
@@ -102,10 +103,10 @@ fn filter(level: LevelFilter, library_stops: bool) -> Targets {
     };
     Targets::new()
         .with_default(level)
-        .with_target("openraft", library)
+        .with_target("openraft", openraft)
 }
 
-/// Lets so many lines of one kind pass in a second, and counts the others.
+/// A rate limit for one kind of log line, which counts the lines that it suppresses.
 #[derive(Debug)]
 pub struct Limit<const PER_SECOND_MAX: u32>(Mutex<Window>);
 
@@ -125,7 +126,8 @@ impl<const PER_SECOND_MAX: u32> Limit<PER_SECOND_MAX> {
         }))
     }
 
-    /// None when the line is one too many; else how many were before it since the last one that passed.
+    /// Returns None to suppress the line, or else the number of lines suppressed since the last one
+    /// that passed.
     pub fn pass(&self, now: Instant) -> Option<u64> {
         let mut window = self.0.lock();
         let is_new = window
@@ -150,7 +152,7 @@ impl<const PER_SECOND_MAX: u32> Default for Limit<PER_SECOND_MAX> {
     }
 }
 
-/// Sends every event of this process to `output` from here on. A second call changes nothing.
+/// Installs the global logger. A second call has no effect.
 pub fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(output)
@@ -243,7 +245,7 @@ fn timestamp() -> String {
     format!("{}", now.strftime("%Y-%m-%dT%H:%M:%S%.6f+0000"))
 }
 
-/// An event's fields; underscores in names become dashes, etcd's way of writing them.
+/// An event's fields. Underscores in names become dashes, as in etcd's logs.
 #[derive(Default)]
 struct Fields {
     message: String,
@@ -289,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_passes_in_part_and_is_counted() {
+    fn lines_over_the_limit_are_suppressed_and_counted() {
         let limit = Limit::<3>::new();
         let now = Clock::default().now();
         let passed: Vec<_> = (0..10).filter_map(|_| limit.pass(now)).collect();

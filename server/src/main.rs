@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Small allocations of many threads dominate here; the system's allocator was measurably slower.
+/// The workload is small allocations on many threads, where the system allocator is slower.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! Listening: TCP or a socket file, plain or under TLS, HTTP/1 and HTTP/2 on one port, and a clean end.
+//! Accepts connections and serves HTTP/1 and HTTP/2 on them until a graceful shutdown.
 //!
 //! etcd: server/embed/{etcd,serve}.go.
 
@@ -33,17 +33,18 @@ pub use route::{Routes, Served};
 const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
 /// The head of one HTTP/1 request: the limit of Go's HTTP server.
 const HTTP1_HEAD_BYTES_MAX: usize = 1024 * 1024 + 4096;
-/// Room for a few of the largest requests in flight on one stream, and several streams on a connection.
+/// Enough for a request of the default maximum size. The connection's window holds several.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// A piece of a snapshot fits: each frame is a system call on both sides.
+/// Fits a snapshot chunk, because each frame costs a system call on both sides.
 const PEER_FRAME_BYTES: u32 = 512 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// What one stream may buffer towards the client.
+/// The limit of one stream's send buffer.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
-/// Streams a client may reset before we call it an attack: deadlines reset streams in honest clients.
+/// How many stream resets count as an attack. High, because ordinary clients reset a stream
+/// whenever a deadline expires.
 const PENDING_RESETS_MAX: usize = 100_000;
-/// After a failed accept (mostly: too many open files) the loop rests.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// The pause after a failed accept, which usually means too many open files.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An open listener.
 #[derive(Debug)]
@@ -58,7 +59,7 @@ pub struct Connections {
     pub concurrent_streams_max: u32,
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
-    /// Between two pings of a client, if that matters.
+    /// The minimum interval between a client's pings. None means no limit.
     pub keepalive_min_time: Option<Duration>,
 }
 
@@ -69,7 +70,7 @@ impl Listener {
             .map_err(|why| std::io::Error::new(std::io::ErrorKind::InvalidInput, why))?;
         match endpoint {
             Endpoint::Unix(path) => {
-                // A socket file outlives its server.
+                // Remove the socket file of a previous run.
                 let _ = std::fs::remove_file(&path);
                 Ok(Listener::Unix(UnixListener::bind(path)?))
             }
@@ -77,27 +78,27 @@ impl Listener {
         }
     }
 
-    /// Accepts until `stop`, as long as there is room; each connection is a task of `tasks`.
+    /// Accepts connections within `limit` until `stop`, and spawns a task for each.
     pub async fn serve(
         self,
         served: Served,
         security: Security,
         settings: Connections,
-        room: ConnectionLimit,
+        limit: ConnectionLimit,
         tasks: Tasks,
         stop: CancellationToken,
     ) {
         loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => return,
-                accepted = async { (room.acquire().await, self.accept().await) } => accepted,
+                accepted = async { (limit.acquire().await, self.accept().await) } => accepted,
             };
             match accepted {
-                (place, Ok(socket)) => {
+                (permit, Ok(socket)) => {
                     let (served, security) = (served.clone(), security.clone());
                     let stop = stop.clone();
                     tasks.spawn(async move {
-                        let _place = place;
+                        let _permit = permit;
                         let remote = socket.remote();
                         let opened = tokio::select! {
                             () = stop.cancelled() => return,
@@ -110,7 +111,7 @@ impl Listener {
                 }
                 (_, Err(error)) => {
                     tracing::warn!(error = %error, "failed to accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                 }
             }
         }
@@ -151,8 +152,8 @@ async fn connection(
         .max_local_error_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(settings.keepalive_interval)
         .keep_alive_timeout(settings.keepalive_timeout);
-    let of_peer = matches!(served, Served::Peer(_));
-    if of_peer {
+    let is_peer = matches!(served, Served::Peer(_));
+    if is_peer {
         builder.http2().max_frame_size(PEER_FRAME_BYTES);
     } else {
         builder.http2().max_header_list_size(METADATA_BYTES_MAX);
@@ -168,8 +169,8 @@ async fn connection(
         .filter(|_| served.limits_pings(&client));
     let service = service_fn(move |request| served.answer(request, &client));
     let mut stream = CoalescingWriter::new(stream);
-    let calm = PingLimiter::new(stream.clone(), Clock::default(), ping_min_time);
-    let io = TokioIo::new(AnyAuthority::new(calm, !of_peer));
+    let ping_limited = PingLimiter::new(stream.clone(), Clock::default(), ping_min_time);
+    let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer));
     let connection = builder.serve_connection_with_upgrades(io, service);
     let outcome = coalesce::drive(stream.clone(), async {
         tokio::pin!(connection);
@@ -183,14 +184,14 @@ async fn connection(
         let session = upgrade.lock().take();
         if let (Ok(()), Some(session)) = (&outcome, session) {
             stop.run_until_cancelled(session).await;
-            // Sends what is still gathered.
+            // Sends the bytes that are still buffered.
             stream.shutdown().await?;
         }
         outcome
     })
     .await;
     if let Err(error) = outcome {
-        // Clients go away as they like.
-        tracing::debug!(error = %error, "a connection ended with an error");
+        // Clients may disconnect at any time.
+        tracing::debug!(error = %error, "connection closed with an error");
     }
 }

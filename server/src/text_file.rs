@@ -1,6 +1,7 @@
-//! Decodes a text file as editors save it: UTF-8 with or without a byte order mark, or UTF-16 with one.
+//! Decodes a text file in UTF-8, with or without a byte order mark, or in UTF-16 with one.
 
-/// The text, without byte order marks; joined files have them in the middle too. Invalid bytes become U+FFFD.
+/// Removes all byte order marks, since concatenated files have them in the middle too. Invalid
+/// bytes become U+FFFD.
 pub fn decode(bytes: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();

@@ -1,11 +1,12 @@
-//! TLS of one side, clients or peers: from files to what a handshake needs.
+//! Loads the TLS files for clients or peers, and builds the rustls configurations from them.
 //!
-//! Promises: the files are read again for each handshake, certificates, keys and authorities alike, so that a renewed one is used
-//! without a restart. Files that are missing or do not fit each other refuse the start; later they are told in the log, and the
-//! last good ones stay in use.
-//! A side with an authority, or told to ask for certificates, lets nobody in without one.
+//! Promises: certificates, keys and CAs are reread for each handshake, so a renewal needs no
+//! restart. Missing or mismatched files are an error at startup. Later they cause a warning, and
+//! the last good files stay in use. With a trusted CA file or client certificate authentication,
+//! every incoming connection must present a certificate.
 //!
-//! rustls speaks the protocol; OpenSSL handles certificates and keys, and is not initialized by a member that has none.
+//! rustls speaks the protocol; OpenSSL handles certificates and keys, and is not initialized by a
+//! member that has none.
 //!
 //! Not here: flags (`config/tls.rs`), listening (`serve.rs`).
 //!
@@ -38,12 +39,12 @@ use chain::Certificate;
 use keys::Key;
 use verify::Verifier;
 
-/// What a client may speak after the handshake, the better first.
+/// The ALPN protocols that a listener offers, in order of preference.
 const SERVED_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
-/// What members speak to each other.
+/// The ALPN protocol of outgoing connections.
 const PEER_PROTOCOL: &[u8] = b"h2";
 
-/// What is wrong with the files.
+/// Why the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("{flag} {path}: {source}")]
@@ -62,27 +63,27 @@ pub enum TlsError {
         "{flags} {files} cannot be used together: private key does not match public key of the first certificate"
     )]
     Pair { flags: String, files: String },
-    #[error("{flag} is needed: the system has no authorities to check certificates with")]
+    #[error("{flag} is required: the system has no CA certificates")]
     NoAuthorities { flag: String },
-    #[error("{flag}: cannot make a certificate in {path}: {source}")]
+    #[error("{flag}: failed to generate a certificate in {path}: {source}")]
     Auto {
         flag: String,
         path: PathBuf,
         source: io::Error,
     },
-    /// Versions and suites were checked with the flags: this would be a bug.
+    /// A bug, since versions and suites are validated with the flags.
     #[error("TLS: {0}")]
-    Library(#[from] rustls::Error),
+    Rustls(#[from] rustls::Error),
 }
 
-/// One side's certificates, authorities and rules.
+/// The TLS state of one [`Side`].
 #[derive(Debug)]
 pub struct Tls {
     options: TlsOptions,
     current: Mutex<Arc<Loaded>>,
 }
 
-/// Both sides, and what was made of the files as they are now.
+/// The server and client configurations, and the files that they were built from.
 #[derive(Debug)]
 struct Loaded {
     files: Files,
@@ -91,11 +92,11 @@ struct Loaded {
     client: Arc<ClientConfig>,
 }
 
-/// What the files held.
+/// The contents of the files, kept to detect changes.
 #[derive(Debug, PartialEq, Eq)]
 struct Files {
     own: Option<Pair>,
-    /// When this side has another one for connections that it opens.
+    /// A separate certificate for outgoing connections.
     own_client: Option<Pair>,
     authorities: Option<File>,
 }
@@ -114,7 +115,7 @@ struct File {
 }
 
 impl Tls {
-    /// Reads the files, or makes the certificate in `data_dir` for `hosts`.
+    /// Reads the files. With auto TLS, first generates a certificate for `hosts` in `data_dir`.
     pub fn load(
         mut options: TlsOptions,
         data_dir: &Path,
@@ -141,19 +142,19 @@ impl Tls {
         self.options.side
     }
 
-    /// True when a certificate is taken only from its owner's addresses.
+    /// Whether the remote address must match the names in the remote certificate.
     pub fn checks_addresses(&self) -> bool {
         !self.options.skip_client_san_verification
     }
 
-    /// For one handshake with who connects to this member.
+    /// The configuration for one incoming handshake.
     pub async fn server(self: &Arc<Self>) -> io::Result<Arc<ServerConfig>> {
-        let loaded = self.fresh().await;
+        let loaded = self.reload_or_keep().await;
         let none = || io::Error::other("this member has no certificate");
         loaded.server.clone().ok_or_else(none)
     }
 
-    /// Opens TLS to the member at `host`, over a connection to it.
+    /// Performs the client handshake with `host` over `stream`.
     pub async fn connect<S>(
         self: &Arc<Self>,
         host: &str,
@@ -162,28 +163,28 @@ impl Tls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let loaded = self.fresh().await;
+        let loaded = self.reload_or_keep().await;
         let config = Arc::clone(&loaded.client);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         TlsConnector::from(config).connect(name, stream).await
     }
 
-    /// What the files hold now; when they are of no use, what they held before.
-    async fn fresh(self: &Arc<Self>) -> Arc<Loaded> {
+    /// The configurations from the current files, or the previous ones if the files are unusable.
+    async fn reload_or_keep(self: &Arc<Self>) -> Arc<Loaded> {
         let this = Arc::clone(self);
-        let reading = tokio::task::spawn_blocking(move || this.read_again());
+        let reading = tokio::task::spawn_blocking(move || this.reload());
         match reading.await {
             Ok(Ok(loaded)) => loaded,
             Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot use the TLS files as they are now; going on with the earlier ones");
+                tracing::warn!(%error, "failed to reload TLS files; using the previous ones until the files are fixed");
                 Arc::clone(&self.current.lock())
             }
             Err(_) => Arc::clone(&self.current.lock()),
         }
     }
 
-    fn read_again(&self) -> Result<Arc<Loaded>, TlsError> {
+    fn reload(&self) -> Result<Arc<Loaded>, TlsError> {
         let files = Files::read(&self.options)?;
         let current = Arc::clone(&self.current.lock());
         if current.files == files {
@@ -191,10 +192,7 @@ impl Tls {
         }
         let loaded = Arc::new(Loaded::new(&self.options, files)?);
         *self.current.lock() = Arc::clone(&loaded);
-        tracing::info!(
-            side = self.options.side.name(),
-            "the TLS files have changed"
-        );
+        tracing::info!(side = self.options.side.name(), "reloaded TLS files");
         Ok(loaded)
     }
 }
@@ -334,18 +332,18 @@ fn client_config(
     Ok(config)
 }
 
-/// A handshake's failure, where etcd's logs have words for it in those.
+/// Describes a handshake error, in the words of etcd's logs where possible.
 pub fn words(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
-        Some(rustls::Error::AlertReceived(alert)) => match alert_words(*alert) {
+        Some(rustls::Error::AlertReceived(alert)) => match alert_text(*alert) {
             Some(words) => format!("remote error: tls: {words}"),
             None => format!("remote error: tls: {alert:?}"),
         },
         Some(rustls::Error::NoCertificatesPresented) => {
             "tls: client didn't provide a certificate".to_owned()
         }
-        Some(rustls::Error::InvalidCertificate(error)) => certificate_words(error),
+        Some(rustls::Error::InvalidCertificate(error)) => describe_certificate_error(error),
         Some(rustls::Error::InvalidMessage(_)) => {
             "tls: first record does not look like a TLS handshake".to_owned()
         }
@@ -353,7 +351,7 @@ pub fn words(error: &io::Error) -> String {
     }
 }
 
-fn certificate_words(error: &CertificateError) -> String {
+fn describe_certificate_error(error: &CertificateError) -> String {
     const OUT_OF_DATE: &str = "certificate has expired or is not yet valid: current time";
     let why = match error {
         CertificateError::NotValidForName => {
@@ -401,7 +399,7 @@ fn date(time: UnixTime) -> jiff::Timestamp {
     jiff::Timestamp::from_second(time.as_secs() as i64).unwrap_or(jiff::Timestamp::MAX)
 }
 
-fn alert_words(alert: AlertDescription) -> Option<&'static str> {
+fn alert_text(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::HandshakeFailure => "handshake failure",
         AlertDescription::BadCertificate => "bad certificate",

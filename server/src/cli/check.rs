@@ -1,8 +1,9 @@
-//! `ballast check DIR`: is this member's data sound? Changes nothing.
+//! `ballast check DIR`: verifies a stopped member's WAL and database without changing them.
 //!
-//! Promises: nothing is opened for writing; each problem names its place; exit code 0 means that none was found. A directory in use
-//! is refused, since its files change while they are read.
-//! Not here: what is checked (`ballast_storage::check`, `ballast_storage::wal::inspect`).
+//! Promises: nothing is opened for writing, and each problem is printed with its location. A
+//! directory in use is refused, because its files would change while they are read.
+//!
+//! Not here: the checks themselves (`ballast_storage::check`, `ballast_storage::wal::inspect`).
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -20,21 +21,20 @@ use crate::raft::entry::refuse_newer_log;
 #[derive(Debug, Parser)]
 #[command(
     name = "ballast check",
-    about = "CorruptionChecks the data of a member that does not run, and changes nothing",
-    long_about = "CorruptionChecks the data of a member that does not run, and changes nothing.\n\n\
-        Read are: the log, every record of every segment; the database, its checksums, every record, and that the records\n\
-        make sense together (revisions without a gap, versions, leases, counters); and that log and database belong together.\n\
-        What is wrong is printed, a line each, with its place. Exit code: 0 nothing is wrong, 1 something is."
+    about = "Verifies the data of a stopped member without changing it",
+    long_about = "Verifies the data of a stopped member without changing it.\n\n\
+        It checks every record and checksum of the log and the database, the consistency of\n\
+        revisions, versions, leases and counters, and that the log matches the database.\n\
+        Each problem is printed with its location. Exit code: 0 no problems, 1 otherwise."
 )]
 struct Args {
-    /// The data directory, not in use.
+    /// The data directory, which must not be in use.
     dir: PathBuf,
-    /// Where the log is, if not in the data directory.
+    /// The WAL directory, if it is outside the data directory.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
 }
 
-/// Runs `ballast check` with what follows on the command line.
 pub(super) fn run(args: &[String]) -> ExitCode {
     let args = match super::parse::<Args>("ballast check", args) {
         Ok(args) => args,
@@ -42,14 +42,14 @@ pub(super) fn run(args: &[String]) -> ExitCode {
     };
     let dir = args.dir.display();
     let mut problems = Problems::default();
-    let facts = match look(&args.dir, args.wal_dir.as_deref(), &mut problems) {
+    let facts = match inspect(&args.dir, args.wal_dir.as_deref(), &mut problems) {
         Ok(facts) => facts,
         Err(error) => {
             super::complain(&format!("Error: cannot check {dir}: {error}"));
             return ExitCode::FAILURE;
         }
     };
-    super::print(&told(&facts));
+    super::print(&summary(&facts));
     for problem in &problems.messages {
         super::print(&format!("problem: {problem}\n"));
     }
@@ -67,7 +67,7 @@ struct Facts {
     log: Option<LogFacts>,
 }
 
-fn look(
+fn inspect(
     dir: &Path,
     wal_dir: Option<&Path>,
     problems: &mut Problems,
@@ -76,7 +76,7 @@ fn look(
     let member = dir.join("member");
     if !member.is_dir() {
         return Err(if dir.join(RESTORING).exists() {
-            DataDirError::HalfRestored {
+            DataDirError::InterruptedRestore {
                 path: dir.to_owned(),
             }
         } else {
@@ -104,7 +104,8 @@ fn look(
     Ok(facts)
 }
 
-/// Shared with other readers, not with a server. A copy may have no lock file.
+/// Takes a shared lock, which excludes a server but not other checks. A copied directory may have
+/// no lock file.
 fn lock(dir: &Path, member: &Path) -> Result<Option<File>, DataDirError> {
     let path = member.join("lock");
     let file = match File::open(&path) {
@@ -131,13 +132,13 @@ fn lock(dir: &Path, member: &Path) -> Result<Option<File>, DataDirError> {
     }
 }
 
-/// What is there, a line for each part.
-fn told(facts: &Facts) -> String {
+/// Describes the log and the database, in one line each.
+fn summary(facts: &Facts) -> String {
     let mut text = String::new();
     if let Some(log) = &facts.log {
         let _ = write!(
             text,
-            "log      {}: {} segments, entries behind {} to {}",
+            "log      {}: {} segments, entries after {} up to {}",
             log.dir.display(),
             log.segments,
             log.purged.index,
@@ -146,13 +147,13 @@ fn told(facts: &Facts) -> String {
         if let Some((path, offset)) = &log.torn {
             let _ = write!(
                 text,
-                "; a torn group that nobody was told of, at byte {offset} of {}, which the next start cuts",
+                "; unacknowledged torn write at byte {offset} of {}, which the next start truncates",
                 path.display()
             );
         }
         text.push('\n');
     } else {
-        text.push_str("log      none that can be read\n");
+        text.push_str("log      missing or unreadable\n");
     }
     match &facts.database {
         Some(database) => {
@@ -160,7 +161,7 @@ fn told(facts: &Facts) -> String {
                 (-1, _) => "never compacted".to_owned(),
                 (revision, false) => format!("compacted at {revision}"),
                 (revision, true) => {
-                    format!("compacted at {revision}, which the next start goes on with")
+                    format!("compacted at {revision}, which the next start completes")
                 }
             };
             let _ = writeln!(
@@ -174,7 +175,7 @@ fn told(facts: &Facts) -> String {
                 database.applied.index
             );
         }
-        None => text.push_str("database none that can be read\n"),
+        None => text.push_str("database missing or unreadable\n"),
     }
     text
 }

@@ -1,7 +1,10 @@
-//! `ballast defrag --data-dir DIR [--storage-engine KIND]`: rewrites the database of a member that does not run, into another engine if told so.
+//! `ballast defrag`: defragments a stopped member's database, optionally into another engine.
 //!
-//! Promises: a directory in use, or without a database, is refused. A crash leaves the old database or the new one.
-//! Not here: the rewriting (`ballast_storage`), and that of a running member, which needs no pause (the Defragment RPC).
+//! Promises: a directory that is in use or has no database is refused. A crash leaves the old
+//! database or the new one.
+//!
+//! Not here: the rewrite itself (`ballast_storage`), and online defragmentation (`defrag.rs` at the
+//! crate's root).
 //!
 //! etcd: etcdutl/etcdutl/defrag_command.go.
 
@@ -19,22 +22,22 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::data_dir::{DataDir, DataDirError};
 use crate::logging::{self, LogFormat, Outputs};
 
-/// Of the engine; nothing is kept in memory beside.
+/// The storage engine's cache. The value cache is disabled.
 const ENGINE_CACHE_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, Parser)]
 #[command(
     name = "ballast defrag",
-    about = "Rewrites the database of a member that does not run",
-    long_about = "Rewrites the database of a member that does not run, which returns unused space to the disk.\n\n\
-        It needs room for the copy. A crash leaves the old database or the new one. A running member does it without\n\
-        a pause, when asked (etcdctl defrag) and by itself (--auto-defrag)."
+    about = "Defragments the database of a stopped member",
+    long_about = "Defragments the database of a stopped member, which returns unused space to the disk.\n\n\
+        It needs disk space for a copy. A crash leaves the old database or the new one.\n\
+        A running member defragments without a pause: see etcdctl defrag and --auto-defrag."
 )]
 struct Args {
-    /// The data directory, not in use.
+    /// The data directory, which must not be in use.
     #[arg(long)]
     data_dir: PathBuf,
-    /// The engine of the new database: redb or sled. The present one's when not given.
+    /// The engine of the new database: redb or sled. Defaults to the current engine.
     #[arg(long, value_parser = super::storage_engine)]
     storage_engine: Option<Kind>,
 }
@@ -45,11 +48,10 @@ enum Failure {
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    #[error("it holds no database")]
+    #[error("no database found")]
     NoDatabase,
 }
 
-/// Runs `ballast defrag` with what follows on the command line.
 pub(super) fn run(args: &[String]) -> ExitCode {
     let args = match super::parse::<Args>("ballast defrag", args) {
         Ok(args) => args,
@@ -101,7 +103,7 @@ mod tests {
     fn a_directory_without_a_database_is_left_as_it_is() {
         let dir = tempfile::tempdir().unwrap();
         let error = defragment(dir.path(), None).unwrap_err();
-        assert_eq!(error.to_string(), "it holds no database");
+        assert_eq!(error.to_string(), "no database found");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -1,16 +1,19 @@
-//! `ballast rebuild`: replaces the data of a member that does not run by the leader's.
+//! `ballast rebuild`: replaces a stopped member's data with the leader's.
 //!
-//!     1 lock and open the member's data       who it is, where the others are
-//!     2 the leader's hash against the others' most members must have what the leader has
-//!     3 the leader's snapshot, as it comes      sums compared
-//!     4 install                               CURRENT names the new database: that is the moment it counts
+//!     1 lock and open the member's data   for its identity and its peers' URLs
+//!     2 compare the members' hashes       a majority must agree with the leader
+//!     3 stream the leader's snapshot      checksums are verified
+//!     4 install it                        takes effect when CURRENT names the new database
 //!
-//! Promises: the member stays who it is, and keeps its log and its vote: it took part in decisions, and a member that forgets them could give its
-//! voice twice, or for a log without entries that it had acknowledged. Only what was applied is replaced, by a state that is no older than what this
-//! member had applied, so the log behind it joins on. A crash leaves the old database or the new one; then it is run again.
-//! Not here: the same for a running member that is behind the log (`raft/snapshot.rs`).
+//! Promises: the member keeps its ID, its log and its vote. Without them it could vote twice in a
+//! term, or elect a leader that lacks entries it has acknowledged. Only the applied state is
+//! replaced, by one that is at least as recent, so the log continues from it. A crash leaves the
+//! old database or the new one, and the command can be run again.
 //!
-//! etcd has no such command: there a member is removed, its directory deleted, and a new member added.
+//! Not here: sending a snapshot to a running member that lags (`raft/snapshot.rs`).
+//!
+//! etcd has no such command: there a member is removed, its directory deleted, and a new member
+//! added.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,18 +40,18 @@ use crate::peer::{Dial, Peers, Purpose};
 use crate::raft::snapshot;
 use crate::tls::{Tls, TlsError};
 
-const HELP: &str = "Replaces the data of a member that does not run by the leader's, and leaves it the member it is.
+const HELP: &str = "Replaces a stopped member's data with the leader's.
 
 Usage: ballast rebuild <the member's own flags>
 
-Needed are --data-dir (or --config-file), --wal-dir if it has one, and the flags of peers' TLS.
-The other members are found from the member's own list. Most of them must agree with the leader. The member's log and vote stay.
+Pass --data-dir and any --wal-dir and peer TLS flags, or --config-file. ETCD_ variables are ignored.
+A majority of the stored member list must agree with the leader. The ID, log and vote are kept.
 Afterwards start the member, and disarm the alarm: etcdctl alarm disarm.
 ";
 
-/// While the leader has applied less than this member had.
+/// Attempts to get a snapshot that is not behind this member's applied index.
 const ATTEMPTS_MAX: u32 = 30;
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {
@@ -62,21 +65,20 @@ enum Failure {
     Start(#[from] node::StartError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("{path} does not say which member of which cluster it is of")]
+    #[error("found no member ID and cluster ID in {path}; check --data-dir")]
     NoIdentity { path: PathBuf },
-    #[error("no other member says that it leads: {0}")]
+    #[error("found no leader among the other members: {0}")]
     NoLeader(String),
     #[error(
-        "most members do not agree with the leader {leader:x}: move leadership to a member that is right first"
+        "most members do not agree with the leader {leader:x}: move leadership to a healthy member first"
     )]
     LeaderWrong { leader: u64 },
-    #[error("the leader's snapshot: {0}")]
+    #[error("failed to receive the leader's snapshot: {0}")]
     Snapshot(String),
-    #[error("the leader has applied less than this member had: try again once it has caught up")]
+    #[error("the leader's applied index is behind this member's: retry once it has caught up")]
     LeaderBehind,
 }
 
-/// Runs `ballast rebuild` with what follows on the command line.
 pub(super) fn run(args: &[String]) -> ExitCode {
     let config = match config(args) {
         Ok(Some(config)) => config,
@@ -101,7 +103,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
     match outcome {
         Ok(at) => {
             super::print(&format!(
-                "rebuilt {dir} as of entry {} of the log; start the member, then disarm the alarm\n",
+                "rebuilt {dir} at log index {}; start the member, then disarm the alarm\n",
                 at.index
             ));
             ExitCode::SUCCESS
@@ -142,7 +144,7 @@ async fn rebuild(config: &Config) -> Result<LogPosition, Failure> {
     let store = node::open_store(config, &data_dir).await?;
     let replaced = replace(config, &store, &tls).await;
     let closing = Arc::clone(&store);
-    // What it would say of the old database is of no consequence any more.
+    // A failure to close the old database does not affect the result.
     let _ = tokio::task::spawn_blocking(move || closing.close()).await;
     replaced
 }
@@ -152,34 +154,34 @@ async fn replace(
     store: &Arc<Store>,
     tls: &Arc<Tls>,
 ) -> Result<LogPosition, Failure> {
-    let whose = whose(store, &config.data_dir)?;
+    let identity = identity(store, &config.data_dir)?;
     let mut others = Vec::new();
     let dial =
         Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
-    let peers = Peers::new(whose, dial, Clock::default());
+    let peers = Peers::new(identity, dial, Clock::default());
     for (_, stored) in store.table(Table::Member)? {
         let Ok(member) = Member::decode(stored) else {
             continue;
         };
-        if member.id != whose.member_id {
+        if member.id != identity.member_id {
             peers.set(member.id, &member.peer_ur_ls);
             others.push(member.id);
         }
     }
-    let had = store.applied();
+    let own_applied = store.applied();
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let (leader, mut parts) = leaders_snapshot(&peers, &others).await?;
+        let (leader, mut parts) = request_snapshot(&peers, &others).await?;
         check_leader(&peers, leader, &others, config.corruption.patience).await?;
-        let head = first_part(&mut parts).await?;
+        let head = read_head(&mut parts).await?;
         let applied = head.applied.unwrap_or_default();
         let applied = LogPosition {
             term: applied.term,
             index: applied.index,
         };
-        if applied.index < had.index {
+        if applied.index < own_applied.index {
             continue;
         }
         let file = config.data_dir.join("member/snapshot.received");
@@ -194,7 +196,7 @@ async fn replace(
     Err(Failure::LeaderBehind)
 }
 
-fn whose(store: &Store, path: &Path) -> Result<MemberIdentity, Failure> {
+fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, Failure> {
     let stored = store.table(Table::Meta)?;
     let id = |name: &[u8]| {
         let (_, value) = stored.iter().find(|(key, _)| key == name)?;
@@ -211,8 +213,8 @@ fn whose(store: &Store, path: &Path) -> Result<MemberIdentity, Failure> {
     }
 }
 
-/// Of the one that answers as the leader.
-async fn leaders_snapshot(
+/// Requests a snapshot from each member in turn; only the leader accepts. Returns its ID too.
+async fn request_snapshot(
     peers: &Peers,
     others: &[u64],
 ) -> Result<(u64, Streaming<peerpb::SnapshotPart>), Failure> {
@@ -232,14 +234,14 @@ async fn leaders_snapshot(
     Err(Failure::NoLeader(refusals.join("; ")))
 }
 
-/// Most members, the leader among them, must have the same at the leader's revision. This one is not asked.
+/// Checks that a majority of members have the leader's hash at the leader's revision.
 async fn check_leader(
     peers: &Peers,
     leader: u64,
     others: &[u64],
     patience: Duration,
 ) -> Result<(), Failure> {
-    // That of the leader first, for the revision.
+    // Ask the leader first, to learn the revision.
     let revision = corruption_check::ask(peers, &[leader], 0, patience).await;
     let revision = match revision.first().map(|answer| &answer.hash) {
         Some(Ok(hash)) => hash.current_revision,
@@ -248,21 +250,22 @@ async fn check_leader(
     };
     let answers = corruption_check::ask(peers, others, revision, patience).await;
     let agreeing = corruption_check::agreeing_with(leader, &answers);
-    // Of all, this member included.
+    // A majority of all members, counting this one as disagreeing.
     if agreeing > others.len().div_ceil(2) {
         return Ok(());
     }
     Err(Failure::LeaderWrong { leader })
 }
 
-async fn first_part(
+async fn read_head(
     parts: &mut Streaming<peerpb::SnapshotPart>,
 ) -> Result<peerpb::SnapshotHead, Failure> {
-    let told = |status: Status| Failure::Snapshot(status.message().to_owned());
-    let first = parts.message().await.map_err(told)?;
+    let failure = |status: Status| Failure::Snapshot(status.message().to_owned());
+    let first = parts.message().await.map_err(failure)?;
     let head = first.and_then(|part| part.head);
-    let head = head.ok_or_else(|| Failure::Snapshot("it has no head".to_owned()))?;
-    snapshot::check_format(&head).map_err(told)?;
+    let head =
+        head.ok_or_else(|| Failure::Snapshot("the stream has no snapshot header".to_owned()))?;
+    snapshot::check_format(&head).map_err(failure)?;
     Ok(head)
 }
 
@@ -275,7 +278,7 @@ async fn install(
     let installed = tokio::task::spawn_blocking(move || store.install(received, &options)).await;
     match installed {
         Ok(installed) => Ok(installed?),
-        // Only a panic ends it otherwise.
+        // The task is never cancelled, so it has panicked.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }

@@ -1,8 +1,11 @@
-//! `ballast snapshot save|status|verify|restore`: etcd's snapshot files, ours and etcd's own.
+//! `ballast snapshot save|status|verify|restore`: handles snapshot files in etcd's format.
 //!
-//! Promises: flags, figures and refusals are those of etcdctl and etcdutl. A file that is cut or changed is refused before
-//! anything is written. What is saved or restored has its final name only when it is whole and synced.
-//! Not here: the file's form (`ballast_storage::bolt`), the database that is made of it (`ballast_storage::mvcc::restore`).
+//! Promises: flags, output and errors are those of etcdctl and etcdutl. A truncated or modified
+//! file is refused before anything is written. A saved file or a restored directory gets its final
+//! name only when it is complete and synced.
+//!
+//! Not here: the file format (`ballast_storage::bolt`), and building a database from it
+//! (`ballast_storage::mvcc::restore`).
 //!
 //! etcd: client/v3/snapshot, etcdutl/etcdutl/snapshot_command.go, etcdutl/snapshot/v3_snapshot.go.
 
@@ -58,25 +61,25 @@ enum Command {
     Save(Save),
     /// Checks a file and prints its hash, revision, total keys, size and version.
     Status(StatusArgs),
-    /// Checks everything in a file: its hash, its pages, its records and that they make sense together.
+    /// Verifies a file's hash, its pages, and the consistency of its records.
     Verify(Verify),
-    /// Makes a member's data directory from a file.
+    /// Creates a member's data directory from a file.
     Restore(Restore),
 }
 
 #[derive(Debug, clap::Args)]
 struct Save {
     file: PathBuf,
-    /// The member to ask: a snapshot is of one.
+    /// The member to take the snapshot from. Only one is allowed.
     #[arg(long, default_value = "127.0.0.1:2379")]
     endpoints: String,
-    /// Authorities of which one has signed the member's certificate, in PEM; the system's when not given.
+    /// CA bundle (PEM) to verify the member's certificate. Defaults to the system's CAs.
     #[arg(long)]
     cacert: Option<PathBuf>,
-    /// A certificate to show to the member, in PEM.
+    /// Client certificate (PEM).
     #[arg(long, requires = "key")]
     cert: Option<PathBuf>,
-    /// Its key.
+    /// Key of the client certificate (PEM).
     #[arg(long, requires = "cert")]
     key: Option<PathBuf>,
 }
@@ -90,11 +93,11 @@ struct StatusArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit code: 0 nothing is wrong, 1 something is; each problem is printed with its place."
+    after_help = "Each problem is printed with its location. Exit code: 0 no problems, 1 otherwise."
 )]
 struct Verify {
     file: PathBuf,
-    /// Also take a file without a hash, such as a copy of etcd's member/snap/db.
+    /// Accept a file without a hash, such as a copy of etcd's member/snap/db.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     skip_hash_check: bool,
 }
@@ -111,10 +114,10 @@ enum Format {
 #[derive(Debug, clap::Args)]
 struct Restore {
     file: PathBuf,
-    /// The data directory to make; `NAME.etcd` when not given.
+    /// The data directory to create. Defaults to `NAME.etcd`.
     #[arg(long, default_value = "")]
     data_dir: String,
-    /// Must not exist; the server makes its log there.
+    /// The member's WAL directory, which must not exist yet.
     #[arg(long, default_value = "")]
     wal_dir: String,
     #[arg(long, default_value = "default=http://localhost:2380")]
@@ -125,22 +128,23 @@ struct Restore {
     initial_advertise_peer_urls: String,
     #[arg(long, default_value = "default")]
     name: String,
-    /// Take a file without its hash, or with a wrong one (a copy of a data directory's database).
+    /// Accept a file with a missing or wrong hash, such as a copy of etcd's member/snap/db.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     skip_hash_check: bool,
-    /// How much to let the revision grow, so that no client sees a revision twice.
+    /// Increase the revision by this much, so that no client sees a revision twice.
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
-    /// Count everything before the bumped revision as compacted: required with a bump, disallowed otherwise.
+    /// Mark all revisions before the bumped one as compacted. Required with --bump-revision, and
+    /// not allowed without it.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     mark_compacted: bool,
-    /// Switch authentication off in the restored data. Users and roles stay.
+    /// Disable authentication in the restored data. Users and roles are kept.
     #[arg(long)]
     disable_auth: bool,
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = super::storage_engine, default_value_t)]
     storage_engine: Kind,
-    /// Accepted for etcdutl's sake; changes nothing.
+    /// Accepted for compatibility with etcdutl; has no effect.
     #[arg(long, default_value_t = 0)]
     initial_memory_map_size: u64,
 }
@@ -148,7 +152,7 @@ struct Restore {
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// The command line contradicts itself.
+    /// The arguments are invalid or contradict each other.
     #[error("{0}")]
     BadArgs(String),
     #[error(transparent)]
@@ -176,12 +180,11 @@ enum Failure {
     #[error("data-dir {0:?} not empty or could not be read")]
     DataDirNotEmpty(PathBuf),
     #[error("{} problems found:\n{}", .0.len(), .0.messages.join("\n"))]
-    Unsound(Problems),
+    Problems(Problems),
     #[error("wal-dir {0:?} exists")]
     WalDirExists(PathBuf),
 }
 
-/// Runs `ballast snapshot` with what follows on the command line.
 pub(super) fn run(args: &[String]) -> ExitCode {
     let words = std::iter::once("ballast snapshot").chain(args.iter().map(String::as_str));
     let args = match Args::try_parse_from(words) {
@@ -239,7 +242,7 @@ fn run_save(args: &Save) -> Result<String, Failure> {
     let saved = runtime
         .block_on(fetch(&member, tls, &part))
         .and_then(|version| {
-            // Read back: what counts is what the file holds.
+            // Hash the file on disk, not the stream that was received.
             check_hash(&part, false).map_err(|error| match error {
                 Failure::MissingHash => {
                     Failure::NoChecksum(fs::metadata(&part).map_or(0, |part| part.len()))
@@ -251,7 +254,7 @@ fn run_save(args: &Save) -> Result<String, Failure> {
             Ok(version)
         });
     if saved.is_err() {
-        // It may not be there; a leftover is harmless and is overwritten the next time.
+        // Best effort: a leftover file is harmless, and the next save overwrites it.
         let _ = fs::remove_file(&part);
     }
     let version = saved?;
@@ -263,7 +266,7 @@ fn run_save(args: &Save) -> Result<String, Failure> {
 }
 
 impl Save {
-    /// As etcdctl reads an endpoint: without a scheme it is asked over TLS when there is a file for that.
+    /// The endpoint's URL. As in etcdctl, one without a scheme uses TLS if a TLS file is given.
     fn member(&self) -> Result<Url, Failure> {
         let endpoint = self.endpoints.trim_end_matches('/');
         let secure = self.cacert.is_some() || self.cert.is_some();
@@ -275,18 +278,19 @@ impl Save {
         Url::parse(&url).map_err(Failure::BadArgs)
     }
 
-    /// None when the member is asked in plain text, whatever files are named.
+    /// None for a plaintext URL, even if TLS files are given.
     fn tls(&self, member: &Url) -> Result<Option<Arc<Tls>>, Failure> {
         if !member.is_secure() {
             return Ok(None);
         }
         let (cacert, cert, key) = (self.cacert.clone(), self.cert.clone(), self.key.clone());
-        let options = TlsOptions::of_tool(cacert, cert, key).map_err(Failure::BadArgs)?;
+        let options = TlsOptions::for_tool(cacert, cert, key).map_err(Failure::BadArgs)?;
         Ok(Some(Tls::load(options, Path::new(""), &[])?))
     }
 }
 
-/// Writes and syncs what the member sends; gives the storage version it names.
+/// Downloads the snapshot to `part` and syncs it. Returns the storage version that the member
+/// reports.
 async fn fetch(member: &Url, tls: Option<Arc<Tls>>, part: &Path) -> Result<String, Failure> {
     let remote = |why: String| Failure::Remote {
         endpoint: member.to_string(),
@@ -298,15 +302,15 @@ async fn fetch(member: &Url, tls: Option<Arc<Tls>>, part: &Path) -> Result<Strin
         let (url, dial) = (url.clone(), dial.clone());
         async move { channel::connect(&url, &dial).await.map(TokioIo::new) }
     });
-    // The connector knows where.
+    // The URI is a placeholder: the connector has the address.
     let channel = Endpoint::from_static("http://member")
         .connect_timeout(CONNECT_TIMEOUT)
         .connect_with_connector(connector)
         .await
-        .map_err(|error| remote(chain(&error)))?;
+        .map_err(|error| remote(with_causes(&error)))?;
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let status = |status: tonic::Status| remote(status.message().to_owned());
-    let mut pieces = client
+    let mut chunks = client
         .snapshot(SnapshotRequest {})
         .await
         .map_err(status)?
@@ -319,16 +323,16 @@ async fn fetch(member: &Url, tls: Option<Arc<Tls>>, part: &Path) -> Result<Strin
         .open(part)
         .map_err(io("open", part))?;
     let mut version = String::new();
-    while let Some(piece) = pieces.message().await.map_err(status)? {
-        file.write_all(&piece.blob).map_err(io("write", part))?;
-        version = piece.version;
+    while let Some(chunk) = chunks.message().await.map_err(status)? {
+        file.write_all(&chunk.blob).map_err(io("write", part))?;
+        version = chunk.version;
     }
     file.sync_all().map_err(io("sync", part))?;
     Ok(version)
 }
 
-/// An error with what caused it: tonic's outermost says only "transport error".
-fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error with its causes, because tonic's outermost says only "transport error".
+fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -338,7 +342,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Compares the hash at the end of a file with the rest.
+/// Verifies the SHA-256 hash at the end of the file.
 fn check_hash(file: &Path, skip: bool) -> Result<(), Failure> {
     if skip {
         return Ok(());
@@ -390,7 +394,7 @@ fn cells(status: &SnapshotStatus) -> [String; 5] {
 
 const HEADERS: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
 
-/// One row in a box, as etcdutl draws it: headers centred, cells to the right.
+/// Draws a one-row table as etcdutl does: headers centred, cells right-aligned.
 fn table(cells: &[String; 5]) -> String {
     let widths: Vec<usize> = HEADERS
         .iter()
@@ -423,7 +427,7 @@ fn table(cells: &[String; 5]) -> String {
     .concat()
 }
 
-/// Decimal units, one digit after the point below 10, as etcdutl prints sizes.
+/// Formats a size as etcdutl does: decimal units, with one decimal place below 10.
 fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
@@ -473,7 +477,7 @@ fn run_verify(args: &Verify) -> Result<String, Failure> {
             if v.hashed { "" } else { "; it has no hash" }
         ));
     }
-    Err(Failure::Unsound(problems))
+    Err(Failure::Problems(problems))
 }
 
 // Restore.
@@ -526,10 +530,10 @@ fn run_restore(args: &Restore) -> Result<String, Failure> {
         leases = report.leases,
         "restored snapshot"
     );
-    Ok(told(&report))
+    Ok(summary(&report))
 }
 
-/// The server's flags of the same names, checked by the server's rules.
+/// Validates the flags that restore shares with the server, by the server's rules.
 fn server_config(args: &Restore) -> Result<Config, String> {
     let flags = [
         ("name", &args.name),
@@ -560,36 +564,36 @@ fn server_config(args: &Restore) -> Result<Config, String> {
     }
 }
 
-/// Builds aside and renames, so that a server never finds half a database.
+/// Builds in a staging directory and renames it, so that a server never finds a partial database.
 fn restore_into(
     file: &BoltFile,
     data_dir: &Path,
     options: &RestoreOptions,
 ) -> Result<RestoreReport, Failure> {
     let is_new = !data_dir.exists();
-    let aside = data_dir.join(data_dir::RESTORING);
-    if aside.exists() {
-        // An attempt that was cut short.
-        fs::remove_dir_all(&aside).map_err(io("remove", &aside))?;
+    let staging = data_dir.join(data_dir::RESTORING);
+    if staging.exists() {
+        // Left by an interrupted restore.
+        fs::remove_dir_all(&staging).map_err(io("remove", &staging))?;
     }
     DirBuilder::new()
         .recursive(true)
         .mode(DIR_MODE)
-        .create(&aside)
-        .map_err(io("make", &aside))?;
-    let built = restore(file, &aside.join("db"), options)
+        .create(&staging)
+        .map_err(io("create", &staging))?;
+    let built = restore(file, &staging.join("db"), options)
         .map_err(Failure::from)
         .and_then(|report| {
-            dirs::sync(&aside)?;
+            dirs::sync(&staging)?;
             let member = data_dir.join("member");
-            fs::rename(&aside, &member).map_err(io("rename to", &member))?;
+            fs::rename(&staging, &member).map_err(io("rename to", &member))?;
             dirs::sync(data_dir)?;
             dirs::sync(parent(data_dir))?;
             Ok(report)
         });
     if built.is_err() {
-        // Best effort: what stays is recognised and removed by the next attempt.
-        let _ = fs::remove_dir_all(&aside);
+        // Best effort: the next attempt removes any leftovers.
+        let _ = fs::remove_dir_all(&staging);
         if is_new {
             let _ = fs::remove_dir(data_dir);
         }
@@ -597,8 +601,8 @@ fn restore_into(
     built
 }
 
-/// What a person should know of what was taken over, and what not.
-fn told(report: &RestoreReport) -> String {
+/// Summarizes what was restored and what was dropped.
+fn summary(report: &RestoreReport) -> String {
     let mut text = format!(
         "restored {} records at revision {}, {} leases\n",
         report.records, report.revision, report.leases
@@ -680,7 +684,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bump_and_the_mark_go_together() {
+    fn bump_revision_and_mark_compacted_require_each_other() {
         for words in [
             &["--bump-revision", "5"][..],
             &["--mark-compacted"],

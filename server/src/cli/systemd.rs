@@ -1,4 +1,4 @@
-//! Tells a unit of `Type=notify` that the member serves (sd_notify(3)).
+//! Notifies a systemd unit of `Type=notify` that the member is ready (sd_notify(3)).
 //!
 //! The crate sd-notify is not used because it cannot reach an abstract socket.
 //!

@@ -1,7 +1,6 @@
-//! `ballast wal dump DIR`: the log as lines of JSON, for tools that judge histories.
+//! `ballast wal dump DIR`: prints the WAL as JSON lines, for tools that check histories.
 //!
-//! One line an entry in log order: `{"index", "term", "type", "request"}`; the request is etcd's `InternalRaftRequest` in
-//! base64, empty for entries without one. Works on a data directory, its `member/wal`, or a copy of either taken live.
+//! [`USAGE`] describes the format.
 //!
 //! etcd: tools/etcd-dump-logs.
 
@@ -19,21 +18,20 @@ use crate::raft::entry::{KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 const USAGE: &str = "Usage: ballast wal dump DIR
 
   Prints the log in DIR (a data directory, its member/wal, a --wal-dir, or a copy of one) as
-  one line of JSON an entry, in log order:
+  one JSON line per entry, in log order:
 
     {\"index\":7,\"term\":2,\"type\":\"request\",\"request\":\"...\"}
 
   type     request, blank (a new leader's first entry) or membership
   request  etcd's InternalRaftRequest in base64; empty for the other types
 
-  Entries that a later leader overwrote are left out. Purged ones are there while their segment is
-  (--max-wals=0 keeps all). The directory may be a copy of one in use, taken in any order: what was
-  not yet complete when it was copied ends the output. Nothing is locked or written.
+  Entries that a later leader overwrote are omitted. Purged entries appear while their segment exists
+  (--max-wals=0 keeps all). The directory may be a live copy, with its files copied in any order:
+  the output ends at the first incomplete record. Nothing is locked or written.
 
-  Exit code: 0 done, 1 the log cannot be read, 2 wrong usage.
+  Exit code: 0 success, 1 the log cannot be read, 2 wrong usage.
 ";
 
-/// Runs `ballast wal ARGS`.
 pub(super) fn run(args: &[String]) -> ExitCode {
     match args {
         [command, dir] if command == "dump" => match dump_to(Path::new(dir), std::io::stdout()) {

@@ -1,4 +1,4 @@
-//! The URLs that a member advertises, and the address that it dials peers from.
+//! Derives the URLs that a member advertises, and the address that it dials peers from.
 //!
 //! etcd: UpdateDefaultClusterFromName and InferLocalAddr in server/embed/config.go.
 
@@ -17,7 +17,7 @@ pub(super) fn to_clients(
     listen: &[Url],
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Url>, String> {
-    // In a file the default stays, as in etcd.
+    // As in etcd, a configuration file is exempt from this check.
     if values.from_file.is_none()
         && values.is_given("listen-client-urls")
         && !values.is_given(CLIENTS)
@@ -40,7 +40,7 @@ pub(super) fn to_peers(
     let mut text = values.text("initial-cluster").to_owned();
     let is_default = text == flags::default_of("initial-cluster");
     let given = given(values, PEERS)?;
-    // Replacing a URL that the list repeats would only make the two contradict each other.
+    // If `--initial-cluster` lists the same URL, replacing it here would cause a mismatch.
     let is_repeated = !is_default
         && initial_cluster::parse(&text).is_ok_and(|members| members.get(name) == Some(&given));
     let routed = if is_repeated {
@@ -87,7 +87,8 @@ fn given(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
     }
 }
 
-/// What replaces the default URL, on localhost, when the member listens on all addresses.
+/// If the member listens on all addresses but advertises the default URL on localhost, returns a
+/// URL with the address of the default route.
 fn on_default_route(
     flag: &str,
     given: &[Url],

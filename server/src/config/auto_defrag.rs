@@ -1,21 +1,21 @@
-//! `--auto-defrag`: when a member gives unused space of its database back to the disk without being asked.
+//! Parses `--auto-defrag`, the rule for automatic defragmentation.
 //!
 //!     off
-//!     size=100MiB,free=45%,interval=10m      each part may be left out and then has this value
+//!     size=100MiB,free=45%,interval=10m      an omitted part has the value shown
 //!
-//! The three are those of the operator's `defragmentation` (minSize, minFreeRatioPercent, minIntervalSeconds), with the same
-//! defaults. Not here: following the rule (`crate::defrag`).
+//! The parts and their defaults match the operator's `defragmentation` (minSize,
+//! minFreeRatioPercent, minIntervalSeconds). Not here: applying the rule (`defrag/rule.rs`).
 
 use std::time::Duration;
 
 use super::values::parse_duration;
 
-/// Both must hold: the database is at least so large, and so much of it is free.
+/// A member defragments when its database reaches both the size and the free percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AutoDefrag {
     pub size_min_bytes: u64,
     pub free_min_percent: u64,
-    /// From the end of one to the start of the next.
+    /// The minimum time from the end of one defragmentation to the start of the next.
     pub interval: Duration,
 }
 
@@ -42,7 +42,7 @@ pub fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
         let (name, value) = part.split_once('=').ok_or_else(|| {
             format!("\"{part}\" is neither off nor size=BYTES, free=PERCENT% or interval=TIME")
         })?;
-        let bad = || format!("\"{value}\" is no value of {name}");
+        let bad = || format!("invalid {name} \"{value}\"");
         match name {
             "size" => rule.size_min_bytes = parse_bytes(value).ok_or_else(bad)?,
             "free" => {

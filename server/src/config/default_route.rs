@@ -1,4 +1,6 @@
-//! Finds this machine's address on its default route, in the kernel's tables (rtnetlink(7)). Nothing is sent to the network.
+//! Finds this machine's address on its default route.
+//!
+//! It reads the kernel's tables through rtnetlink(7) and sends nothing to the network.
 //!
 //! etcd: GetDefaultHost in pkg/netutil/routes_linux.go.
 
@@ -27,7 +29,7 @@ const IFA_LOCAL: u16 = 2;
 const HEADER_BYTES: usize = 16;
 const ROUTE_BYTES: usize = 12;
 const ADDRESS_BYTES: usize = 8;
-/// The kernel sends no larger part of a table.
+/// The largest datagram in which the kernel sends a table.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
 
 /// The route's preferred source, or else the first address of its interface; IPv4 before IPv6.
@@ -44,7 +46,7 @@ pub(super) fn address() -> io::Result<IpAddr> {
         }
         let of_interface = find(RTM_GETADDR, family, |address| {
             let (head, attributes) = address.split_at_checked(ADDRESS_BYTES)?;
-            // On a point-to-point link IFA_ADDRESS is the other end's.
+            // On a point-to-point link, IFA_ADDRESS is the remote address.
             let own = attribute(attributes, IFA_LOCAL).or(attribute(attributes, IFA_ADDRESS))?;
             ip(own).filter(|_| attribute(&route, RTA_OIF) == Some(&head[4..]))
         })?;
@@ -55,7 +57,7 @@ pub(super) fn address() -> io::Result<IpAddr> {
     Err(io::Error::other("could not find default route"))
 }
 
-/// Lists one of the kernel's tables up to the first row that `pick` takes.
+/// Dumps a kernel table and returns the first result of `pick`.
 fn find<T>(
     table: u16,
     family: AddressFamily,

@@ -1,7 +1,7 @@
-//! `--config-file`: turns the options of a YAML or JSON file into the texts of flags.
+//! Reads `--config-file`: turns the options of a YAML or JSON file into flag values.
 //!
-//! Files outlive releases, so an option that the server does not know is skipped, as in etcd, but with a warning. An option
-//! without a value has its default. Of two with the same name the last one holds.
+//! Files outlive releases, so an unknown option is skipped, as in etcd, but with a warning. An
+//! option without a value has its default. If an option is repeated, the last value wins.
 //!
 //! etcd: configFromFile in server/embed/config.go, sigs.k8s.io/yaml.
 
@@ -23,7 +23,7 @@ const SECTIONS: [&str; 5] = [
     "discovery-config",
     "discovery-config.client",
 ];
-/// Options for which an empty text is a value, not the wish for the default.
+/// Options for which an empty string is a value and does not select the default.
 const EMPTY_IS_A_VALUE: [&str; 3] = ["name", "initial-cluster", "initial-cluster-token"];
 
 pub(super) fn read(path: &str) -> Result<Values, Stop> {
@@ -51,16 +51,15 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
         .any(|line| line.trim_start_matches("export ").starts_with("ETCD_") && line.contains('='))
     {
         return Err(
-            "holds NAME=VALUE lines, not YAML: give them to the server as its environment"
-                .to_owned(),
+            "contains NAME=VALUE lines, not YAML: pass them as environment variables".to_owned(),
         );
     }
     let (root, has_more) = yaml::parse(&text).map_err(|error| syntax_error(&text, &error))?;
     let mut values = Values::default();
     if has_more {
-        values.warnings.push(
-            "only the first YAML document is read; what follows its --- is ignored".to_owned(),
-        );
+        values
+            .warnings
+            .push("only the first YAML document is read; the others are ignored".to_owned());
     }
     if root == Node::Null {
         values.warnings.push("the file has no options".to_owned());
@@ -69,7 +68,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Values, String> {
     Ok(values)
 }
 
-/// The parser's message, and the likely cause where an editor does not show it.
+/// The parser's message, plus the likely cause if that is an invisible character.
 fn syntax_error(text: &str, error: &serde_yaml_ng::Error) -> String {
     let stopped_at = error.location().map_or(0, |at| at.line());
     let suspects = text
@@ -88,25 +87,26 @@ fn syntax_error(text: &str, error: &serde_yaml_ng::Error) -> String {
     format!("{error}{}", suspects.last().unwrap_or_default())
 }
 
-/// `section` is the prefix of its options' names: empty, or such as `socket-options.`.
+/// `section` is the prefix of the option names, such as `socket-options.`; empty at the top level.
 fn read_section(values: &mut Values, section: &str, node: &Node) -> Result<(), String> {
     let entries = node
         .entries()
         .ok_or("not a mapping of option names to values")?;
     let mut options = BTreeMap::new();
     for (name, value) in entries {
-        // Text copied from a web page is indented with these, and its section would be lost.
+        // Text copied from a web page may be indented with no-break spaces. YAML reads them as part
+        // of the name, which would silently move the option out of its section.
         if name.contains('\u{a0}') {
             return Err(format!("{name:?} has a no-break space; use plain spaces"));
         }
-        // Go matches the names of fields in any case.
+        // Go matches field names case-insensitively.
         let name = name.to_ascii_lowercase();
         if options
             .insert(name.clone(), value)
             .is_some_and(|earlier| earlier != value)
         {
             values.warnings.push(format!(
-                "option \"{section}{name}\" is given twice; the last one holds"
+                "option \"{section}{name}\" is given twice; using the last value"
             ));
         }
     }
@@ -132,7 +132,7 @@ fn flag_of(section: &str, name: &str) -> Option<&'static Flag> {
         ("client-transport-security.", "allowed-cn") => return Some(&CLIENT_ALLOWED_CN),
         ("client-transport-security.", "allowed-hostname") => "client-cert-",
         ("client-transport-security.", "crl-file") => "client-",
-        // The other options of this section are those of the peers' section.
+        // The section has the same remaining options as the peer section.
         ("client-transport-security.", _) => flags::find(&format!("peer-{name}")).map(|_| "")?,
         ("peer-transport-security.", "allowed-cn" | "allowed-hostname") => "peer-cert-",
         ("peer-transport-security.", _) => "peer-",
@@ -142,7 +142,7 @@ fn flag_of(section: &str, name: &str) -> Option<&'static Flag> {
     flags::find(&format!("{prefix}{name}"))
 }
 
-/// What to write instead of an unknown option.
+/// Suggests a replacement for an unknown option.
 fn hint(section: &str, name: &str) -> Option<String> {
     let name = name.replace('_', "-");
     let name = name
@@ -161,10 +161,10 @@ fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), Stri
     let name = flag.name;
     let scalar = |node: &Node| match node {
         Node::Scalar(typed) if typed.contains(char::REPLACEMENT_CHARACTER) => {
-            Err(format!("{name}: the value is not in UTF-8"))
+            Err(format!("{name}: the value is not valid UTF-8"))
         }
         Node::Scalar(typed) => Ok(as_flag_text(flag.form, typed)),
-        _ => Err(format!("{name}: not a value of this option")),
+        _ => Err(format!("{name}: expected a scalar or a list of scalars")),
     };
     let items = match node {
         Node::Null => return Ok(()),
@@ -180,7 +180,7 @@ fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), Stri
         ("self-signed-cert-validity", "0") => return Ok(()),
         _ => {}
     }
-    // A choice that older releases had, such as `discovery-fallback: proxy`.
+    // Tolerate a choice from an older etcd, such as `discovery-fallback: proxy`.
     if let (Effect::None, Form::Choice(choices)) = (flag.effect, flag.form)
         && !choices.contains(&text.as_str())
     {
@@ -195,7 +195,8 @@ fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), Stri
     }
 }
 
-/// Rewrites the switches and numbers of YAML 1.1 in the notation of flags. A number for a duration is in nanoseconds.
+/// Converts YAML 1.1 booleans and numbers to flag syntax. A number for a duration is in
+/// nanoseconds.
 fn as_flag_text(form: Form, typed: &str) -> String {
     let rewritten = match form {
         Form::Bool => match typed.to_ascii_lowercase().as_str() {
@@ -212,7 +213,7 @@ fn as_flag_text(form: Form, typed: &str) -> String {
     rewritten.unwrap_or_else(|| typed.to_owned())
 }
 
-/// Also `8.589934592e+09`, as Helm writes large numbers.
+/// Also accepts `8.589934592e+09`, which is how Helm writes large numbers.
 fn whole_number(typed: &str) -> Option<i64> {
     let digits = typed.replace('_', "");
     values::parse_int(&digits).or_else(|| {

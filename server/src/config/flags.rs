@@ -1,7 +1,7 @@
 //! Every flag of etcd 3.7 and our own few: name, default, form, and what it does here.
 //!
-//! A flag whose feature this release does not have is accepted at its default and refused otherwise: nobody shall believe
-//! that a connection is encrypted when it is not.
+//! A flag whose feature this release does not have is accepted at its default and refused
+//! otherwise: nobody shall believe that a connection is encrypted when it is not.
 //!
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 

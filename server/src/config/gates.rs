@@ -1,4 +1,4 @@
-//! `--feature-gates`: etcd's gates, their stages, and which of them are on.
+//! Defines etcd's feature gates and parses `--feature-gates`.
 //!
 //! etcd: server/features, pkg/featuregate.
 
@@ -14,7 +14,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// As the metric `etcd_server_feature_enabled` names it.
+    /// The label value in the metric `etcd_server_feature_enabled`.
     pub const fn label(self) -> &'static str {
         match self {
             Stage::Alpha => "ALPHA",
@@ -22,7 +22,7 @@ impl Stage {
         }
     }
 
-    /// The gate that sets all gates of this stage that are not named themselves.
+    /// The gate that sets every gate of this stage that is not set by name.
     const fn gate(self) -> &'static str {
         match self {
             Stage::Alpha => "AllAlpha",
@@ -46,7 +46,7 @@ pub const GATES: &[(&str, Stage, bool)] = &[
     ("AllBeta", Stage::Beta, false),
 ];
 
-/// The gates that are on after `Name=true,Other=false`, defaults included.
+/// Parses `Name=true,Other=false` and returns all enabled gates, defaults included.
 pub fn parse(text: &str) -> Result<Vec<&'static str>, String> {
     let mut given = HashMap::new();
     let parts = text.split(',').map(str::trim);
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_are_known_ones() {
+    fn only_known_gates_can_be_set() {
         assert_eq!(
             parse("FastLeaseKeepAlive=false").unwrap(),
             ["TxnModeWriteWithSharedBuffer", "LeaseCheckpoint"]

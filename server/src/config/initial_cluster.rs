@@ -1,6 +1,6 @@
-//! `--initial-cluster`: the members that a member without data founds a cluster with, or joins.
+//! Parses and checks `--initial-cluster`, the members of the cluster to bootstrap or join.
 //!
-//! The text is kept unparsed, because a member with data starts whatever it says.
+//! The value is parsed only on demand, because a member that has data starts even if it is invalid.
 //!
 //! etcd: VerifyBootstrap and VerifyJoinExisting in server/config/config.go, pkg/netutil.
 
@@ -13,12 +13,12 @@ use crate::net::url::Url;
 
 /// A pod's name may resolve only some seconds after the pod has started.
 const RESOLVE_ATTEMPTS_MAX: u32 = 30;
-const RESOLVE_RETRY: Duration = Duration::from_secs(1);
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each member's name and peer URLs.
 pub type Members = BTreeMap<String, Vec<Url>>;
 
-/// The flag's text, and what it must say of this member.
+/// The flag's value, and the other flags that it must agree with.
 #[derive(Clone, Debug)]
 pub struct InitialCluster {
     /// `name=url,name=url`.
@@ -31,7 +31,8 @@ pub struct InitialCluster {
 }
 
 impl InitialCluster {
-    /// The members, this one among them; a founder must be listed with the URLs that it advertises. Blocks while names are resolved.
+    /// Returns the members, which must include this one. In a new cluster it must be listed with
+    /// its advertised URLs. Blocks while names are resolved.
     pub fn members(&self) -> Result<Members, String> {
         let members = parse(&self.text)?;
         let name = &self.own_name;
@@ -57,14 +58,14 @@ impl InitialCluster {
             format!("failed to resolve {advertised} to match --initial-cluster={text} ({error})")
         };
         for url in listed {
-            if !is_among(url, &self.advertised, resolve_patiently).map_err(unresolved)? {
+            if !is_among(url, &self.advertised, resolve_with_retries).map_err(unresolved)? {
                 return Err(format!(
                     "--initial-cluster has {name}={url} but missing from --initial-advertise-peer-urls={advertised}"
                 ));
             }
         }
         for url in &self.advertised {
-            if !is_among(url, listed, resolve_patiently).map_err(unresolved)? {
+            if !is_among(url, listed, resolve_with_retries).map_err(unresolved)? {
                 return Err(format!(
                     "--initial-advertise-peer-urls has {url} but missing from --initial-cluster={text}"
                 ));
@@ -92,7 +93,8 @@ pub fn parse(text: &str) -> Result<Members, String> {
     Ok(members)
 }
 
-/// How a cluster with the peer URLs `listed` spells a member's `own`: it may have a name for an address, or the reverse. Blocking.
+/// Returns the member's `own` peer URLs as the cluster has `listed` them: it may use a host name
+/// for an address, or the reverse. Blocks while names are resolved.
 pub fn spelling_in(listed: Vec<String>, own: &[Url]) -> Vec<String> {
     let as_given: Vec<String> = own.iter().map(Url::to_string).collect();
     if as_given.iter().any(|url| listed.contains(url)) {
@@ -104,7 +106,8 @@ pub fn spelling_in(listed: Vec<String>, own: &[Url]) -> Vec<String> {
     listed.into_iter().filter(is_own).collect()
 }
 
-/// True when one of `others` leads to the same address and port. Names are resolved only when no text is equal.
+/// Whether one of `others` has the same scheme, address and port as `url`. Names are resolved only
+/// if there is no exact match.
 fn is_among(
     url: &Url,
     others: &[Url],
@@ -116,7 +119,7 @@ fn is_among(
     for other in others {
         if let (Some(host), Some(other_host)) = (url.host(), other.host())
             && (url.scheme, url.port()) == (other.scheme, other.port())
-            // As in etcd, which never resolves it.
+            // etcd does not resolve localhost either.
             && ![host, other_host].contains(&"localhost")
         {
             let addresses = resolve(host)?;
@@ -133,13 +136,13 @@ fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(found.map(|at| at.ip().to_canonical()).collect())
 }
 
-fn resolve_patiently(host: &str) -> io::Result<Vec<IpAddr>> {
+fn resolve_with_retries(host: &str) -> io::Result<Vec<IpAddr>> {
     for _ in 1..RESOLVE_ATTEMPTS_MAX {
         match resolve(host) {
             Ok(addresses) => return Ok(addresses),
             Err(error) => tracing::warn!(host, %error, "failed to resolve URL Host"),
         }
-        std::thread::sleep(RESOLVE_RETRY);
+        std::thread::sleep(RESOLVE_RETRY_INTERVAL);
     }
     resolve(host)
 }

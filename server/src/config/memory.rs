@@ -1,22 +1,23 @@
-//! How much memory this process may use, and what is given to caches by default.
+//! Finds the process's memory limit and derives the `auto` cache and response sizes from it.
 //!
-//! The limit is the least of the machine's memory and of the limits of the process's cgroup and all its ancestors, cgroup v2 or v1.
+//! The limit is the smallest of the machine's memory and the limits of the process's cgroup and its
+//! ancestors (cgroup v2 or v1).
 
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1024 * 1024;
-/// What is assumed where nothing can be read.
+/// Assumed when no limit can be read.
 const LIMIT_UNKNOWN: u64 = 1024 * MIB;
-/// cgroup v1 says "no limit" by a number near 2^63.
+/// cgroup v1 reports "no limit" as a number near 2^63.
 const NO_LIMIT: u64 = 1 << 60;
 
-/// Current values kept in memory: an eighth, between 64 and 192 MiB. Beyond it the gain is small: what is not here is read from the
-/// system's page cache.
+/// The default of `--value-cache-bytes`. More than 192 MiB gains little, because misses are served
+/// from the page cache.
 pub fn value_cache_default(limit: u64) -> u64 {
     (limit / 8).clamp(64 * MIB, 192 * MIB)
 }
 
-/// Large responses under way: a quarter, between 64 MiB and 4 GiB.
+/// The default of `--response-memory-bytes`, the budget for large in-flight responses.
 pub fn response_budget_default(limit: u64) -> u64 {
     (limit / 4).clamp(64 * MIB, 4096 * MIB)
 }
@@ -27,8 +28,8 @@ pub fn limit() -> u64 {
 }
 
 fn limit_below(root: &Path) -> u64 {
-    let machine = of_machine(root);
-    let group = of_groups(root);
+    let machine = machine_memory(root);
+    let group = cgroup_limit(root);
     match (machine, group) {
         (Some(machine), Some(group)) => machine.min(group),
         (Some(limit), None) | (None, Some(limit)) => limit,
@@ -36,19 +37,20 @@ fn limit_below(root: &Path) -> u64 {
     }
 }
 
-fn of_machine(root: &Path) -> Option<u64> {
+fn machine_memory(root: &Path) -> Option<u64> {
     let text = std::fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let line = text.lines().find(|line| line.starts_with("MemTotal:"))?;
     let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
     Some(kib * 1024)
 }
 
-/// The least limit on the way from the process's group to the root. In a container the groups are mounted as if its own were
-/// the root, while `/proc/self/cgroup` may still tell the path outside: then only the mount's root is found, which is right.
-fn of_groups(root: &Path) -> Option<u64> {
+/// The smallest limit from the process's cgroup up to the root. A container mounts its own cgroup
+/// as the root, while `/proc/self/cgroup` may still show the host's path. Only the root is found
+/// then, which is correct.
+fn cgroup_limit(root: &Path) -> Option<u64> {
     let text = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let mount = root.join("sys/fs/cgroup");
-    let mut least = None;
+    let mut smallest = None;
     for line in text.lines().chain(["0::/", "0:memory:/"]) {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
@@ -61,19 +63,19 @@ fn of_groups(root: &Path) -> Option<u64> {
         } else {
             continue;
         };
-        for folder in up_from(&base, path) {
+        for folder in ancestors(&base, path) {
             let limit = std::fs::read_to_string(folder.join(file))
                 .ok()
                 .and_then(|text| text.trim().parse::<u64>().ok())
                 .filter(|limit| *limit < NO_LIMIT);
-            least = [least, limit].into_iter().flatten().min();
+            smallest = [smallest, limit].into_iter().flatten().min();
         }
     }
-    least
+    smallest
 }
 
 /// `base/a/b`, `base/a`, `base`.
-fn up_from(base: &Path, path: &str) -> Vec<PathBuf> {
+fn ancestors(base: &Path, path: &str) -> Vec<PathBuf> {
     let mut folders = vec![base.to_owned()];
     for part in path
         .split('/')
@@ -114,7 +116,7 @@ mod tests {
     );
 
     #[test]
-    fn the_least_limit_on_the_way_up_counts() {
+    fn the_smallest_limit_of_all_ancestors_applies() {
         let v2 = ("proc/self/cgroup", "0::/pods/a\n");
         assert_eq!(Root::new(&[]).limit(), LIMIT_UNKNOWN);
         assert_eq!(Root::new(&[MACHINE]).limit(), 16_384_000 * 1024);
@@ -125,13 +127,13 @@ mod tests {
             ("sys/fs/cgroup/pods/memory.max", "536870912\n"),
         ]);
         assert_eq!(pod.limit(), 512 * MIB);
-        // As a container sees it: its own group is the mount's root.
+        // In a container, the process's cgroup is the root of the mount.
         let inside = Root::new(&[MACHINE, v2, ("sys/fs/cgroup/memory.max", "1073741824\n")]);
         assert_eq!(inside.limit(), 1024 * MIB);
     }
 
     #[test]
-    fn the_older_groups_are_read_too() {
+    fn cgroup_v1_limits_are_read() {
         let files = |limit| {
             [
                 MACHINE,

@@ -2,30 +2,32 @@
 
 use std::time::Duration;
 
-/// What gRPC itself adds to `--max-request-bytes` in etcd.
+/// etcd's allowance for gRPC overhead on top of `--max-request-bytes`.
 pub const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// What the flags say about watching.
+/// The settings of the Watch service.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchConfig {
-    /// `--watch-progress-notify-interval`; up to a tenth is added, so that streams do not tick together.
+    /// `--watch-progress-notify-interval`; up to a tenth is added, so that streams do not tick
+    /// together.
     pub progress_interval: Duration,
-    /// Above this a response is cut for those who asked for fragments: `--max-request-bytes` and gRPC's overhead.
+    /// Larger responses are split for watchers that asked for fragments. It is
+    /// `--max-request-bytes` plus the gRPC overhead.
     pub fragment_bytes: usize,
     pub election_timeout: Duration,
 }
 
-/// Which checks run, and how often.
+/// Which corruption checks run, and how often.
 #[derive(Clone, Copy, Debug)]
 pub struct CorruptionChecks {
-    /// None: never.
+    /// The interval of the periodic check. None disables it.
     pub every: Option<Duration>,
     pub compactions_every: Option<Duration>,
     pub patience: Duration,
 }
 
-/// `--cors` and `--host-whitelist`: which pages of other sites a browser lets read answers, and under which names this server
-/// may be asked without TLS.
+/// The origins (`--cors`) and, without TLS, the host names (`--host-whitelist`) that HTTP requests
+/// may have.
 #[derive(Clone, Debug)]
 pub struct HttpAccess {
     origins: Vec<String>,
@@ -33,7 +35,7 @@ pub struct HttpAccess {
 }
 
 impl HttpAccess {
-    /// Of comma-separated texts; an empty one allows all, as `*` does.
+    /// Takes comma-separated lists. An empty list allows everything, like `*`.
     pub fn new(origins: &str, hosts: &str) -> Self {
         let list = |text: &str| -> Vec<String> {
             text.split(',')

@@ -1,4 +1,4 @@
-//! The flags of TLS as one checked [`TlsOptions`] for each side, and etcd's checks between them and the URLs.
+//! Builds the client and peer [`TlsOptions`] from flags, and checks them against the listen URLs.
 //!
 //! Not here: reading the files (`tls.rs`).
 //!
@@ -84,10 +84,10 @@ impl TlsOptions {
         if self.auto_validity_years == 0 {
             return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
         }
-        // etcd drops them without a word, and the administrator believes that peers are verified.
+        // etcd silently ignores these flags, so the administrator believes that peers are verified.
         if self.side == Side::Peer && (self.trusted_ca_file.is_some() || self.client_cert_auth) {
             return Err(
-                "--peer-auto-tls makes a certificate that no authority has signed: --peer-trusted-ca-file and --peer-client-cert-auth cannot be used with it"
+                "--peer-auto-tls generates a self-signed certificate: --peer-trusted-ca-file and --peer-client-cert-auth cannot be used with it"
                     .to_owned(),
             );
         }
@@ -95,7 +95,7 @@ impl TlsOptions {
     }
 }
 
-/// Both sides, clients first.
+/// Returns the client options and the peer options.
 pub fn from_values(
     values: &Values,
     warnings: &mut Vec<String>,
@@ -118,7 +118,7 @@ pub fn from_values(
     Ok((client, peer))
 }
 
-/// Every https URL needs a certificate; etcd's texts.
+/// Checks that every https URL has a certificate. The messages are etcd's.
 pub fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<(), String> {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
     for url in (config.listen_client_urls.iter()).chain(&config.listen_client_http_urls) {
@@ -127,7 +127,7 @@ pub fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<(), Str
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
             ));
         }
-        warn_of_plain(url, client, "http or unix", "client-url", warnings);
+        warn_if_plaintext(url, client, "http or unix", "client-url", warnings);
     }
     for url in &config.listen_metrics_urls {
         if url.is_secure() && !client.can_serve() {
@@ -143,12 +143,12 @@ pub fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<(), Str
                 url.address
             ));
         }
-        warn_of_plain(url, peer, "HTTP", "peer-url", warnings);
+        warn_if_plaintext(url, peer, "HTTP", "peer-url", warnings);
     }
     Ok(())
 }
 
-fn warn_of_plain(
+fn warn_if_plaintext(
     url: &Url,
     options: &TlsOptions,
     schemes: &str,

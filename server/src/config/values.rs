@@ -1,8 +1,9 @@
 //! From the command line, the environment or a file to one text per flag.
 //!
-//! Go's rules for flags: `-name value`, `--name=value`, a switch alone or with `=`. With a file, flags and environment are
-//! ignored; a variable for a flag that is also given is an error. An unknown flag, or a value that has not its flag's form,
-//! ends the process with 2; etcd ends with 1 when the value is in a variable or a file.
+//! Go's rules for flags: `-name value`, `--name=value`, a switch alone or with `=`. With a file,
+//! flags and environment are ignored; a variable for a flag that is also given is an error. An
+//! unknown flag, or a value that has not its flag's form, ends the process with 2; etcd ends with 1
+//! when the value is in a variable or a file.
 //!
 //! etcd: Go's package flag, pkg/flags/flag.go.
 
@@ -13,22 +14,25 @@ use super::file;
 use super::flags::{self, ANCIENT, AUTO, DEPRECATED, Effect, FLAGS, Flag, Form};
 use crate::net::url::Url;
 
-/// Why the process ends before it serves.
+/// Why the process exits instead of starting a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// Print this on stdout, exit 0.
     PrintAndExit(String),
-    /// A flag, variable or option of a file that is not one, or whose value is none: exit 2.
+    /// An unknown flag, or an invalid value in a flag, variable or file: exit 2.
     BadFlag(String),
-    /// Sound flags that do not make a configuration: exit 1.
+    /// Well-formed flags that do not make a valid configuration: exit 1.
     BadConfig(String),
 }
 
-/// The text of each flag that was given somewhere.
+/// The flags that were set, each as a string in command-line syntax.
+///
+/// Values are checked when they are set, so a typed getter panics only if it does not match the
+/// flag's [`Form`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values {
     given: HashMap<&'static str, String>,
-    /// The items of a file's lists, which may have commas of their own.
+    /// Lists from a configuration file, whose items may contain commas.
     lists: HashMap<&'static str, Vec<String>>,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
@@ -58,7 +62,8 @@ impl Values {
         parse_bool(self.text(name)).unwrap_or_default()
     }
 
-    /// Values were checked when they were taken; what does not parse here is a bug, and the default's own form is tested.
+    /// Values were checked when they were taken; what does not parse here is a bug, and the
+    /// default's own form is tested.
     pub fn u64(&self, name: &str) -> u64 {
         parse_uint(self.text(name)).unwrap_or_default()
     }
@@ -106,14 +111,14 @@ impl Values {
         }
         if let (Form::Text, Some(stray)) = (flag.form, stray_characters(value)) {
             self.warnings.push(format!(
-                "environment variable {name} is used as it is, with {stray}: {value:?}"
+                "environment variable {name} has {stray} and is used unchanged: {value:?}"
             ));
         }
         self.set(flag, value).map_err(invalid)
     }
 
     pub(super) fn set(&mut self, flag: &'static Flag, value: &str) -> Result<(), String> {
-        // Other spellings that etcd's logger takes.
+        // Normalize the other spellings that etcd's logger accepts.
         let lowercase = value.to_ascii_lowercase();
         let value = match (flag.name, lowercase.as_str()) {
             ("log-level" | "log-format", "") => flag.default,
@@ -203,7 +208,8 @@ impl Values {
         Ok(Asked::Run(values))
     }
 
-    /// Adds the environment, or replaces everything by the file that flag or environment names.
+    /// Adds the `ETCD_` variables. If a flag or variable names a configuration file, that file
+    /// replaces all other values.
     pub fn complete(mut self, env: &[(String, String)]) -> Result<Self, Stop> {
         let file_in_env = env
             .iter()
@@ -244,20 +250,21 @@ impl Values {
     }
 }
 
-/// Bytes that a shell would have removed, but `docker --env-file` and files from Windows leave in a value.
+/// Describes characters that a shell would have removed, but that `docker --env-file` or a file
+/// from Windows leaves in a value.
 fn stray_characters(value: &str) -> Option<&'static str> {
     if value.starts_with(['"', '\'']) {
         Some("quotes")
     } else if value.ends_with('\\') {
-        Some("a backslash at its end")
+        Some("a trailing backslash")
     } else if value.trim() != value {
-        Some("a blank or a carriage return at one end")
+        Some("leading or trailing whitespace")
     } else {
         None
     }
 }
 
-/// True when `value` has the flag's form; else why not.
+/// Checks that `value` has the flag's form.
 pub fn check(flag: &Flag, value: &str) -> Result<(), String> {
     let parse_error = || "parse error".to_owned();
     match flag.form {
@@ -284,7 +291,7 @@ pub fn check(flag: &Flag, value: &str) -> Result<(), String> {
     }
 }
 
-/// Go's notation.
+/// Go's `strconv.ParseBool`.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -358,7 +365,7 @@ fn parse_unsigned_duration(text: &str) -> Option<Duration> {
         rest = &rest[unit_len..];
         seconds += number * unit;
     }
-    // Go's limit, 292 years. Much longer ones could not be added to a time.
+    // Go's limit is 292 years. A much longer duration would overflow when added to an instant.
     Duration::try_from_secs_f64(seconds)
         .ok()
         .filter(|time| i64::try_from(time.as_nanos()).is_ok())
@@ -425,7 +432,7 @@ mod tests {
             (
                 "--peer-crl-file=/c",
                 Stop::BadFlag(
-                    "--peer-crl-file is not supported: this release reads no lists of revoked certificates"
+                    "--peer-crl-file is not supported: this release has no certificate revocation lists"
                         .to_owned(),
                 ),
             ),
@@ -554,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_holds_alone() {
+    fn a_file_overrides_flags_and_variables() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c.yaml");
         std::fs::write(
@@ -578,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_gos() {
+    fn numbers_use_go_syntax() {
         for (text, expected) in [
             ("0", Some(0)),
             ("17", Some(17)),
@@ -612,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_use_go_syntax() {
         for (text, expected) in [
             ("0", Some(Duration::ZERO)),
             ("0s", Some(Duration::ZERO)),

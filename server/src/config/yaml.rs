@@ -1,10 +1,10 @@
-//! Parses YAML, and so JSON, into a tree that keeps every scalar as it was typed.
+//! Parses YAML or JSON into a tree that keeps every scalar exactly as written.
 //!
-//! Only an option knows whether `no` or `1.10` is a text, a switch or a number. As in Go's library, a key may stand twice,
-//! and `<<` merges mappings.
+//! Whether `no` or `1.10` is a string, a boolean or a number depends on the option. As in go-yaml,
+//! a key may be repeated, and `<<` merges mappings.
 //!
-//! The parser is libyaml, from which Go's is translated. Its serde interface gives either a node's kind or its text, so the
-//! document is read twice: for its shape, then for the texts.
+//! The parser is libyaml, of which go-yaml is a port. Its serde interface gives either a node's
+//! kind or its text, so the document is read twice: once for its shape and once for the scalars.
 
 use std::fmt;
 
@@ -33,7 +33,8 @@ pub(super) fn parse(text: &str) -> Result<(Node, bool), serde_yaml_ng::Error> {
 }
 
 impl Node {
-    /// A mapping's entries in order, merged ones included, repeated keys too. None for a list or a scalar.
+    /// A mapping's entries in order, merged ones included, repeated keys too. None for a list or a
+    /// scalar.
     pub(super) fn entries(&self) -> Option<Vec<(&str, &Node)>> {
         let written = match self {
             Node::Null => return Some(Vec::new()),
@@ -43,7 +44,7 @@ impl Node {
         let mut entries = Vec::new();
         for (key, value) in written {
             match (key.as_str(), value) {
-                // The first of the list holds.
+                // The first mapping of the list takes precedence.
                 ("<<", Node::List(maps)) => {
                     for map in maps.iter().rev() {
                         entries.extend(map.entries()?);
@@ -57,7 +58,7 @@ impl Node {
     }
 }
 
-/// The first reading: scalars are left empty.
+/// The first pass, which leaves scalars empty.
 struct Shape;
 
 impl<'de> Deserialize<'de> for Node {
@@ -102,7 +103,7 @@ impl<'de> Visitor<'de> for Shape {
     }
 }
 
-/// The second reading: fills in the scalars.
+/// The second pass, which fills in the scalars.
 struct Texts<'a>(&'a mut Node);
 
 impl<'de> DeserializeSeed<'de> for Texts<'_> {

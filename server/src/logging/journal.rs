@@ -1,4 +1,4 @@
-//! `--log-outputs=systemd/journal`: sends lines to journald in its native protocol, each with its priority.
+//! Sends log lines to journald in its native protocol (`--log-outputs=systemd/journal`).
 //!
 //! etcd: client/pkg/logutil/zap_journal.go.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tracing::Level;
 
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
-/// How long a journal that reads nothing may hold up a line.
+/// How long a stalled journald may block a log line.
 const SEND_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Journal {
     /// Not connected, so that a restarted journald is found again.
     socket: UnixDatagram,
     path: PathBuf,
-    /// The name that the program was started by, for `journalctl -t`.
+    /// The program's name from `argv[0]`, for `journalctl -t`.
     identifier: Vec<u8>,
 }
 

@@ -1,12 +1,13 @@
-//! Where log lines go: `--log-outputs`, and files that are set aside when they are full (`--enable-log-rotation`).
+//! Writes log lines to `--log-outputs`, and rotates the log file (`--enable-log-rotation`).
 //!
-//!     server.log                             written to
-//!     server-2026-11-30T05-40-00.000.log     set aside at that time
-//!     server-2026-11-29T17-02-00.000.log.gz  and compressed
+//!     server.log                             the current file
+//!     server-2026-11-30T05-40-00.000.log     a backup, rotated at that time
+//!     server-2026-11-29T17-02-00.000.log.gz  a compressed backup
 //!
-//! Promises: a line is in one file, whole. A file that cannot be written loses its lines; the server goes on.
+//! Promises: a line is never split across files. If a file cannot be written, its lines are lost
+//! and the server keeps running.
 //!
-//! etcd: setupLogging in server/embed/config_logging.go, and the library lumberjack it rotates with.
+//! etcd: setupLogging in server/embed/config_logging.go, and lumberjack.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -26,10 +27,10 @@ use crate::clock::Clock;
 
 const MEGABYTE: u64 = 1024 * 1024;
 const GZIP: &str = "gz";
-/// Days and milliseconds as in `server-2026-11-30T05-40-00.000.log`.
+/// The timestamp in `server-2026-11-30T05-40-00.000.log`.
 const BACKUP_TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
-/// One place of `--log-outputs`.
+/// One item of `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     Stderr,
@@ -42,16 +43,16 @@ pub enum Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(default)]
 pub struct Rotation {
-    /// Megabytes; 0 is 100.
+    /// 0 means 100.
     #[serde(rename = "maxsize")]
     max_megabytes: u64,
-    /// Days; 0 keeps files of any age.
+    /// 0 keeps backups of any age.
     #[serde(rename = "maxage")]
     max_days: u64,
     /// 0 keeps any number.
     #[serde(rename = "maxbackups")]
     max_backups: usize,
-    /// Names in this machine's time instead of UTC.
+    /// Name backups in local time instead of UTC.
     localtime: bool,
     compress: bool,
 }
@@ -70,7 +71,7 @@ impl Default for Rotation {
 
 impl Rotation {
     pub fn parse(json: &str) -> Result<Self, String> {
-        // Go matches the names of fields in any case.
+        // Go matches field names case-insensitively.
         serde_json::from_str(&json.to_ascii_lowercase()).map_err(|error| {
             let what = match error.classify() {
                 serde_json::error::Category::Data => "invalid log rotation config",
@@ -88,7 +89,7 @@ impl Rotation {
     }
 }
 
-/// All outputs, open. Cheap to clone.
+/// The open log outputs. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Outputs(Arc<Vec<Sink>>);
 
@@ -114,7 +115,7 @@ impl Outputs {
         Self(Arc::new(vec![Sink::Stderr]))
     }
 
-    /// Opens every file, to append to it.
+    /// Files are opened for appending.
     pub fn open(targets: &[Target], rotation: Option<Rotation>) -> io::Result<Self> {
         let open = |target: &Target| {
             Ok(match target {
@@ -155,7 +156,7 @@ impl<'a> MakeWriter<'a> for Outputs {
 }
 
 impl Write for Lines<'_> {
-    /// Takes the whole line, whatever becomes of it: there is nowhere to complain to.
+    /// Always succeeds, because a logging failure has nowhere to be reported.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for sink in self.sinks {
             let _ = match sink {
@@ -211,20 +212,21 @@ impl LogFile {
         self.file = append(&self.path)?;
         self.bytes = 0;
         if let Some(housekeeper) = &self.housekeeper {
-            // A full channel means that a round is due anyway.
+            // A full channel means that a cleanup is already pending.
             let _ = housekeeper.try_send(());
         }
         Ok(())
     }
 }
 
-/// Starts the thread that tidies the files set aside, now and after each message, so that no line waits for it.
+/// Starts the thread that cleans up backups, at once and after each rotation, so that logging never
+/// waits for it.
 fn start_housekeeper(path: PathBuf, rotation: Rotation) -> io::Result<SyncSender<()>> {
     let (sender, rotations) = sync_channel(1);
     let thread = std::thread::Builder::new().name("log-rotation".to_owned());
     thread.spawn(move || {
         for () in std::iter::once(()).chain(rotations) {
-            if let Err(error) = tidy(&path, rotation) {
+            if let Err(error) = clean_up(&path, rotation) {
                 tracing::warn!(path = %path.display(), %error, "failed to remove or compress rotated logs");
             }
         }
@@ -232,15 +234,15 @@ fn start_housekeeper(path: PathBuf, rotation: Rotation) -> io::Result<SyncSender
     Ok(sender)
 }
 
-/// Removes the files set aside that are too many or too old, and compresses the others.
-fn tidy(log: &Path, rotation: Rotation) -> io::Result<()> {
+/// Removes surplus and expired backups, and compresses the rest if that is enabled.
+fn clean_up(log: &Path, rotation: Rotation) -> io::Result<()> {
     let is_compressed = |path: &Path| {
         path.extension() != log.extension() && path.extension() == Some(GZIP.as_ref())
     };
     let now = Clock::default().wall();
     let age_max = Duration::from_secs(rotation.max_days.saturating_mul(24 * 3600));
     let mut backups = backups(log)?;
-    // Their names sort as their times do; the newest first.
+    // Newest first: the names sort by time.
     backups.sort_unstable_by(|a, b| b.cmp(a));
     let mut kept = Vec::new();
     for path in backups {
@@ -258,7 +260,7 @@ fn tidy(log: &Path, rotation: Rotation) -> io::Result<()> {
     kept.iter().try_for_each(|path| compress(path))
 }
 
-/// Replaces the file by `NAME.gz`, of the same age and permissions.
+/// Replaces the file with `NAME.gz`, keeping its modification time and permissions.
 fn compress(path: &Path) -> io::Result<()> {
     let mut plain = File::open(path)?;
     let metadata = plain.metadata()?;
@@ -276,7 +278,7 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// Name and extension between which the time stands.
+/// The parts of a backup's name before and after the timestamp.
 fn stem_and_extension(path: &Path) -> (String, String) {
     let part = |part: Option<&std::ffi::OsStr>| {
         part.map(|text| text.to_string_lossy().into_owned())
@@ -304,7 +306,7 @@ fn backup_name(path: &Path, now: SystemTime, localtime: bool) -> PathBuf {
     path.with_file_name(format!("{stem}-{time}{extension}"))
 }
 
-/// The files set aside beside `path`.
+/// Lists the backups of the log file `path`.
 fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
     let (stem, extension) = stem_and_extension(path);
     let dir = match path.parent() {
@@ -315,21 +317,21 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_one = name
+        let is_backup = name
             .strip_prefix(&format!("{stem}-"))
             .and_then(|rest| {
                 rest.strip_suffix(&format!("{extension}.{GZIP}"))
                     .or(rest.strip_suffix(&extension))
             })
             .is_some_and(is_backup_time);
-        if is_one {
+        if is_backup {
             found.push(entry.path());
         }
     }
     Ok(found)
 }
 
-/// True for a text of [`BACKUP_TIME`]'s form: nobody else's files are removed.
+/// Whether `text` has the form of [`BACKUP_TIME`]. This keeps unrelated files from being removed.
 fn is_backup_time(text: &str) -> bool {
     const FORM: &[u8] = b"0000-00-00T00-00-00.000";
     text.len() == FORM.len()
@@ -350,11 +352,11 @@ mod tests {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        panic!("the files set aside were not tidied");
+        panic!("the backups were not cleaned up");
     }
 
     #[test]
-    fn files_set_aside_are_compressed_also_after_an_interruption() {
+    fn backups_are_compressed_even_after_an_interruption() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("server.log");
         for (name, content) in [
@@ -393,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_set_aside_and_the_oldest_goes() {
+    fn a_full_file_is_rotated_and_the_oldest_backup_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("deep/server.log");
         let rotation = Rotation {
@@ -402,13 +404,13 @@ mod tests {
             ..Rotation::default()
         };
         let outputs = Outputs::open(&[Target::File(path.clone())], Some(rotation)).unwrap();
-        // Files of others are none of ours.
+        // An unrelated file must survive.
         let other = dir.path().join("deep/server-notes.log");
         fs::write(&other, "mine").unwrap();
         let line = vec![b'x'; 300 * 1024];
         for _ in 0..13 {
             outputs.make_writer().write_all(&line).unwrap();
-            // Names have milliseconds: two in one would be one file.
+            // Two rotations in the same millisecond would get the same name.
             std::thread::sleep(Duration::from_millis(2));
         }
         wait_until(|| backups(&path).unwrap().len() == 2);

@@ -1,10 +1,11 @@
-//! Gathers what a connection writes: HTTP/2 frames that are due together leave in one system call.
+//! Coalesces a connection's writes, so that many HTTP/2 frames leave in one system call.
 //!
-//! The library writes each frame of more than 256 bytes by itself, and asks for a flush after each: a put that a hundred watchers see
-//! cost a hundred calls. Here a write goes to a buffer, and the buffer to the socket after each turn of the connection.
+//! h2 writes and flushes each frame of more than 256 bytes separately, so a put with a hundred
+//! watchers would cost a hundred system calls. Here writes go to a buffer, which is sent after each
+//! poll of the connection.
 //!
-//! Promises: bounded by [`GATHERED_BYTES_MAX`]: beyond it a write waits for the socket, so a client that does not read is noticed as before.
-//! What was written is sent before the connection is shut down.
+//! Promises: the buffer is bounded by [`BUFFER_BYTES_MAX`], so a client that does not read still
+//! causes backpressure. The buffer is sent before the connection is shut down.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -15,14 +16,14 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Gathered before the socket has to take it.
-const GATHERED_BYTES_MAX: usize = 64 * 1024;
+/// When this much is buffered, a write waits for the socket.
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// A write of this size gains nothing by being copied.
 const DIRECT_BYTES: usize = 32 * 1024;
-/// What an idle connection keeps of its buffer.
-const KEPT_BYTES_MAX: usize = 4 * 1024;
+/// The buffer capacity that an idle connection may keep.
+const IDLE_CAPACITY_MAX: usize = 4 * 1024;
 
-/// A stream whose writes are gathered. A clone is the same stream: the connection's task has one, [`drive`] the other.
+/// A stream with buffered writes. Clones share the stream: hyper has one and [`drive`] another.
 #[derive(Debug)]
 pub struct CoalescingWriter<S>(Arc<Mutex<Inner<S>>>);
 
@@ -36,13 +37,13 @@ impl<S> Clone for CoalescingWriter<S> {
 struct Inner<S> {
     stream: S,
     out: Vec<u8>,
-    /// Of `out`.
+    /// How many bytes of `out` have been sent.
     sent: usize,
-    /// The stream was written to and not flushed: TLS keeps what the socket did not take.
+    /// The stream needs a flush, because TLS buffers the bytes that the socket did not accept.
     unflushed: bool,
 }
 
-/// Polls a connection over `stream`, and sends what each turn of it wrote.
+/// Runs a connection over `stream`, and sends the buffer after each poll.
 pub async fn drive<S, T, E>(
     stream: CoalescingWriter<S>,
     connection: impl Future<Output = Result<T, E>>,
@@ -52,19 +53,20 @@ where
     E: From<io::Error>,
 {
     let mut connection = pin!(connection);
-    let mut due = false;
+    let mut should_yield = false;
     poll_fn(|cx| {
-        // The runtime runs what was woken last first: the connection, woken by the first of the calls that are answered, would be sent
-        // back and forth between them, a system call each. It goes behind them once.
-        due = !due;
-        if due {
+        // tokio runs the most recently woken task first, so the connection would run after each
+        // finished call, with one system call each. Yield once, so that the other ready calls write
+        // first.
+        should_yield = !should_yield;
+        if should_yield {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let turn = connection.as_mut().poll(cx);
+        let polled = connection.as_mut().poll(cx);
         match stream.0.lock().poll_send(cx) {
-            Poll::Ready(Err(error)) if turn.is_pending() => Poll::Ready(Err(error.into())),
-            _ => turn,
+            Poll::Ready(Err(error)) if polled.is_pending() => Poll::Ready(Err(error.into())),
+            _ => polled,
         }
     })
     .await
@@ -94,7 +96,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         }
         self.sent = 0;
         self.out.clear();
-        if self.out.capacity() > KEPT_BYTES_MAX {
+        if self.out.capacity() > IDLE_CAPACITY_MAX {
             self.out = Vec::new();
         }
         if self.unflushed {
@@ -104,12 +106,12 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Makes room, or waits for the socket.
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.out.len() >= GATHERED_BYTES_MAX {
+    /// Returns the free space in the buffer. A full buffer is sent first.
+    fn poll_reserve(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.out.len() >= BUFFER_BYTES_MAX {
             ready!(self.poll_send(cx))?;
         }
-        Poll::Ready(Ok(GATHERED_BYTES_MAX - self.out.len()))
+        Poll::Ready(Ok(BUFFER_BYTES_MAX - self.out.len()))
     }
 }
 
@@ -143,10 +145,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
             inner.unflushed = true;
             return Pin::new(&mut inner.stream).poll_write_vectored(cx, slices);
         }
-        let room = ready!(inner.poll_room(cx))?;
+        let free = ready!(inner.poll_reserve(cx))?;
         let mut taken = 0;
         for slice in slices {
-            let part = &slice[..slice.len().min(room - taken)];
+            let part = &slice[..slice.len().min(free - taken)];
             inner.out.extend_from_slice(part);
             taken += part.len();
         }
@@ -157,7 +159,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
         true
     }
 
-    /// [`drive`] sends, once for all that asked for it.
+    /// Does nothing: [`drive`] flushes once per poll.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -182,38 +184,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_leaves_after_the_turn_and_not_before() {
+    async fn writes_are_sent_only_after_the_poll() {
         let (ours, mut theirs) = duplex(1024);
-        let mut gather = CoalescingWriter::new(ours);
-        let handle = gather.clone();
+        let mut writer = CoalescingWriter::new(ours);
+        let handle = writer.clone();
         let connection = async {
-            gather.write_all(b"one ").await?;
-            gather.flush().await?;
-            gather.write_all(b"two").await?;
-            assert_eq!(gather.0.lock().out, b"one two");
+            writer.write_all(b"one ").await?;
+            writer.flush().await?;
+            writer.write_all(b"two").await?;
+            assert_eq!(writer.0.lock().out, b"one two");
             tokio::task::yield_now().await;
-            assert!(gather.0.lock().out.is_empty());
-            gather.write_all(b"!").await?;
-            gather.shutdown().await
+            assert!(writer.0.lock().out.is_empty());
+            writer.write_all(b"!").await?;
+            writer.shutdown().await
         };
         drive(handle, connection).await.unwrap();
         assert_eq!(read(&mut theirs, 8).await, b"one two!");
         assert_eq!(theirs.read(&mut [0]).await.unwrap(), 0);
     }
 
-    /// TLS keeps what the socket has not taken yet, until it is flushed.
+    /// `BufWriter` stands in for TLS, which also buffers until it is flushed.
     #[tokio::test]
-    async fn a_stream_that_keeps_what_it_is_given_is_flushed_after_the_turn() {
+    async fn a_buffering_stream_is_flushed_after_the_poll() {
         let (ours, mut theirs) = duplex(1024);
-        let mut gather = CoalescingWriter::new(tokio::io::BufWriter::new(ours));
-        let handle = gather.clone();
+        let mut writer = CoalescingWriter::new(tokio::io::BufWriter::new(ours));
+        let handle = writer.clone();
         let connection = async {
-            gather.write_all(b"one").await?;
+            writer.write_all(b"one").await?;
             std::future::pending::<io::Result<()>>().await
         };
         let reading = async { read(&mut theirs, 3).await };
         tokio::select! {
-            _ = drive(handle, connection) => panic!("the connection goes on"),
+            _ = drive(handle, connection) => panic!("the connection ended"),
             read = reading => assert_eq!(read, b"one"),
         }
     }
@@ -221,15 +223,15 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_holds_the_writer_up() {
         let (ours, mut theirs) = duplex(1024);
-        let mut gather = CoalescingWriter::new(ours);
-        let handle = gather.clone();
-        let sent = vec![7; 3 * GATHERED_BYTES_MAX];
+        let mut writer = CoalescingWriter::new(ours);
+        let handle = writer.clone();
+        let sent = vec![7; 3 * BUFFER_BYTES_MAX];
         let all = sent.len();
         let writing = tokio::spawn(drive(handle, async move {
             for piece in sent.chunks(1_000) {
-                gather.write_all(piece).await?;
+                writer.write_all(piece).await?;
             }
-            gather.shutdown().await
+            writer.shutdown().await
         }));
         tokio::task::yield_now().await;
         assert!(!writing.is_finished());
@@ -241,10 +243,10 @@ mod tests {
     async fn a_socket_that_fails_ends_the_connection() {
         let (ours, theirs) = duplex(1024);
         drop(theirs);
-        let mut gather = CoalescingWriter::new(ours);
-        let handle = gather.clone();
+        let mut writer = CoalescingWriter::new(ours);
+        let handle = writer.clone();
         let connection = async {
-            gather.write_all(b"lost").await?;
+            writer.write_all(b"lost").await?;
             std::future::pending::<io::Result<()>>().await
         };
         let error = drive(handle, connection).await.unwrap_err();

@@ -1,8 +1,8 @@
-//! How many connections clients may have at once.
+//! Limits the number of client connections, to reserve file descriptors for the member itself.
 //!
-//! Promises: clients, however many, leave the files that the member itself needs: without a file for the next segment of its log it would refuse
-//! writes or stop. Those beyond wait until others end, unanswered.
-//! Not here: other members' connections, which are few.
+//! Without a descriptor for the next WAL segment, the member would refuse writes or stop.
+//! Connections over the limit wait until others close. Peer connections are few and are not
+//! limited.
 //!
 //! etcd: the LimitListener of server/embed/etcd.go.
 
@@ -12,17 +12,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Files for the database, the log, snapshots and other members (etcd: reservedInternalFDNum).
+/// Descriptors for the database, the WAL, snapshots and peers (etcd: reservedInternalFDNum).
 const FILES_RESERVED: u64 = 150;
 
-/// Room for so many connections, shared by all listeners.
+/// A limit on open connections. Clones share it across listeners.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit {
     free: Arc<Semaphore>,
-    told: Arc<AtomicBool>,
+    warned: Arc<AtomicBool>,
 }
 
-/// The process may open so few files that none would be left for clients.
+/// The file descriptor limit leaves none for clients.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the limit of open files is {limit} and must be above {FILES_RESERVED}: set it higher (ulimit -n)"
@@ -32,7 +32,8 @@ pub struct TooFewFiles {
 }
 
 impl ConnectionLimit {
-    /// As many as this process may have files open, less what it needs itself. Raises the limit as far as it may, as Go's programs do.
+    /// The file descriptor limit less the reserve. First raises the soft limit to the hard limit,
+    /// as Go programs do.
     pub fn for_clients() -> Result<Self, TooFewFiles> {
         let limits = getrlimit(Resource::Nofile);
         let highest = Rlimit {
@@ -49,30 +50,30 @@ impl ConnectionLimit {
             return Err(TooFewFiles { limit });
         }
         let connections = usize::try_from(limit - FILES_RESERVED).unwrap_or(usize::MAX);
-        Ok(Self::of(connections))
+        Ok(Self::new(connections))
     }
 
-    /// For those who are few.
+    /// No limit, for peer connections.
     pub fn unbounded() -> Self {
-        Self::of(Semaphore::MAX_PERMITS)
+        Self::new(Semaphore::MAX_PERMITS)
     }
 
-    fn of(connections: usize) -> Self {
+    fn new(connections: usize) -> Self {
         let connections = connections.min(Semaphore::MAX_PERMITS);
         Self {
             free: Arc::new(Semaphore::new(connections)),
-            told: Arc::default(),
+            warned: Arc::default(),
         }
     }
 
-    /// Waits for a place, which is held until the answer is dropped.
+    /// Waits until one more connection is allowed. Hold the permit while it is open.
     pub(crate) async fn acquire(&self) -> OwnedSemaphorePermit {
-        if self.free.available_permits() == 0 && !self.told.swap(true, Ordering::Relaxed) {
+        if self.free.available_permits() == 0 && !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "clients have as many connections as the limit of open files leaves them: further ones wait"
+                "client connections have reached the file descriptor limit; new ones wait until others close (raise ulimit -n)"
             );
         }
-        let place = Arc::clone(&self.free).acquire_owned().await;
-        place.expect("it is never closed")
+        let permit = Arc::clone(&self.free).acquire_owned().await;
+        permit.expect("the semaphore is never closed")
     }
 }

@@ -4,31 +4,31 @@ use bytes::Buf;
 
 pub const FRAME_HEADER_BYTES: usize = 5;
 
-/// Follows the messages in a gRPC body, however it is cut.
+/// Tracks the messages of a gRPC body across arbitrary chunk boundaries.
 #[derive(Clone, Debug, Default)]
 pub struct FrameFollower {
     /// Bytes of the current message still to come.
     message_left: usize,
-    /// The frame header under way.
+    /// The partly received frame header.
     header: [u8; FRAME_HEADER_BYTES],
     header_len: usize,
 }
 
 impl FrameFollower {
-    /// Calls `begun` with the length of each message whose header ends in `data`.
-    pub fn follow(&mut self, data: &[u8], mut begun: impl FnMut(usize)) {
+    /// Calls `on_message` with the length of each message whose header ends in `data`.
+    pub fn follow(&mut self, data: &[u8], mut on_message: impl FnMut(usize)) {
         let followed = self.try_follow(data, |length| {
-            begun(length);
+            on_message(length);
             Ok::<(), std::convert::Infallible>(())
         });
         let Ok(()) = followed;
     }
 
-    /// The same; stops at the first message that `begun` refuses.
+    /// Like [`Self::follow`], but stops at the first error from `on_message`.
     pub fn try_follow<E>(
         &mut self,
         mut data: &[u8],
-        mut begun: impl FnMut(usize) -> Result<(), E>,
+        mut on_message: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<(), E> {
         while !data.is_empty() {
             if self.message_left > 0 {
@@ -45,7 +45,7 @@ impl FrameFollower {
                 self.header_len = 0;
                 let [_, length @ ..] = self.header;
                 let length = u32::from_be_bytes(length) as usize;
-                begun(length)?;
+                on_message(length)?;
                 self.message_left = length;
             }
         }

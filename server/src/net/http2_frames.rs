@@ -1,6 +1,6 @@
-//! The header of an HTTP/2 frame (RFC 9113, section 4.1), for the layers between the socket and the HTTP/2 library.
+//! Parses and encodes HTTP/2 frame headers (RFC 9113, section 4.1), for the layers below hyper.
 
-/// What a client of HTTP/2 sends first. Anything else is HTTP/1.
+/// The first bytes from an HTTP/2 client. Anything else is HTTP/1.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(crate) const FRAME_HEADER_BYTES: usize = 9;
 
@@ -30,7 +30,7 @@ impl Frame {
         }
     }
 
-    /// Header and payload.
+    /// The size of the header and the payload.
     pub(crate) fn bytes(self) -> usize {
         FRAME_HEADER_BYTES + self.payload_bytes
     }

@@ -1,13 +1,13 @@
-//! A limit on how often a client may ping: `--grpc-keepalive-min-time`.
+//! Closes the connection of a client that pings more often than `--grpc-keepalive-min-time`.
 //!
-//!     client --bytes--> follow frames --> hyper        PING: too early? a strike; the third ends the connection
-//!     client <--bytes-- follow frames <-- hyper        HEADERS, DATA: strikes are forgotten
+//!     client --bytes--> follow frames --> hyper    an early PING is a strike; the third closes
+//!     client <--bytes-- follow frames <-- hyper    HEADERS and DATA reset the strikes
 //!
-//! The HTTP/2 library answers pings by itself and tells nobody, so this stands between it and the socket and follows the frames'
-//! headers, nine bytes of each. A client that floods is told GOAWAY, ENHANCE_YOUR_CALM, "too_many_pings", as Go's gRPC does,
-//! and its connection ends: clients know that answer and ping less often.
+//! hyper answers pings without reporting them, so this layer sits between hyper and the socket and
+//! reads the frame headers. As in grpc-go, the client gets GOAWAY with ENHANCE_YOUR_CALM and
+//! "too_many_pings". gRPC clients react to that by pinging less often.
 //!
-//! Not here: the pings that the server sends (`--grpc-keepalive-interval`), which are the library's.
+//! Not here: the server's own pings (`--grpc-keepalive-interval`), which hyper sends.
 //!
 //! etcd: grpc-go's http2Server.handlePing, with the policy set in server/embed/etcd.go.
 
@@ -24,35 +24,39 @@ use crate::net::http2_frames::{
     DATA, FRAME_HEADER_BYTES, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, frame,
 };
 
-/// END_STREAM of DATA and HEADERS, ACK of PING.
-const FLAG_ONE: u8 = 1;
+/// A flag of DATA and HEADERS.
+const END_STREAM: u8 = 1;
+/// A flag of PING.
+const ACK: u8 = 1;
 const ENHANCE_YOUR_CALM: u32 = 0xb;
 const REASON: &[u8] = b"too_many_pings";
 
-/// Pings that may come too early before the connection ends.
+/// The number of early pings that are tolerated.
 const STRIKES_MAX: u32 = 2;
-/// Between pings of a client that has no call open.
+/// The minimum ping interval for a client that has no open call.
 const IDLE_MIN_TIME: Duration = Duration::from_hours(2);
 
-/// A connection whose client may not ping more often than `min_time`; without one, as it likes.
+/// A connection whose client may ping at most once per `min_time`. None means no limit.
 #[derive(Debug)]
 pub struct PingLimiter<S> {
     io: S,
     clock: Clock,
     min_time: Option<Duration>,
-    /// How much of the preface was seen; None when frames are not followed: there is no limit, or the client speaks HTTP/1.
+    /// How much of the preface was seen; None when frames are not followed: there is no limit, or
+    /// the client speaks HTTP/1.
     preface: Option<usize>,
     inbound: Frames,
     outbound: Frames,
-    /// Calls that the server has not finished.
+    /// The stream IDs of the calls that the server has not finished.
     open: HashSet<u32>,
-    newest: u32,
+    last_stream_id: u32,
     last_ping: Option<Instant>,
     strikes: u32,
-    /// Something was sent since the last ping: clients then ping to measure the round trip, which is allowed.
+    /// Data was sent since the last ping. Clients then ping to measure the round trip, which is
+    /// allowed.
     sent: bool,
-    /// The last words of this connection, as far as they are not written yet; empty once all is said.
-    farewell: Option<Vec<u8>>,
+    /// The unsent part of the GOAWAY frame. Some once the limit is exceeded.
+    goaway: Option<Vec<u8>>,
 }
 
 /// Follows the frames of one direction.
@@ -85,12 +89,12 @@ impl Frames {
         }
     }
 
-    /// Nothing of a frame is left open.
-    fn between(&self) -> bool {
+    /// Whether the stream is between two frames.
+    fn at_boundary(&self) -> bool {
         self.header_len == 0 && self.payload_left == 0
     }
 
-    /// Bytes that certainly belong to the frame under way.
+    /// How many more bytes are known to belong to the current frame.
     fn left(&self) -> usize {
         match self.header_len {
             0 => self.payload_left,
@@ -109,15 +113,15 @@ impl<S> PingLimiter<S> {
             inbound: Frames::default(),
             outbound: Frames::default(),
             open: HashSet::new(),
-            newest: 0,
+            last_stream_id: 0,
             last_ping: None,
             strikes: 0,
             sent: false,
-            farewell: None,
+            goaway: None,
         }
     }
 
-    fn received(&mut self, mut data: &[u8]) {
+    fn on_read(&mut self, mut data: &[u8]) {
         let Some(seen) = self.preface else {
             return;
         };
@@ -132,20 +136,20 @@ impl<S> PingLimiter<S> {
         }
         let mut inbound = std::mem::take(&mut self.inbound);
         inbound.follow(data, |frame| match frame.kind {
-            HEADERS if frame.stream > self.newest => {
-                self.newest = frame.stream;
+            HEADERS if frame.stream > self.last_stream_id => {
+                self.last_stream_id = frame.stream;
                 self.open.insert(frame.stream);
             }
             RST_STREAM => {
                 self.open.remove(&frame.stream);
             }
-            PING if frame.flags & FLAG_ONE == 0 => self.pinged(),
+            PING if frame.flags & ACK == 0 => self.on_ping(),
             _ => {}
         });
         self.inbound = inbound;
     }
 
-    fn pinged(&mut self) {
+    fn on_ping(&mut self) {
         let Some(min_time) = self.min_time else {
             return;
         };
@@ -155,24 +159,24 @@ impl<S> PingLimiter<S> {
             self.strikes = 0;
             return;
         }
-        let least = if self.open.is_empty() {
+        let min_interval = if self.open.is_empty() {
             IDLE_MIN_TIME
         } else {
             min_time
         };
-        if last.is_some_and(|last| last + least > now) {
+        if last.is_some_and(|last| last + min_interval > now) {
             self.strikes += 1;
         }
-        if self.strikes > STRIKES_MAX && self.farewell.is_none() {
+        if self.strikes > STRIKES_MAX && self.goaway.is_none() {
             tracing::warn!(
-                newest_stream = self.newest,
+                newest_stream = self.last_stream_id,
                 "got too many pings from the client, closing the connection"
             );
-            self.farewell = Some(goaway(self.newest));
+            self.goaway = Some(goaway(self.last_stream_id));
         }
     }
 
-    fn wrote(&mut self, data: &[u8]) {
+    fn on_write(&mut self, data: &[u8]) {
         if self.preface.is_none() {
             return;
         }
@@ -180,7 +184,7 @@ impl<S> PingLimiter<S> {
         outbound.follow(data, |frame| match frame.kind {
             DATA | HEADERS => {
                 self.sent = true;
-                if frame.flags & FLAG_ONE != 0 {
+                if frame.flags & END_STREAM != 0 {
                     self.open.remove(&frame.stream);
                 }
             }
@@ -193,9 +197,9 @@ impl<S> PingLimiter<S> {
     }
 }
 
-fn goaway(newest: u32) -> Vec<u8> {
+fn goaway(last_stream_id: u32) -> Vec<u8> {
     let payload = [
-        &newest.to_be_bytes(),
+        &last_stream_id.to_be_bytes(),
         &ENHANCE_YOUR_CALM.to_be_bytes(),
         REASON,
     ];
@@ -203,9 +207,9 @@ fn goaway(newest: u32) -> Vec<u8> {
 }
 
 impl<S: AsyncWrite + Unpin> PingLimiter<S> {
-    /// Says the last words and closes our side. Only between two frames.
-    fn poll_farewell(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Some(rest) = self.farewell.as_mut().filter(|rest| !rest.is_empty()) {
+    /// Sends the GOAWAY and shuts down the write side. Must be called at a frame boundary.
+    fn poll_goaway(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(rest) = self.goaway.as_mut().filter(|rest| !rest.is_empty()) {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, rest))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -223,22 +227,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingLimiter<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if this.farewell.is_none() {
+        if this.goaway.is_none() {
             let before = buf.filled().len();
             ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
-            this.received(&buf.filled()[before..]);
-            if this.farewell.is_none() {
+            this.on_read(&buf.filled()[before..]);
+            if this.goaway.is_none() {
                 return Poll::Ready(Ok(()));
             }
-            // What came with the last ping is not answered any more.
+            // Discard the input that arrived with the last ping.
             buf.set_filled(before);
         }
-        if !this.outbound.between() {
-            // Writing the rest of that frame wakes this.
+        if !this.outbound.at_boundary() {
+            // `poll_write` wakes the task as it writes the rest of the frame.
             return Poll::Pending;
         }
-        // To the library this is the client's end.
-        this.poll_farewell(cx)
+        // hyper sees the empty read as the end of the client's input.
+        this.poll_goaway(cx)
     }
 }
 
@@ -249,18 +253,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimiter<S> {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        if this.farewell.is_none() {
+        if this.goaway.is_none() {
             let written = ready!(Pin::new(&mut this.io).poll_write(cx, data))?;
-            this.wrote(&data[..written]);
+            this.on_write(&data[..written]);
             return Poll::Ready(Ok(written));
         }
-        if this.outbound.between() {
-            ready!(this.poll_farewell(cx))?;
+        if this.outbound.at_boundary() {
+            ready!(this.poll_goaway(cx))?;
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let data = &data[..data.len().min(this.outbound.left())];
         let written = ready!(Pin::new(&mut this.io).poll_write(cx, data))?;
-        this.wrote(&data[..written]);
+        this.on_write(&data[..written]);
         cx.waker().wake_by_ref();
         Poll::Ready(Ok(written))
     }
@@ -270,7 +274,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimiter<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.farewell.is_some() {
+        if self.goaway.is_some() {
             let first = slices.iter().find(|slice| !slice.is_empty());
             return self.poll_write(cx, first.map_or(&[][..], |slice| slice));
         }
@@ -279,7 +283,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimiter<S> {
         let mut left = written;
         for slice in slices {
             let step = left.min(slice.len());
-            this.wrote(&slice[..step]);
+            this.on_write(&slice[..step]);
             left -= step;
             if left == 0 {
                 break;
@@ -310,15 +314,12 @@ mod tests {
         frame(PING, 0, 0, &[7; 8])
     }
 
-    /// Sends through a limit of `min_time`; gives what the server's side read, and what came back after it.
-    async fn exchange(min_time: Duration, sent: &[u8], answers: &[&[u8]]) -> (Vec<u8>, Vec<u8>) {
+    /// Sends `sent` through a limiter. Returns the bytes that the server and the client read.
+    async fn exchange(min_time: Duration, sent: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let (mut client, server) = tokio::io::duplex(1 << 16);
         let mut server = PingLimiter::new(server, Clock::default(), Some(min_time));
         let mut read = Vec::new();
         client.write_all(PREFACE).await.unwrap();
-        for answer in answers {
-            server.write_all(answer).await.unwrap();
-        }
         client.write_all(sent).await.unwrap();
         client.shutdown().await.unwrap();
         server.read_to_end(&mut read).await.unwrap();
@@ -329,19 +330,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_pings_is_told_to_be_calm_whatever_the_call() {
+    async fn a_ping_flood_gets_goaway_with_or_without_an_open_call() {
         for open in [vec![], frame(HEADERS, 4, 1, b"x")] {
-            // The first ping and two early ones are borne.
-            let borne = [open.clone(), ping(), ping(), ping()].concat();
-            let (read, got) = exchange(Duration::from_secs(60), &borne, &[]).await;
-            assert_eq!(read.len(), PREFACE.len() + borne.len());
+            // The first ping and two early ones are tolerated.
+            let tolerated = [open.clone(), ping(), ping(), ping()].concat();
+            let (read, got) = exchange(Duration::from_secs(60), &tolerated).await;
+            assert_eq!(read.len(), PREFACE.len() + tolerated.len());
             assert!(got.is_empty());
-            let flood = [borne, ping()].concat();
-            let (_, got) = exchange(Duration::from_secs(60), &flood, &[]).await;
-            let newest = u8::from(!open.is_empty());
+            let flood = [tolerated, ping()].concat();
+            let (_, got) = exchange(Duration::from_secs(60), &flood).await;
+            let last_stream_id = u8::from(!open.is_empty());
             let expected = [
                 &[
-                    0, 0, 22, GOAWAY, 0, 0, 0, 0, 0, 0, 0, 0, newest, 0, 0, 0, 0xb,
+                    0,
+                    0,
+                    22,
+                    GOAWAY,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    last_stream_id,
+                    0,
+                    0,
+                    0,
+                    0xb,
                 ][..],
                 b"too_many_pings",
             ]
@@ -351,28 +368,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_keeps_the_time_with_a_call_open_may_ping_and_without_one_may_not() {
+    async fn a_client_may_ping_at_the_minimum_interval_only_with_an_open_call() {
         let pings = [ping(), ping(), ping(), ping(), ping()].concat();
         let call = [frame(HEADERS, 4, 1, b"x"), pings.clone()].concat();
-        let (read, got) = exchange(Duration::ZERO, &call, &[]).await;
+        let (read, got) = exchange(Duration::ZERO, &call).await;
         assert_eq!((read.len(), got.len()), (PREFACE.len() + call.len(), 0));
-        let (_, got) = exchange(Duration::ZERO, &pings, &[]).await;
+        let (_, got) = exchange(Duration::ZERO, &pings).await;
         assert_eq!(got[3], GOAWAY);
-        // A call that its client gave up is none.
+        // A call that the client has reset does not count as open.
         let reset = [
             frame(HEADERS, 4, 1, b"x"),
             frame(RST_STREAM, 0, 1, &[0; 4]),
             pings,
         ]
         .concat();
-        let (_, got) = exchange(Duration::ZERO, &reset, &[]).await;
+        let (_, got) = exchange(Duration::ZERO, &reset).await;
         assert_eq!(got[3], GOAWAY);
     }
 
     #[tokio::test]
-    async fn answers_of_pings_and_other_protocols_are_not_counted() {
-        let acks = frame(PING, FLAG_ONE, 0, &[7; 8]).repeat(10);
-        let (read, got) = exchange(Duration::from_secs(60), &acks, &[]).await;
+    async fn ping_acks_and_http1_are_not_counted() {
+        let acks = frame(PING, ACK, 0, &[7; 8]).repeat(10);
+        let (read, got) = exchange(Duration::from_secs(60), &acks).await;
         assert_eq!((read.len(), got.len()), (PREFACE.len() + acks.len(), 0));
         let (mut client, server) = tokio::io::duplex(1 << 16);
         let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
@@ -385,7 +402,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn data_sent_between_forgives_early_pings() {
+    async fn sending_data_resets_the_strikes() {
         let (mut client, server) = tokio::io::duplex(1 << 16);
         let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
         client.write_all(PREFACE).await.unwrap();
@@ -400,14 +417,14 @@ mod tests {
                 .await
                 .unwrap();
         }
-        assert!(server.farewell.is_none());
+        assert!(server.goaway.is_none());
     }
 
     #[test]
-    fn the_last_words_wait_for_the_end_of_a_frame_under_way() {
+    fn goaway_waits_for_the_end_of_the_current_frame() {
         let waker = std::task::Waker::noop();
         let mut cx = Context::from_waker(waker);
-        // So narrow that the answer stands in the middle of its frame when the flood comes.
+        // The pipe is so small that the response frame is half written when the pings arrive.
         let (mut client, server) = tokio::io::duplex(128);
         let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
         let answer = frame(DATA, 0, 1, &[9; 200]);
@@ -423,12 +440,12 @@ mod tests {
         assert!(step(&mut client, &mut server, &opened).is_ready());
         let mut cx = Context::from_waker(waker);
         let Poll::Ready(Ok(first)) = Pin::new(&mut server).poll_write(&mut cx, &answer) else {
-            panic!("the pipe has room");
+            panic!("the pipe is full");
         };
         assert!(first < answer.len());
         assert!(step(&mut client, &mut server, &ping()).is_ready());
         assert!(step(&mut client, &mut server, &ping().repeat(3)).is_pending());
-        // The client takes what was written; the library goes on, with another frame behind this one.
+        // The client reads, and hyper goes on to write the rest of the frame and another one.
         let mut got = Vec::new();
         let mut written = first;
         let more = [answer.clone(), frame(DATA, 0, 1, b"never")].concat();

@@ -1,6 +1,6 @@
-//! A connection, accepted or made: plain or under TLS, over TCP or a socket file.
+//! A connection over TCP or a Unix socket, with or without TLS, and the server's handshake.
 //!
-//! One type for all, so that what serves connections is compiled once.
+//! One type covers all cases, so that the code that serves connections is compiled once.
 //!
 //! etcd: client/pkg/transport/listener_tls.go.
 
@@ -21,12 +21,12 @@ use crate::tls::names::Names;
 use crate::tls::options::Side;
 use crate::tls::{self, Tls};
 
-/// A client that begins no handshake, or does not end it, is not waited for.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// The first byte of every TLS connection, and of none that speaks HTTP.
+/// How long a client may take to start and complete the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first byte of every TLS connection. No HTTP connection starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// What is asked of connections to a listener.
+/// Whether a listener's connections use TLS.
 #[derive(Clone, Debug)]
 pub enum Security {
     Plain,
@@ -35,20 +35,20 @@ pub enum Security {
     Either(Arc<Tls>),
 }
 
-/// As the kernel gave it, or whatever stands for the kernel's network.
+/// A raw connection. `Other` is for simulated networks.
 #[derive(Debug)]
 pub enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
-    Other(Box<dyn Wire>),
+    Other(Box<dyn ByteStream>),
 }
 
-/// Bytes both ways.
-pub trait Wire: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin {}
+/// Any bidirectional byte stream.
+pub trait ByteStream: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin> ByteStream for T {}
 
-/// As it is read and written.
+/// A connection that is ready for HTTP.
 #[derive(Debug)]
 pub enum Stream {
     Plain(Socket),
@@ -56,7 +56,7 @@ pub enum Stream {
 }
 
 impl Socket {
-    /// The other end; None for a socket file.
+    /// The remote address, which only TCP has.
     pub fn remote(&self) -> Option<SocketAddr> {
         match self {
             Socket::Tcp(stream) => {
@@ -69,7 +69,7 @@ impl Socket {
         }
     }
 
-    /// True when the other end begins with a handshake. Takes nothing off the stream.
+    /// Peeks whether the client starts a TLS handshake.
     async fn begins_with_handshake(&self) -> io::Result<bool> {
         let mut first = [0];
         let peeked = match self {
@@ -78,7 +78,7 @@ impl Socket {
                 let peek = || Ok(rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?.0);
                 stream.async_io(Interest::READABLE, peek).await?
             }
-            // Nobody listens on one.
+            // No listener produces this variant.
             Socket::Other(_) => return Ok(false),
         };
         Ok(peeked == 1 && first[0] == HANDSHAKE_RECORD)
@@ -90,7 +90,7 @@ impl Stream {
         matches!(self, Stream::Tls(_))
     }
 
-    /// Does the handshake if there is one to do. None when it failed, which the log was told.
+    /// Performs the TLS handshake if one is due. On failure, logs the error and returns None.
     pub async fn open(socket: Socket, security: Security) -> Option<Self> {
         let (tls, either) = match security {
             Security::Plain => return Some(Stream::Plain(socket)),
@@ -106,14 +106,15 @@ impl Stream {
             let secure = handshake(socket, &tls, &mut server_name).await?;
             Ok(Stream::Tls(Box::new(secure)))
         };
-        let opened: io::Result<Stream> = match tokio::time::timeout(HANDSHAKE, opening).await {
-            Ok(opened) => opened,
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
-        };
+        let opened: io::Result<Stream> =
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, opening).await {
+                Ok(opened) => opened,
+                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
+            };
         match opened {
             Ok(stream) => Some(stream),
             Err(error) => {
-                told(tls.side(), remote, &server_name, &error);
+                log_rejection(tls.side(), remote, &server_name, &error);
                 None
             }
         }
@@ -133,8 +134,8 @@ async fn handshake(
     let stream = hello.into_stream(tls.server().await?).await?;
     if let Some(remote) = remote
         && tls.checks_addresses()
-        && let Some(shown) = stream.get_ref().1.peer_certificates()
-        && let Some(names) = shown.first().and_then(Names::of)
+        && let Some(presented) = stream.get_ref().1.peer_certificates()
+        && let Some(names) = presented.first().and_then(Names::of)
     {
         let checked = names.check(remote.ip()).await;
         checked.map_err(io::Error::other)?;
@@ -142,12 +143,12 @@ async fn handshake(
     Ok(stream.into())
 }
 
-fn told(side: Side, remote: Option<SocketAddr>, server_name: &str, error: &io::Error) {
+fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, error: &io::Error) {
     let remote = remote.map_or_else(|| "@".to_owned(), |remote| remote.to_string());
     let error_text = tls::words(error);
-    // Health checks of load balancers connect and go away.
+    // Health checks of load balancers connect and close at once.
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        tracing::debug!(remote_addr = %remote, server_name, side = side.name(), "a connection ended before its handshake");
+        tracing::debug!(remote_addr = %remote, server_name, side = side.name(), "connection closed before the TLS handshake");
         return;
     }
     match side {

@@ -1,4 +1,4 @@
-//! URLs as etcd's flags take them: kept as written, since ids are derived from the text.
+//! Parses the URLs in etcd's flags. Their text is kept, because member IDs are derived from it.
 //!
 //! etcd: client/pkg/types/urls.go.
 
@@ -26,7 +26,7 @@ pub enum Scheme {
 /// Where to listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Endpoint {
-    /// Host as written; a name is only ever "localhost".
+    /// `host` is an IP address or "localhost".
     Tcp {
         host: String,
         port: u16,
@@ -69,7 +69,8 @@ impl Url {
         Ok(url)
     }
 
-    /// Comma-separated; sorted and each once, as etcd keeps them. An empty text is no URL.
+    /// Parses a comma-separated list, which may be empty. Like etcd, sorts it and removes
+    /// duplicates.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         if text.is_empty() {
             return Ok(Vec::new());
@@ -103,18 +104,18 @@ impl Url {
         })
     }
 
-    /// True when what goes through it is encrypted.
+    /// Whether the scheme uses TLS.
     pub fn is_secure(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
-    /// None for a socket.
+    /// None for a Unix socket.
     pub fn port(&self) -> Option<u16> {
         self.host()?;
         split_host_port(&self.address).map(|(_, port)| port)
     }
 
-    /// The host to connect to, None for a socket.
+    /// None for a Unix socket.
     pub fn host(&self) -> Option<&str> {
         match self.scheme {
             Scheme::Http | Scheme::Https => split_host_port(&self.address).map(|(host, _)| host),
@@ -129,7 +130,7 @@ impl fmt::Display for Url {
     }
 }
 
-/// `host:port` or `[v6]:port`; brackets are taken off.
+/// Splits `host:port` or `[v6]:port`, and removes the brackets.
 fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let host = match host.strip_prefix('[') {
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_a_url_and_what_is_not() {
+    fn a_url_needs_a_known_scheme_and_a_port_and_no_path() {
         for (text, expected) in [
             ("http://127.0.0.1:2379", None),
             ("http://[::1]:2379", None),

@@ -1,11 +1,13 @@
-//! Lets HTTP/2 requests through whatever their `:authority` is.
+//! Removes an invalid `:authority` from HTTP/2 requests, so that they are served as in etcd.
 //!
-//! gRPC clients put their target there: the path of a socket, `tmp%2Fetcd.sock`, a list of endpoints, or nothing. grpc-go does not look
-//! at it. The HTTP/2 library resets every request whose authority is not that of a URI, and has no option against it; but it serves a
-//! request without one. So this layer stands between the socket and the library and removes the field where it would be refused.
+//! gRPC clients put their target there: a socket path, `tmp%2Fetcd.sock`, a list of endpoints, or
+//! nothing. grpc-go ignores it. h2 resets every request whose authority is not valid in a URI, and
+//! has no option to allow it, but it serves a request without one. So this layer sits between the
+//! socket and h2 and removes the field where h2 would refuse it.
 //!
-//! Promises: frames that need no change are looked at in place, not copied. At most [`BLOCK_BYTES_MAX`] are held back. Input that breaks
-//! the protocol goes to the library as it came, which ends the connection with the right error.
+//! Promises: frames that need no change are inspected in place, not copied. At most
+//! [`BLOCK_BYTES_MAX`] are buffered. Input that violates the protocol is passed on unchanged, so
+//! that h2 closes the connection with the right error.
 
 mod hpack;
 
@@ -27,7 +29,7 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 /// The largest frame that a client may send: HTTP/2's default.
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
-/// The frames of one request's headers. The library gives up at the same size.
+/// The limit for the frames of one header block. h2 has the same limit.
 const BLOCK_BYTES_MAX: usize = METADATA_BYTES_MAX as usize / 4 * 5;
 
 /// A connection from which invalid authorities are removed.
@@ -35,7 +37,7 @@ const BLOCK_BYTES_MAX: usize = METADATA_BYTES_MAX as usize / 4 * 5;
 pub(super) struct AnyAuthority<S> {
     io: S,
     filter: Filter,
-    /// Filtered and not yet read by the library.
+    /// Filtered bytes that h2 has not read yet.
     ready: Bytes,
 }
 
@@ -44,9 +46,9 @@ struct Filter {
     /// False once the client is known to speak HTTP/1, or to break the protocol.
     active: bool,
     preface_seen: usize,
-    /// What is left of a frame that passes unchanged.
+    /// The remaining bytes of a frame that passes unchanged.
     passing: usize,
-    /// Input from the start of a frame that cannot be judged until more has come.
+    /// Buffered input, from the start of an incomplete frame header or header block.
     held: BytesMut,
     /// Bytes of `held` known to be whole frames of an unfinished block.
     scanned: usize,
@@ -54,7 +56,7 @@ struct Filter {
 }
 
 impl Filter {
-    /// How many bytes of `data` pass as they are, and the bytes that the library gets after those.
+    /// Returns how many leading bytes of `data` pass unchanged, and the output that follows them.
     fn feed(&mut self, data: &[u8]) -> io::Result<(usize, Bytes)> {
         let unchanged = if self.held.is_empty() {
             self.pass(data)
@@ -88,7 +90,7 @@ impl Filter {
         Ok((unchanged, out.into()))
     }
 
-    /// Steps over all that needs no change, and returns its length.
+    /// Consumes the prefix of `data` that needs no change, and returns its length.
     fn pass(&mut self, data: &[u8]) -> usize {
         let mut at = (PREFACE.len() - self.preface_seen).min(data.len());
         self.active &= PREFACE[self.preface_seen..].starts_with(&data[..at]);
@@ -118,8 +120,8 @@ impl Filter {
         }
     }
 
-    /// Where the block at the start of `held` ends; None while it is incomplete. A frame that breaks the protocol ends it after its
-    /// header, for [`Self::rewrite`] to refuse.
+    /// Where the block at the start of `held` ends; None while it is incomplete. A frame that
+    /// breaks the protocol ends it after its header, for [`Self::rewrite`] to refuse.
     fn block_end(&mut self, held: &[u8]) -> Option<usize> {
         let first = Frame::parse(held.first_chunk()?);
         loop {
@@ -135,7 +137,8 @@ impl Filter {
         }
     }
 
-    /// Filters the frames of one block into `out`, without padding and priority, which the library ignores. None when they are malformed.
+    /// Filters the frames of one block into `out`, dropping padding and priority, which h2 ignores.
+    /// None if they are malformed.
     fn rewrite(&mut self, frames: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let first = Frame::parse(frames.first_chunk()?);
         let mut block = Vec::with_capacity(frames.len());
@@ -167,14 +170,14 @@ impl Filter {
     }
 }
 
-/// Whether `frame` may stand at `offset` in the block that `first` begins.
+/// Whether `frame` is valid at `offset` in the block that `first` begins.
 fn belongs(frame: Frame, first: Frame, offset: usize) -> bool {
     let continues = frame.kind == CONTINUATION && frame.stream == first.stream;
     (offset == 0 || continues) && frame.payload_bytes <= PAYLOAD_BYTES_MAX
 }
 
 impl<S> AnyAuthority<S> {
-    /// Unless `active`, everything passes unseen.
+    /// If `active` is false, all input passes uninspected.
     pub(super) fn new(io: S, active: bool) -> Self {
         let filter = Filter {
             active,

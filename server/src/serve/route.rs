@@ -1,4 +1,4 @@
-//! Decides what answers a request: gRPC, the JSON gateway or an HTTP endpoint, by the kind of listener and the request.
+//! Routes each request to gRPC, the JSON gateway or an HTTP endpoint.
 //!
 //! etcd: grpcHandlerFunc and createMux in server/embed/serve.go.
 
@@ -24,19 +24,19 @@ use crate::net::url::Url;
 use crate::rpc::mux::{Mux, Remote, RequestBody};
 use crate::rpc::peer::PeerMux;
 
-type Answering = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-/// What is served on a listener.
+/// The services of a listener.
 #[derive(Clone, Debug)]
 pub enum Served {
     /// gRPC, and HTTP unless it has listeners of its own.
     Grpc(Arc<Routes>),
     HttpOnly(Arc<Routes>, Endpoints),
-    /// What members ask each other.
+    /// The peer API.
     Peer(Box<PeerMux>),
 }
 
-/// Everything that clients can ask.
+/// The handlers for client requests.
 #[derive(Debug)]
 pub struct Routes {
     grpc: Arc<Mux>,
@@ -45,7 +45,8 @@ pub struct Routes {
     split: bool,
     /// None with `--enable-grpc-gateway=false`.
     gateway: Option<Gateway>,
-    /// gRPC asks clients for a certificate, so a plain URL for HTTP alone must not lead around that. (In etcd it does.)
+    /// gRPC requires client certificates, so the gateway on a plaintext HTTP URL must not bypass
+    /// them. (In etcd it does.)
     gateway_needs_tls: bool,
 }
 
@@ -54,7 +55,7 @@ pub struct Routes {
 pub(super) struct Client {
     pub(super) remote: Remote,
     pub(super) secure: bool,
-    /// Set when the connection goes on as a WebSocket.
+    /// Set when the connection is upgraded to a WebSocket.
     pub(super) upgrade: Arc<Mutex<Option<websocket::Session>>>,
 }
 
@@ -63,11 +64,11 @@ impl Routes {
         let grpc = Arc::new(Mux::new(context));
         let split = !config.listen_client_http_urls.is_empty();
         let tls = &config.client_tls;
-        let asks_certificates = (tls.client_cert_auth || tls.trusted_ca_file.is_some())
+        let requires_certificates = (tls.client_cert_auth || tls.trusted_ca_file.is_some())
             && config.listen_client_urls.iter().any(Url::is_secure);
         Arc::new(Self {
             gateway: config.grpc_gateway.then(|| Gateway::new(Arc::clone(&grpc))),
-            gateway_needs_tls: split && asks_certificates,
+            gateway_needs_tls: split && requires_certificates,
             grpc,
             http: Arc::clone(http),
             split,
@@ -79,7 +80,7 @@ impl Routes {
         request: Request<Incoming>,
         endpoints: Endpoints,
         client: &Client,
-    ) -> Answering {
+    ) -> ResponseFuture {
         let (routes, client) = (Arc::clone(self), client.clone());
         Box::pin(async move {
             Ok(match endpoints {
@@ -119,7 +120,8 @@ impl Routes {
                 "ballast: clients need a certificate here; use the gateway on an https URL",
             );
         }
-        // Browsers send a plain POST, and open a WebSocket, without asking first: leaving out the headers of CORS would stop neither.
+        // Browsers send a simple POST or open a WebSocket without a preflight request, so omitting
+        // the CORS headers would stop neither.
         let foreign =
             request.headers().contains_key(ORIGIN) && self.http.allowed_origin(request).is_none();
         foreign.then_some("ballast: the origin of this request is not in --cors")
@@ -131,7 +133,7 @@ impl Served {
         &self,
         request: Request<Incoming>,
         client: &Client,
-    ) -> Either<Handling, Answering> {
+    ) -> Either<Handling, ResponseFuture> {
         Either::Right(match self {
             Served::Grpc(routes) if is_grpc(&request) => {
                 let request = request.map(RequestBody::Left);
@@ -148,8 +150,9 @@ impl Served {
         })
     }
 
-    /// Whether `--grpc-keepalive-min-time` applies. In etcd only grpc-go's own transport limits pings; a TLS port that is shared with
-    /// HTTP belongs to Go's HTTP server, and clients rely on pinging freely there.
+    /// Whether `--grpc-keepalive-min-time` applies. In etcd only grpc-go's own transport limits
+    /// pings; a TLS port that is shared with HTTP belongs to Go's HTTP server, and clients rely on
+    /// pinging freely there.
     pub(super) fn limits_pings(&self, client: &Client) -> bool {
         matches!(self, Served::Grpc(routes) if routes.split || !client.secure)
     }

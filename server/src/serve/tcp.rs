@@ -1,4 +1,4 @@
-//! Opens TCP listeners as Go does: a wildcard address covers IPv4 and IPv6, and connections have a keepalive timer.
+//! Opens TCP listeners as Go does: dual-stack on a wildcard address, and with TCP keepalive.
 //!
 //! etcd: client/pkg/transport/keepalive_listener.go, and Go's net.Listen.
 
@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::net::url::Endpoint;
 
 const BACKLOG: i32 = 1024;
-/// The connection of a client that lost its power ends after 30 + 9 x 15 seconds, and its watches with it.
+/// A dead client's connection, with its watches, is closed after 30 + 9 x 15 seconds.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(15))
@@ -40,7 +40,8 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     Ok((ip.ok_or(io::ErrorKind::AddrNotAvailable)?, port).into())
 }
 
-/// True for `0.0.0.0:2379` beside `[::1]:2379`: a socket for both families would take the second URL's address.
+/// Whether another URL has this port in the other address family, as with `0.0.0.0:2379` and
+/// `[::1]:2379`. A dual-stack socket would conflict with it.
 fn other_family_has_url(address: SocketAddr, config: &Config) -> bool {
     let lists = [
         &config.listen_client_urls,
@@ -56,7 +57,7 @@ fn other_family_has_url(address: SocketAddr, config: &Config) -> bool {
     })
 }
 
-/// Opens one socket for both families, or for IPv4 where IPv6 is not to be had.
+/// Opens a dual-stack socket, or an IPv4 socket if IPv6 is unavailable.
 fn open_wildcard<S>(
     asked: SocketAddr,
     open: impl Fn(SocketAddr, bool) -> io::Result<S>,
@@ -81,7 +82,7 @@ fn open(address: SocketAddr, dual_stack: bool, reuse_port: bool) -> io::Result<S
         // Set either way: the default is the host's net.ipv6.bindv6only.
         socket.set_only_v6(!dual_stack)?;
     }
-    // Go's listeners have it always: a restart must not wait for old connections.
+    // Always set, as in Go, so that a restart need not wait for connections in TIME_WAIT.
     socket.set_reuse_address(true)?;
     if reuse_port {
         socket.set_reuse_port(true)?;

@@ -1,8 +1,8 @@
-//! `--auto-tls`, `--peer-auto-tls`: a certificate of the member's own making, kept in its data directory.
+//! Generates the self-signed certificates of `--auto-tls` and `--peer-auto-tls`.
 //!
-//!     DIR/fixtures/client, DIR/fixtures/peer   cert.pem and key.pem of each
+//!     DIR/fixtures/client, DIR/fixtures/peer   each with cert.pem and key.pem
 //!
-//! Made once: what is found there is used. It encrypts, and vouches for nobody.
+//! Existing files are reused. These certificates provide encryption but no authentication.
 //!
 //! etcd: client/pkg/transport/listener.go (SelfCert).
 
@@ -19,17 +19,18 @@ use rcgen::{
 use crate::clock::Clock;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Clocks of two members differ.
+/// Allows for clock skew between members.
 const BACKDATED: Duration = Duration::from_secs(3600);
 
-/// The two files, made when they are not there; `hosts` are those that the member listens on.
+/// Returns the paths of the certificate and the key, generating them for `hosts` if either is
+/// missing.
 pub fn files(dir: &Path, hosts: &[String], years: u64) -> io::Result<(PathBuf, PathBuf)> {
     let (cert_file, key_file) = (dir.join("cert.pem"), dir.join("key.pem"));
     if cert_file.exists() && key_file.exists() {
         return Ok((cert_file, key_file));
     }
     fs::create_dir_all(dir)?;
-    let (certificate, key) = make(hosts, years).map_err(io::Error::other)?;
+    let (certificate, key) = generate(hosts, years).map_err(io::Error::other)?;
     fs::write(&cert_file, certificate)?;
     let mut private = fs::OpenOptions::new()
         .write(true)
@@ -43,7 +44,7 @@ pub fn files(dir: &Path, hosts: &[String], years: u64) -> io::Result<(PathBuf, P
 }
 
 /// Certificate and key in PEM.
-fn make(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Error> {
+fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::new(hosts.to_vec())?;
     params
         .distinguished_name

@@ -1,10 +1,12 @@
-//! Decides whether a trusted authority vouches for a certificate, with the verdicts of Go's crypto/x509.
+//! Verifies certificate chains, with the same results as Go's crypto/x509.
 //!
-//! OpenSSL validates a chain: signatures, dates, constraints, critical extensions, the strength of keys. Three things are added,
-//! because OpenSSL alone would judge otherwise than etcd:
+//! OpenSSL validates a chain: signatures, dates, constraints, critical extensions and key strength.
+//! It differs from etcd in three ways, which this file corrects:
 //!
-//! - Every possible chain is tried. OpenSSL tries one, and fails when an old and a new authority have the same name.
-//! - Only extended key usages say what a certificate is for. OpenSSL's purposes also read key usages and Netscape's types.
+//! - Every possible chain is tried. OpenSSL tries one, and fails when an old and a new CA have the
+//!   same name.
+//! - Only extended key usages say what a certificate is for. OpenSSL's purposes also read key
+//!   usages and Netscape's types.
 //! - Names and signatures alone link certificates (see [`validate`]).
 //!
 //! Not here: host names (`names.rs`).
@@ -37,7 +39,7 @@ const SELF_SIGNED: i32 = 18;
 const SELF_SIGNED_IN_CHAIN: i32 = 19;
 const NO_ISSUER: i32 = 20;
 
-/// The role in which a certificate is shown.
+/// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Usage {
     Client,
@@ -49,12 +51,12 @@ pub(super) enum Usage {
 pub(super) struct Certificate {
     pub(super) der: CertificateDer<'static>,
     pub(super) key: PKey<Public>,
-    /// In DER.
+    /// DER-encoded, like `issuer`.
     pub(super) subject: Vec<u8>,
     issuer: Vec<u8>,
     not_before: UnixTime,
     pub(super) not_after: UnixTime,
-    /// None allows any.
+    /// The extended key usages. None allows any.
     usages: Option<Vec<Usage>>,
     may_sign: bool,
     constrains_names: bool,
@@ -73,7 +75,7 @@ impl Certificate {
         let time = |at: ASN1Time| {
             UnixTime::since_unix_epoch(Duration::from_secs(at.timestamp().max(0) as u64))
         };
-        let is_authority = match fields.basic_constraints().ok()? {
+        let is_ca = match fields.basic_constraints().ok()? {
             Some(constraints) => constraints.value.ca,
             None => !has_extensions(&x509),
         };
@@ -92,7 +94,7 @@ impl Certificate {
             not_before: time(fields.validity().not_before),
             not_after: time(fields.validity().not_after),
             usages,
-            may_sign: is_authority && key_usage.is_none_or(|usage| usage.value.key_cert_sign()),
+            may_sign: is_ca && key_usage.is_none_or(|usage| usage.value.key_cert_sign()),
             constrains_names: !matches!(fields.name_constraints(), Ok(None)),
             x509,
         })
@@ -114,12 +116,14 @@ impl Certificate {
     }
 }
 
-/// True for version 3, which is stored as 2. Earlier versions cannot say whether they belong to an authority.
+/// True for X.509 version 3, which is stored as 2. Earlier versions cannot mark a certificate as a
+/// CA.
 fn has_extensions(certificate: &X509) -> bool {
     certificate.version() >= 2
 }
 
-/// Succeeds when `leaf` is one of `trusted`, or a chain leads from it through some of `intermediates` to one of them.
+/// Succeeds when `leaf` is one of `trusted`, or a chain leads from it through some of
+/// `intermediates` to one of them.
 pub(super) fn verify(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
@@ -128,10 +132,10 @@ pub(super) fn verify(
     now: UnixTime,
 ) -> Result<(), CertificateError> {
     let parse = |der: &CertificateDer<'_>| match Certificate::read(der) {
-        Some(shown) if shown.key.bits() > RSA_BITS_MAX => {
-            Err(refusal(&shown, "the key is too large"))
+        Some(presented) if presented.key.bits() > RSA_BITS_MAX => {
+            Err(refusal(&presented, "the key is too large"))
         }
-        shown => shown.ok_or(CertificateError::BadEncoding),
+        presented => presented.ok_or(CertificateError::BadEncoding),
     };
     let leaf = parse(leaf)?;
     if trusted.iter().any(|pinned| pinned.der == leaf.der) {
@@ -161,9 +165,9 @@ impl Search<'_> {
     fn extend(&mut self, chain: &[&Certificate]) -> Result<(), CertificateError> {
         let child = chain[chain.len() - 1];
         let trusted = self.trusted.iter().map(|parent| (parent, true));
-        let shown = self.intermediates.iter().map(|parent| (parent, false));
+        let presented = self.intermediates.iter().map(|parent| (parent, false));
         let mut failure = CertificateError::UnknownIssuer;
-        for (parent, is_trusted) in trusted.chain(shown) {
+        for (parent, is_trusted) in trusted.chain(presented) {
             if parent.subject != child.issuer || chain.iter().any(|used| used.der == parent.der) {
                 continue;
             }
@@ -185,14 +189,14 @@ impl Search<'_> {
             match outcome {
                 Ok(()) => return Ok(()),
                 Err(CertificateError::UnknownIssuer) => {}
-                Err(more_telling) => failure = more_telling,
+                Err(specific) => failure = specific,
             }
         }
         Err(failure)
     }
 }
 
-/// Checks that `parent` was entitled to sign the last certificate of `chain`, and in that way.
+/// Checks that `parent` may sign the last certificate of `chain`, and used a secure algorithm.
 fn check_link(
     chain: &[&Certificate],
     parent: &Certificate,
@@ -227,8 +231,9 @@ fn check_link(
 
 /// Validates a chain whose links have been checked, from the leaf to the trusted certificate.
 ///
-/// OpenSSL does not see a link when a certificate has the same subject as its issuer, or names the serial number of an authority
-/// that has since been renewed. It then validates each certificate alone, unless that would skip name constraints.
+/// OpenSSL misses a link when a certificate has the same subject as its issuer, or names the serial
+/// number of a CA that has since been renewed. Each certificate is then validated alone, unless
+/// that would skip name constraints.
 fn validate(chain: &[&Certificate], usage: Usage, now: UnixTime) -> Result<(), CertificateError> {
     for certificate in chain {
         if certificate
@@ -242,7 +247,8 @@ fn validate(chain: &[&Certificate], usage: Usage, now: UnixTime) -> Result<(), C
             ));
         }
     }
-    let verdict = ask_openssl(chain, now).map_err(|error| refusal(chain[0], &error.to_string()))?;
+    let verdict =
+        verify_with_openssl(chain, now).map_err(|error| refusal(chain[0], &error.to_string()))?;
     let Err((error, depth)) = verdict else {
         return Ok(());
     };
@@ -267,10 +273,10 @@ fn validate(chain: &[&Certificate], usage: Usage, now: UnixTime) -> Result<(), C
     }
 }
 
-/// What OpenSSL finds wrong with a chain, and at which position.
+/// OpenSSL's result. An error comes with the position of the certificate in the chain.
 type Verdict = Result<(), (X509VerifyResult, usize)>;
 
-fn ask_openssl(chain: &[&Certificate], now: UnixTime) -> Result<Verdict, ErrorStack> {
+fn verify_with_openssl(chain: &[&Certificate], now: UnixTime) -> Result<Verdict, ErrorStack> {
     let mut rules = X509VerifyParam::new()?;
     // The trusted certificate need not be self-signed.
     rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;

@@ -1,6 +1,7 @@
-//! Makes and checks the signatures of a handshake with OpenSSL, for every key that Go takes: RSA, P-256, P-384, P-521 and Ed25519.
+//! Signs and verifies handshakes with OpenSSL, for every key type that Go accepts.
 //!
-//! rustls's own provider lacks P-521 and large RSA keys, and cannot read the key of an X.509 version 1 certificate.
+//! Those are RSA, P-256, P-384, P-521 and Ed25519. rustls's own provider lacks P-521 and large RSA
+//! keys, and cannot read the key of an X.509 version 1 certificate.
 //!
 //! Go: crypto/tls/auth.go.
 
@@ -20,7 +21,7 @@ use rustls::{
     SignatureAlgorithm, SignatureScheme,
 };
 
-/// Go's limits. The upper one bounds the work that a stranger's certificate can cause.
+/// Go's limits. The upper one bounds the work that an untrusted certificate can cause.
 const RSA_BITS_MIN: u32 = 1024;
 pub(super) const RSA_BITS_MAX: u32 = 8192;
 
@@ -47,7 +48,7 @@ const fn scheme(
     Scheme { id, method, digest }
 }
 
-/// The preferred first.
+/// In order of preference.
 #[rustfmt::skip]
 static SCHEMES: [Scheme; 10] = [
     scheme(SignatureScheme::ECDSA_NISTP256_SHA256, Method::Ecdsa(Nid::X9_62_PRIME256V1), Some(Md::sha256)),
@@ -143,7 +144,7 @@ impl Key {
     pub(super) fn new(key: PKey<Private>) -> Result<Self, String> {
         if !is_supported(&key) {
             return Err(format!(
-                "holds an unsupported key; use RSA of {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, P-256, P-384, P-521 or Ed25519"
+                "contains an unsupported key; use RSA of {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, P-256, P-384, P-521 or Ed25519"
             ));
         }
         Ok(Self(key))

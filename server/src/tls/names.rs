@@ -1,6 +1,7 @@
-//! What a certificate says of its owner, and whether the address at the other end of a connection is one of its owner's.
+//! Matches the names in a certificate against host names and remote addresses.
 //!
-//! Peers present certificates to each other: one that names addresses or hosts is taken only from there, as in etcd.
+//! As in etcd, a peer certificate with subject alternative names is accepted only from those
+//! addresses and hosts.
 //!
 //! etcd: client/pkg/transport/listener_tls.go (checkCertSAN).
 
@@ -18,10 +19,10 @@ pub struct Names {
 }
 
 impl Names {
-    /// None when it is no certificate.
+    /// None if the certificate is malformed.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        // Of several, Go takes the last.
+        // Go uses the last common name if there are several.
         let common_name = parsed.subject().iter_common_name().last();
         let mut names = Names {
             common_name: common_name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
@@ -38,7 +39,8 @@ impl Names {
         Some(names)
     }
 
-    /// Go's `VerifyHostname`: only alternative names count, and a wildcard stands for exactly one label.
+    /// Go's `VerifyHostname`: only alternative names count, and a wildcard stands for exactly one
+    /// label.
     pub fn is_valid_for(&self, host: &str) -> bool {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return self.addresses.contains(&address.to_canonical());
@@ -53,7 +55,7 @@ impl Names {
         })
     }
 
-    /// Whether a connection from `remote` may be this certificate's owner; if not, why.
+    /// Checks that the certificate may be presented from the address `remote`.
     pub async fn check(&self, remote: IpAddr) -> Result<(), String> {
         let remote = remote.to_canonical();
         let anywhere = self.addresses.is_empty() && self.hosts.is_empty();
@@ -67,7 +69,7 @@ impl Names {
                 addresses.join(", ")
             ));
         }
-        if self.is_known_as(remote).await {
+        if self.matches_by_dns(remote).await {
             return Ok(());
         }
         Err(format!(
@@ -76,8 +78,8 @@ impl Names {
         ))
     }
 
-    /// By the address's names first, which alone help for wildcards, then by the names' addresses.
-    async fn is_known_as(&self, remote: IpAddr) -> bool {
+    /// Tries a reverse lookup, which is the only way to match a wildcard, and then forward lookups.
+    async fn matches_by_dns(&self, remote: IpAddr) -> bool {
         let looked_up = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&remote));
         if let Ok(Ok(name)) = looked_up.await
             && self.hosts.iter().any(|host| covers(host, &name))
@@ -102,7 +104,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical())
 }
 
-/// Any depth below a wildcard, as etcd has it here.
+/// In this check, as in etcd, a wildcard matches any number of labels.
 fn covers(host: &str, name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     match host.strip_prefix('*') {
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_is_taken_from_its_owners_addresses_alone() {
+    async fn a_certificate_is_accepted_only_from_the_addresses_it_names() {
         let names = |addresses: &[&str], hosts: &[&str]| Names {
             common_name: None,
             addresses: addresses.iter().map(|at| at.parse().unwrap()).collect(),

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use super::suites::{self, Versions};
 
-/// Whom a certificate is shown to.
+/// The kind of connection that the settings apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Client,
     Peer,
-    /// A tool that asks a member, with etcdctl's flags.
+    /// A command-line tool that connects to a member, with etcdctl's flags.
     Tool,
 }
 
 impl Side {
-    /// The flag of this side; `name` is the clients'.
+    /// This side's equivalent of the client flag `name`, for messages.
     pub fn flag(self, name: &str) -> String {
         match self {
             Side::Client => format!("--{name}"),
@@ -28,7 +28,7 @@ impl Side {
         }
     }
 
-    /// As log lines and folders name it.
+    /// The name in log lines and directory names.
     pub const fn name(self) -> &'static str {
         match self {
             Side::Client => "client",
@@ -44,16 +44,16 @@ pub struct TlsOptions {
     pub side: Side,
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
-    /// Shown instead of the above where this member is the one that connects.
+    /// Presented instead of `cert_file` on outgoing connections.
     pub client_cert_file: Option<PathBuf>,
     pub client_key_file: Option<PathBuf>,
     pub trusted_ca_file: Option<PathBuf>,
     pub client_cert_auth: bool,
-    /// Of the other's certificate; empty allows any.
+    /// The common names allowed in the remote certificate. Empty allows any.
     pub allowed_cns: Vec<String>,
     pub allowed_hostnames: Vec<String>,
     pub skip_client_san_verification: bool,
-    /// A certificate of this member's own making, when no file is given.
+    /// Generate a self-signed certificate. False if a certificate file is given.
     pub auto: bool,
     pub auto_validity_years: u64,
     pub versions: Versions,
@@ -65,8 +65,8 @@ impl TlsOptions {
         self.auto || self.cert_file.is_some()
     }
 
-    /// Of a tool: authorities, and a certificate to show with its key. The system's authorities when there are none.
-    pub fn of_tool(
+    /// The options of a command-line tool. Without `cacert` it trusts the system's CAs.
+    pub fn for_tool(
         cacert: Option<PathBuf>,
         cert: Option<PathBuf>,
         key: Option<PathBuf>,

@@ -1,6 +1,7 @@
-//! Reads certificates and private keys from PEM files as people save, paste and join them.
+//! Reads certificates and private keys from PEM files, including pasted and concatenated ones.
 //!
-//! Text around the blocks and blocks of other kinds are skipped. An error says what the file holds instead.
+//! Text around the blocks and blocks of other types are skipped. An error says what the file
+//! contains instead.
 
 use openssl::pkey::{PKey, Private};
 use openssl::x509::X509;
@@ -12,10 +13,12 @@ use crate::text_file;
 
 /// All certificates of a file, at least one.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
-    let text = tidy(bytes);
+    let text = normalize(bytes);
     let mut found = Vec::new();
     for (der, number) in CertificateDer::pem_slice_iter(text.as_bytes()).zip(1..) {
-        let parsed = der.map_err(damage).and_then(|der| Certificate::parse(&der));
+        let parsed = der
+            .map_err(describe_error)
+            .and_then(|der| Certificate::parse(&der));
         found.push(parsed.map_err(|why| format!("is damaged at certificate {number}: {why}"))?);
     }
     if found.is_empty() {
@@ -24,31 +27,31 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
     Ok(found)
 }
 
-/// The first private key of a file: PKCS #1, PKCS #8 or SEC 1, whichever of them its label names.
+/// The file's first private key, in PKCS #1, PKCS #8 or SEC 1, even if it is mislabelled.
 pub(super) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
-    let text = tidy(bytes);
+    let text = normalize(bytes);
     let is_encrypted = text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED");
     match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
         Ok(der) => PKey::private_key_from_der(der.secret_der())
             .map_err(|_| "is damaged: the key is not in PKCS #1, PKCS #8 or SEC 1".to_owned()),
         Err(_) if is_encrypted => {
-            Err("holds a key with a passphrase; remove that with `openssl pkey`".to_owned())
+            Err("contains an encrypted key; remove the passphrase with `openssl pkey`".to_owned())
         }
         Err(Error::NoItemsFound) => Err(missing("private key", bytes, &text)),
-        Err(error) => Err(format!("is damaged: {}", damage(error))),
+        Err(error) => Err(format!("is damaged: {}", describe_error(error))),
     }
 }
 
-fn tidy(bytes: &[u8]) -> String {
+fn normalize(bytes: &[u8]) -> String {
     // `cat` leaves two markers on one line when the first file has no final newline.
     let text = text_file::decode(bytes).replace("----------BEGIN", "-----\n-----BEGIN");
     let lines = text.split(['\r', '\n']).map(str::trim);
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The library's own texts quote the line, which may hold a key.
+/// Describes the error without rustls's text, which quotes the line and so could leak a key.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn damage(error: Error) -> String {
+fn describe_error(error: Error) -> String {
     let why = match error {
         Error::MissingSectionEnd { .. } => "a block has no END line of its own",
         Error::IllegalSectionStart { .. } => "a BEGIN line does not end after its five dashes",
@@ -63,13 +66,13 @@ fn missing(what: &str, bytes: &[u8], text: &str) -> String {
         .lines()
         .find_map(|line| line.strip_prefix("-----BEGIN ")?.split('-').next());
     let hint = if let Some(label) = other {
-        format!(": it begins with a block of the kind {label}")
+        format!(": it begins with a block of type {label}")
     } else if text.starts_with("LS0tLS1CRUdJTi") {
-        ": it is encoded once more, as in a Secret; decode it with `base64 -d`".to_owned()
+        ": it is base64-encoded, as in a Secret; decode it with `base64 -d`".to_owned()
     } else if X509::from_der(bytes).is_ok() || PKey::private_key_from_der(bytes).is_ok() {
         ": it is in DER; convert it with `openssl x509` or `openssl pkey`".to_owned()
     } else {
         String::new()
     };
-    format!("holds no {what} in PEM{hint}")
+    format!("contains no {what} in PEM{hint}")
 }

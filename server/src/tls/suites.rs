@@ -1,7 +1,7 @@
-//! `--tls-min-version`, `--tls-max-version` and `--cipher-suites`: Go's names to what the library has.
+//! Maps `--tls-min-version`, `--tls-max-version` and `--cipher-suites` to rustls settings.
 //!
-//! As in Go, suites are chosen for TLS 1.2 alone; those of 1.3 are always on. Suites without forward secrecy or with CBC, which
-//! Go still has, are not here: one that is asked for is warned of, and refused when nothing else remains.
+//! As in Go, only the suites of TLS 1.2 are configurable. rustls lacks Go's suites with CBC, RC4 or
+//! no forward secrecy. Naming one causes a warning, or an error if nothing usable remains.
 //!
 //! etcd: client/pkg/tlsutil.
 
@@ -18,7 +18,7 @@ pub struct Versions {
     pub provider: Arc<CryptoProvider>,
 }
 
-/// Go's names for TLS 1.2, two of them as it once had them.
+/// Go's names for the TLS 1.2 suites. The last two are legacy aliases.
 const TLS12_SUITES: [(&str, CipherSuite); 8] = [
     (
         "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
@@ -60,8 +60,8 @@ const TLS13_SUITES: [&str; 3] = [
     "TLS_CHACHA20_POLY1305_SHA256",
 ];
 
-/// Go knows them, the library does not.
-const ABSENT_SUITES: [&str; 16] = [
+/// Suites that Go has and rustls lacks.
+const UNSUPPORTED_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -80,7 +80,7 @@ const ABSENT_SUITES: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// What the three flags allow, in etcd's words when nothing.
+/// Parses the values of the three flags. Errors use etcd's texts where it has them.
 pub fn versions(
     min: &str,
     max: &str,
@@ -120,7 +120,7 @@ pub fn versions(
     }
     if protocols.is_empty() {
         return Err(format!(
-            "--cipher-suites {suites}: none of these is supported; this server has those with ECDHE and GCM or CHACHA20_POLY1305"
+            "--cipher-suites {suites}: none of these is supported; use suites with ECDHE and GCM or CHACHA20_POLY1305"
         ));
     }
     Ok(Versions {
@@ -129,7 +129,7 @@ pub fn versions(
     })
 }
 
-/// Of TLS 1.2; None for all there are.
+/// The TLS 1.2 suites that the flag selects. None selects all.
 fn chosen(suites: &str, warnings: &mut Vec<String>) -> Result<Option<Vec<CipherSuite>>, String> {
     if suites.is_empty() {
         return Ok(None);
@@ -138,9 +138,9 @@ fn chosen(suites: &str, warnings: &mut Vec<String>) -> Result<Option<Vec<CipherS
     for name in suites.split(',') {
         if let Some((_, suite)) = TLS12_SUITES.iter().find(|(known, _)| *known == name) {
             chosen.push(*suite);
-        } else if ABSENT_SUITES.contains(&name) {
+        } else if UNSUPPORTED_SUITES.contains(&name) {
             warnings.push(format!(
-                "--cipher-suites: {name} is not supported and left out"
+                "--cipher-suites: {name} is not supported and is ignored"
             ));
         } else if !TLS13_SUITES.contains(&name) {
             return Err(format!("unexpected TLS cipher suite {name:?}"));

@@ -1,4 +1,4 @@
-//! Two members that meet over a pipe, with certificates of an authority made for the test.
+//! Test helpers: a CA, and a TLS handshake between two members over an in-memory pipe.
 
 use std::fs;
 
@@ -11,12 +11,12 @@ pub(crate) use authority::Authority;
 mod authority;
 mod certificates;
 
-/// The words of either side's failure: of who connects, of who is connected to.
-pub(crate) async fn meet(from: &Arc<Tls>, to: &Arc<Tls>) -> Result<(), (String, String)> {
+/// On failure, returns the error texts of the connecting side and of the accepting side.
+pub(crate) async fn handshake(from: &Arc<Tls>, to: &Arc<Tls>) -> Result<(), (String, String)> {
     let (ours, theirs) = tokio::io::duplex(64 * 1024);
     let connecting = async {
         let mut stream = from.connect("127.0.0.1", ours).await?;
-        // Under TLS 1.3 whoever connects learns only now what is thought of its certificate.
+        // In TLS 1.3 the client learns only on its first read that its certificate was rejected.
         tokio::io::AsyncReadExt::read_u8(&mut stream).await
     };
     let accepting = async {
@@ -29,9 +29,9 @@ pub(crate) async fn meet(from: &Arc<Tls>, to: &Arc<Tls>) -> Result<(), (String, 
     match (connected, accepted) {
         (Ok(7), Ok(())) => Ok(()),
         (connected, accepted) => {
-            let told =
+            let text =
                 |error: Option<io::Error>| error.map_or(String::new(), |error| words(&error));
-            Err((told(connected.err()), told(accepted.err())))
+            Err((text(connected.err()), text(accepted.err())))
         }
     }
 }

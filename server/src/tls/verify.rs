@@ -1,4 +1,4 @@
-//! What rustls asks about the other side's certificate: its chain, its names, and its signature of the handshake.
+//! Verifies the remote certificate for rustls: its chain, its names and its handshake signature.
 //!
 //! etcd: client/pkg/transport/listener.go (VerifyPeerCertificate).
 
@@ -23,11 +23,11 @@ const HINT_BYTES_MAX: usize = 60_000;
 /// One side's rules for the certificates of clients and of servers.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    /// From the file; without one the system's, which are read at the first use.
+    /// The CAs of the trusted CA file, or else the system's, which are loaded on first use.
     trusted: OnceLock<Vec<Certificate>>,
-    /// The subjects in the file, by which a client chooses among its certificates.
+    /// The subjects in the CA file. A client uses them to choose among its certificates.
     hints: Vec<DistinguishedName>,
-    /// With `--peer-auto-tls` no authority vouches for a peer.
+    /// With `--peer-auto-tls`, peer certificates are self-signed and cannot be verified.
     accepts_any_server: bool,
     allowed_common_names: Vec<String>,
     allowed_hosts: Vec<String>,

@@ -1,4 +1,4 @@
-//! Configuration files as installers, playbooks and people write them.
+//! Tests configuration files as installers, playbooks and people write them.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn a_scalar_is_read_by_the_form_of_its_option() {
 }
 
 #[test]
-fn texts_that_look_like_something_else_stay_as_typed() {
+fn strings_that_look_like_other_types_stay_as_written() {
     for typed in [
         "007",
         "1.10",
@@ -56,7 +56,7 @@ fn texts_that_look_like_something_else_stay_as_typed() {
 }
 
 #[test]
-fn the_last_of_two_options_holds_and_the_first_is_not_checked() {
+fn the_last_of_two_options_wins_and_the_first_is_not_checked() {
     let values = values(
         "max-wals: TODO\nMax-Wals: 7\nsocket-options: {reuse-port: yes}\nsocket-options: {reuse-address: yes}",
     );
@@ -82,7 +82,7 @@ auto-compaction-retention: ''\nself-signed-cert-validity: 0\npeer-transport-secu
 }
 
 #[test]
-fn what_is_skipped_is_warned_of() {
+fn a_skipped_option_causes_a_warning() {
     for (line, expected) in [
         ("proxy: 'off'", "unknown option \"proxy\" is ignored"),
         ("discovery:", "\"discovery\" is ignored"),
@@ -143,7 +143,7 @@ watch-progress-notify-interval: 5000000000",
 }
 
 #[test]
-fn a_file_says_the_same_however_it_was_saved() {
+fn encoding_and_line_endings_do_not_matter() {
     let clean = "name: m\u{e9}\nmax-wals: 7\n";
     let windows = format!("\u{feff}{}", clean.replace('\n', "\r\n"));
     for bytes in [
@@ -169,7 +169,7 @@ fn a_wrong_file_is_refused_with_the_cause() {
             "line 2 has a no-break space",
         ),
         (b"name: {{ host }}", "name: "),
-        (b"name: caf\xe9", "name: the value is not in UTF-8"),
+        (b"name: caf\xe9", "name: the value is not valid UTF-8"),
         (b"socket-options:\n\xc2\xa0reuse-port: on", "no-break space"),
         (b"socket-options: 5", "socket-options: not a mapping"),
         (b"max-txn-ops: 1.5", "\"1.5\" for flag -max-txn-ops"),

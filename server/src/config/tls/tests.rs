@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::config::{Asked, Config, Values};
-use crate::tls::tests::{Authority, meet};
+use crate::tls::tests::{Authority, handshake};
 use crate::tls::{Tls, TlsError};
 
 impl Authority {
-    /// The peers' side of the flags in `line`; `{}` stands for the folder of the certificates.
+    /// Loads peer TLS from the flags in `line`, where `{}` stands for the certificate directory.
     fn peer(&self, line: &str) -> Result<Arc<Tls>, TlsError> {
         let dir = self.file("");
         let line = line.replace("{}", &dir.to_string_lossy());
@@ -33,15 +33,15 @@ fn config(line: &str) -> Result<Config, String> {
 const MUTUAL: &str = "--peer-cert-file {}/a.crt --peer-key-file {}/a.key --peer-trusted-ca-file {}/ca.crt --peer-client-cert-auth";
 
 #[tokio::test]
-async fn members_of_one_authority_meet_and_others_do_not() {
+async fn only_members_with_the_same_ca_connect() {
     let (ours, others) = (Authority::new(), Authority::new());
     for authority in [&ours, &others] {
         authority.issue("a", "a", &["127.0.0.1"]);
     }
     let (one, two) = (ours.peer(MUTUAL).unwrap(), ours.peer(MUTUAL).unwrap());
-    assert_eq!(meet(&one, &two).await, Ok(()));
+    assert_eq!(handshake(&one, &two).await, Ok(()));
     let stranger = others.peer(MUTUAL).unwrap();
-    let (connecting, accepting) = meet(&stranger, &two).await.unwrap_err();
+    let (connecting, accepting) = handshake(&stranger, &two).await.unwrap_err();
     assert!(
         connecting.contains("signed by unknown authority"),
         "{connecting}"
@@ -50,18 +50,18 @@ async fn members_of_one_authority_meet_and_others_do_not() {
         accepting,
         "remote error: tls: unknown certificate authority"
     );
-    // Members that know nobody are asked for a certificate all the same.
+    // A member without a certificate of its own is rejected.
     let anonymous = ours.peer("--peer-trusted-ca-file {}/ca.crt").unwrap();
-    let (_, accepting) = meet(&anonymous, &two).await.unwrap_err();
+    let (_, accepting) = handshake(&anonymous, &two).await.unwrap_err();
     assert_eq!(accepting, "tls: client didn't provide a certificate");
 }
 
 #[tokio::test]
-async fn a_certificate_for_another_host_is_not_the_member_that_was_meant() {
+async fn a_certificate_for_another_host_is_rejected() {
     let ours = Authority::new();
     ours.issue("a", "a", &["10.0.0.1"]);
     let (one, two) = (ours.peer(MUTUAL).unwrap(), ours.peer(MUTUAL).unwrap());
-    let (_, accepting) = meet(&one, &two).await.unwrap_err();
+    let (_, accepting) = handshake(&one, &two).await.unwrap_err();
     assert_eq!(accepting, "remote error: tls: bad certificate");
 }
 
@@ -83,29 +83,32 @@ async fn only_allowed_names_are_let_in() {
         ),
     ] {
         let strict = ours.peer(&format!("{MUTUAL} {flags}")).unwrap();
-        // Both as the one that is connected to and as the one that connects.
-        let told = meet(&plain, &strict).await;
+        // The rule applies to both incoming and outgoing connections.
+        let outcome = handshake(&plain, &strict).await;
         assert_eq!(
-            told.map_err(|told| told.1).as_ref().map_err(String::as_str),
+            outcome
+                .map_err(|outcome| outcome.1)
+                .as_ref()
+                .map_err(String::as_str),
             expected.as_ref().map(|()| &()).map_err(|why| *why),
             "{flags}"
         );
-        let told = meet(&strict, &plain).await;
-        assert_eq!(told.is_ok(), expected.is_ok(), "{flags}");
-        if let Err((connecting, _)) = told {
+        let outcome = handshake(&strict, &plain).await;
+        assert_eq!(outcome.is_ok(), expected.is_ok(), "{flags}");
+        if let Err((connecting, _)) = outcome {
             assert_eq!(connecting, "client certificate authentication failed");
         }
     }
 }
 
 #[tokio::test]
-async fn members_that_make_their_certificates_meet_each_other() {
+async fn members_with_auto_tls_connect() {
     let (one, two) = (Authority::new(), Authority::new());
     let (one, two) = (
         one.peer("--peer-auto-tls").unwrap(),
         two.peer("--peer-auto-tls").unwrap(),
     );
-    assert_eq!(meet(&one, &two).await, Ok(()));
+    assert_eq!(handshake(&one, &two).await, Ok(()));
 }
 
 #[tokio::test]
@@ -113,12 +116,12 @@ async fn renewed_files_are_used_and_broken_ones_are_not() {
     let ours = Authority::new();
     ours.issue("a", "a", &["10.0.0.1"]);
     let (one, two) = (ours.peer(MUTUAL).unwrap(), ours.peer(MUTUAL).unwrap());
-    assert!(meet(&one, &two).await.is_err());
+    assert!(handshake(&one, &two).await.is_err());
     ours.issue("a", "a", &["127.0.0.1"]);
-    assert_eq!(meet(&one, &two).await, Ok(()));
+    assert_eq!(handshake(&one, &two).await, Ok(()));
     fs::write(ours.file("a.crt"), "half a cert").unwrap();
-    assert_eq!(meet(&one, &two).await, Ok(()));
-    // Authorities too.
+    assert_eq!(handshake(&one, &two).await, Ok(()));
+    // The CA file is reloaded too.
     let others = Authority::new();
     others.issue("a", "a", &["127.0.0.1"]);
     let copy = |name: &str| fs::copy(others.file(name), ours.file(name));
@@ -126,7 +129,7 @@ async fn renewed_files_are_used_and_broken_ones_are_not() {
         copy(name).unwrap();
     }
     let stranger = others.peer(MUTUAL).unwrap();
-    assert_eq!(meet(&stranger, &two).await, Ok(()));
+    assert_eq!(handshake(&stranger, &two).await, Ok(()));
 }
 
 #[test]
@@ -147,11 +150,11 @@ fn bad_files_are_named_with_their_flags() {
         ),
         (
             "--peer-cert-file {}/empty --peer-key-file {}/a.key",
-            "--peer-cert-file {}/empty holds no certificate in PEM",
+            "--peer-cert-file {}/empty contains no certificate in PEM",
         ),
         (
             "--peer-cert-file {}/a.crt --peer-key-file {}/empty",
-            "--peer-key-file {}/empty holds no private key in PEM",
+            "--peer-key-file {}/empty contains no private key in PEM",
         ),
         (
             "--peer-cert-file {}/a.crt --peer-key-file {}/b.key",
@@ -159,7 +162,7 @@ fn bad_files_are_named_with_their_flags() {
         ),
         (
             "--peer-cert-file {}/a.crt --peer-key-file {}/a.key --peer-trusted-ca-file {}/empty",
-            "--peer-trusted-ca-file {}/empty holds no certificate",
+            "--peer-trusted-ca-file {}/empty contains no certificate",
         ),
         (
             "--peer-client-cert-file {}/a.crt --peer-client-key-file {}/b.key",
@@ -205,7 +208,7 @@ fn flags_and_urls_that_do_not_fit_are_refused_in_etcds_words() {
         ),
         (
             "--peer-auto-tls --peer-client-cert-auth",
-            "--peer-auto-tls makes a certificate that no authority has signed",
+            "--peer-auto-tls generates a self-signed certificate",
         ),
     ] {
         let why = config(line).unwrap_err();

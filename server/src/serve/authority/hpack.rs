@@ -1,8 +1,9 @@
-//! Removes an invalid `:authority` from an HPACK block (RFC 7541) without decoding the other fields.
+//! Removes an invalid `:authority` from an HPACK block (RFC 7541) without decoding other fields.
 //!
-//! The client may have added the removed field to its dynamic table, and the library's table then lacks that entry. So references to it
-//! are removed too, and references to older entries are renumbered. Sizes and evictions need no tracking: entries are numbered from the
-//! newest, and a table that gets a subset of the client's entries keeps each at least as long as the client's does.
+//! The client may have added the removed field to its dynamic table, and h2's table then lacks that
+//! entry. So references to it are removed too, and references to older entries are renumbered.
+//! Sizes and evictions need no tracking: entries are numbered from the newest, and a table that
+//! gets a subset of the client's entries keeps each at least as long as the client's does.
 
 use std::borrow::Cow;
 
@@ -12,19 +13,20 @@ use http::uri::Authority;
 /// The static table's `:authority`, whose value is empty.
 const AUTHORITY_INDEX: usize = 1;
 const FIRST_DYNAMIC_INDEX: usize = 62;
-/// ":authority" in Huffman's code, in which a text has only one form.
-const AUTHORITY_CODED: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+/// The Huffman encoding of ":authority", which is unique.
+const AUTHORITY_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 /// Longer than any host name with a port, so not worth decoding.
 const AUTHORITY_BYTES_MAX: usize = 1024;
 
-/// The client's dynamic table, one bit for each entry, the newest lowest. Its 4096 bytes hold at most 128 entries.
+/// The client's dynamic table, one bit for each entry, the newest lowest. Its 4096 bytes hold at
+/// most 128 entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Table {
     authorities: u128,
     removed: u128,
 }
 
-/// What becomes of one field.
+/// The change to make to one field.
 enum Edit<'a> {
     Keep,
     Remove,
@@ -37,7 +39,7 @@ enum Edit<'a> {
 }
 
 impl Table {
-    /// The block as the library is to see it, borrowed if nothing changes. None when it is malformed.
+    /// Returns the filtered block, borrowed if it is unchanged. None if it is malformed.
     pub(super) fn filter<'a>(&mut self, block: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let mut out = Vec::new();
         let (mut rest, mut copied) = (block, 0);
@@ -70,22 +72,22 @@ impl Table {
         let (mask, has_value, inserts) = match rest.first()? {
             0x80.. => (0x7f, false, false),
             0x40.. => (0x3f, true, true),
-            // A new size of the table.
+            // A dynamic table size update.
             0x20.. => return read_integer(rest, 0x1f).map(|_| Edit::Keep),
             _ => (0x0f, true, false),
         };
-        let asked = read_integer(rest, mask)?;
-        let (index, mut is_authority) = self.look_up(asked)?;
+        let client_index = read_integer(rest, mask)?;
+        let (index, mut is_authority) = self.look_up(client_index)?;
         let after_index = *rest;
         let remove = if has_value {
-            if asked == 0 {
+            if client_index == 0 {
                 is_authority = matches!(
-                    read_text(rest)?,
-                    (false, b":authority") | (true, AUTHORITY_CODED)
+                    read_string(rest)?,
+                    (false, b":authority") | (true, AUTHORITY_HUFFMAN)
                 );
             }
-            let (coded, value) = read_text(rest)?;
-            is_authority && !is_valid(coded, value)
+            let (is_huffman, value) = read_string(rest)?;
+            is_authority && !is_valid(is_huffman, value)
         } else {
             index == AUTHORITY_INDEX
         };
@@ -95,7 +97,7 @@ impl Table {
         }
         Some(if remove {
             Edit::Remove
-        } else if index == asked {
+        } else if index == client_index {
             Edit::Keep
         } else {
             let literal = &after_index[..after_index.len() - rest.len()];
@@ -107,7 +109,8 @@ impl Table {
         })
     }
 
-    /// The library's index for the client's, and whether the entry is an authority. A removed entry maps to the static one.
+    /// Translates the client's index to h2's, and returns whether the entry is an authority. A
+    /// removed entry maps to the static one.
     fn look_up(&self, index: usize) -> Option<(usize, bool)> {
         let Some(age) = index.checked_sub(FIRST_DYNAMIC_INDEX) else {
             return Some((index, index == AUTHORITY_INDEX));
@@ -121,12 +124,12 @@ impl Table {
     }
 }
 
-/// The test that the library would apply.
-fn is_valid(coded: bool, value: &[u8]) -> bool {
+/// Whether h2 would accept this authority.
+fn is_valid(is_huffman: bool, value: &[u8]) -> bool {
     if value.len() > AUTHORITY_BYTES_MAX {
         return false;
     }
-    if !coded {
+    if !is_huffman {
         return Authority::try_from(value).is_ok();
     }
     let mut plain = Vec::new();
@@ -134,7 +137,7 @@ fn is_valid(coded: bool, value: &[u8]) -> bool {
         && Authority::try_from(plain).is_ok()
 }
 
-/// Reads at most five bytes, as the library does.
+/// Reads at most five bytes, as h2 does.
 fn read_integer(rest: &mut &[u8], mask: u8) -> Option<usize> {
     let mut value = usize::from(rest.split_off_first()? & mask);
     if value < usize::from(mask) {
@@ -161,9 +164,9 @@ fn write_integer(out: &mut Vec<u8>, pattern: u8, mask: u8, value: usize) {
     }
 }
 
-/// Whether the text is in Huffman's code, and its bytes.
-fn read_text<'a>(rest: &mut &'a [u8]) -> Option<(bool, &'a [u8])> {
-    let coded = rest.first()? & 0x80 != 0;
+/// Reads a string literal: whether it is Huffman-encoded, and its bytes.
+fn read_string<'a>(rest: &mut &'a [u8]) -> Option<(bool, &'a [u8])> {
+    let is_huffman = rest.first()? & 0x80 != 0;
     let length = read_integer(rest, 0x7f)?;
-    Some((coded, rest.split_off(..length)?))
+    Some((is_huffman, rest.split_off(..length)?))
 }

@@ -1,4 +1,4 @@
-//! The filter alone, and in front of the HTTP/2 library with a client that uses its dynamic table at random.
+//! Tests the authority filter alone, and in front of hyper with a randomized HPACK encoder.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::net::http2_frames::DATA;
 const END_STREAM: u8 = 1;
 const SETTINGS: u8 = 4;
 
-/// What the library gets of `frames` when they arrive in pieces of `cut` bytes.
+/// The filter's output when `frames` arrive in chunks of `cut` bytes.
 fn filtered(frames: &[u8], cut: usize) -> io::Result<Vec<u8>> {
     let mut filter = AnyAuthority::new((), true).filter;
     let mut out = Vec::new();
@@ -61,7 +61,7 @@ fn a_block_is_filtered_across_padding_continuations_and_any_cut() {
 }
 
 #[test]
-fn what_breaks_the_protocol_reaches_the_library_unchanged() {
+fn protocol_violations_reach_h2_unchanged() {
     let open = frame(HEADERS, 0, 1, b"\x81");
     for sent in [
         [&open[..], &frame(DATA, 0, 1, b"x")].concat(),
@@ -156,7 +156,7 @@ impl Encoder {
 }
 
 #[tokio::test]
-async fn the_library_reads_every_other_field_as_the_client_meant_it() {
+async fn h2_decodes_all_other_fields_as_the_client_sent_them() {
     let (client, server) = tokio::io::duplex(61);
     let (seen, mut requests) = tokio::sync::mpsc::channel(1);
     let service = hyper::service::service_fn(move |request: http::Request<_>| {

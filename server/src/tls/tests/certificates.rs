@@ -1,4 +1,4 @@
-//! Certificates and keys as people make them, shown in both directions. The verdicts are those of Go.
+//! Tests that unusual certificates and keys are accepted or rejected as in Go, in both roles.
 
 use openssl::asn1::Asn1Time;
 use openssl::bn::BigNum;
@@ -16,14 +16,14 @@ use super::*;
 const CA: &str = "basicConstraints=critical,CA:true";
 const HOST: &str = "subjectAltName=IP:127.0.0.1";
 
-/// A certificate to be made.
+/// The template of a certificate.
 #[derive(Clone)]
 struct Request {
     name: &'static str,
     /// Without any the certificate has version 1.
     extensions: String,
     key: PKey<Private>,
-    /// From and until, counted from now.
+    /// The validity period, in days from now.
     days: (i64, i64),
     digest: MessageDigest,
 }
@@ -80,29 +80,29 @@ impl Request {
         let serial = BigNum::from_u32(rand::random()).unwrap().to_asn1_integer();
         let parent = issuer.map(|issuer| &*issuer.certificate);
         let issuer_name = parent.map_or(&*name, |parent| parent.subject_name());
-        let mut made = X509::builder().unwrap();
-        made.set_serial_number(&serial.unwrap()).unwrap();
-        made.set_subject_name(&name).unwrap();
-        made.set_issuer_name(issuer_name).unwrap();
-        made.set_not_before(&day(self.days.0)).unwrap();
-        made.set_not_after(&day(self.days.1)).unwrap();
-        made.set_pubkey(&self.key).unwrap();
+        let mut builder = X509::builder().unwrap();
+        builder.set_serial_number(&serial.unwrap()).unwrap();
+        builder.set_subject_name(&name).unwrap();
+        builder.set_issuer_name(issuer_name).unwrap();
+        builder.set_not_before(&day(self.days.0)).unwrap();
+        builder.set_not_after(&day(self.days.1)).unwrap();
+        builder.set_pubkey(&self.key).unwrap();
         for extension in self.extensions.split_whitespace() {
-            made.set_version(2).unwrap();
+            builder.set_version(2).unwrap();
             let (name, value) = extension.split_once('=').unwrap();
-            let context = made.x509v3_context(parent, None);
-            #[expect(deprecated, reason = "unsafe for texts from outside only")]
+            let context = builder.x509v3_context(parent, None);
+            #[expect(deprecated, reason = "unsafe only with untrusted input")]
             let extension = X509Extension::new(None, Some(&context), name, value);
-            made.append_extension(extension.unwrap()).unwrap();
+            builder.append_extension(extension.unwrap()).unwrap();
         }
         let signer = issuer.map_or(&self.key, |issuer| &issuer.key);
         let digest = match signer.id() {
             Id::ED25519 => MessageDigest::null(),
             _ => self.digest,
         };
-        made.sign(signer, digest).unwrap();
+        builder.sign(signer, digest).unwrap();
         Issued {
-            certificate: made.build(),
+            certificate: builder.build(),
             key: self.key,
         }
     }
@@ -115,11 +115,11 @@ fn pem_of(all: &[&Issued]) -> Vec<u8> {
 }
 
 /// A member, and the folder of its files.
-fn member(shown: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls>, Authority) {
+fn member(presented: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls>, Authority) {
     let folder = Authority::new();
-    let key = shown[0].key.private_key_to_pem_pkcs8().unwrap();
+    let key = presented[0].key.private_key_to_pem_pkcs8().unwrap();
     fs::write(folder.file("a.key"), key).unwrap();
-    fs::write(folder.file("a.crt"), pem_of(shown)).unwrap();
+    fs::write(folder.file("a.crt"), pem_of(presented)).unwrap();
     fs::write(folder.file("ca.crt"), pem_of(trusted)).unwrap();
     let options = TlsOptions {
         side: Side::Peer,
@@ -128,31 +128,32 @@ fn member(shown: &[&Issued], trusted: &[&Issued], version: &str) -> (Arc<Tls>, A
         client_cert_auth: true,
         skip_client_san_verification: false,
         versions: suites::versions("", version, "", &mut Vec::new()).unwrap(),
-        ..TlsOptions::of_tool(Some(folder.file("ca.crt")), None, None).unwrap()
+        ..TlsOptions::for_tool(Some(folder.file("ca.crt")), None, None).unwrap()
     };
     let tls = Tls::load(options, &folder.file("data"), &[]);
     (tls.unwrap(), folder)
 }
 
-/// Asserts what a member that trusts `trusted` says of `shown`: from a client, and from a server. None is for accepted.
+/// Asserts the error of a member that trusts `trusted` when a client, and then a server, presents
+/// the chain. None means that it is accepted.
 #[track_caller]
-fn judged(shown: &[&Issued], trusted: &[&Issued], expected: [Option<&str>; 2]) {
+fn assert_verdicts(presented: &[&Issued], trusted: &[&Issued], expected: [Option<&str>; 2]) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
     let own = request("judge", HOST).self_signed();
     for version in ["TLS1.2", "TLS1.3"] {
-        let (judge, _files) = member(&[&own], trusted, version);
-        let (other, _files) = member(shown, &[&own], version);
-        let of_client = runtime
-            .block_on(meet(&other, &judge))
+        let (verifier, _files) = member(&[&own], trusted, version);
+        let (other, _files) = member(presented, &[&own], version);
+        let as_client = runtime
+            .block_on(handshake(&other, &verifier))
             .err()
             .map(|why| why.1);
-        let of_server = runtime
-            .block_on(meet(&judge, &other))
+        let as_server = runtime
+            .block_on(handshake(&verifier, &other))
             .err()
             .map(|why| why.0);
-        for (got, expected) in [of_client, of_server].iter().zip(expected) {
+        for (got, expected) in [as_client, as_server].iter().zip(expected) {
             match (got, expected) {
                 (Some(got), Some(expected)) => assert!(got.contains(expected), "{version}: {got}"),
                 _ => assert_eq!(got.as_deref(), expected, "{version}"),
@@ -162,13 +163,13 @@ fn judged(shown: &[&Issued], trusted: &[&Issued], expected: [Option<&str>; 2]) {
 }
 
 #[track_caller]
-fn accepted(shown: &[&Issued], trusted: &[&Issued]) {
-    judged(shown, trusted, [None; 2]);
+fn accepted(presented: &[&Issued], trusted: &[&Issued]) {
+    assert_verdicts(presented, trusted, [None; 2]);
 }
 
 #[track_caller]
-fn refused(shown: &[&Issued], trusted: &[&Issued], why: &str) {
-    judged(shown, trusted, [Some(why); 2]);
+fn refused(presented: &[&Issued], trusted: &[&Issued], why: &str) {
+    assert_verdicts(presented, trusted, [Some(why); 2]);
 }
 
 fn host() -> Request {
@@ -176,7 +177,7 @@ fn host() -> Request {
 }
 
 #[test]
-fn of_authorities_with_one_name_only_the_valid_ones_vouch() {
+fn only_valid_cas_count_among_those_with_one_name() {
     let [expired, old, new, future] = [(-9, -1), (-9, 1), (-1, 9), (1, 9)]
         .map(|(from, until)| request("ca", CA).days(from, until).self_signed());
     let bundle = [&expired, &future, &old, &new];
@@ -221,7 +222,7 @@ fn version_1_is_good_for_clients_and_roots_but_not_for_intermediates() {
     let ca = request("ca", "").self_signed();
     let client = request("127.0.0.1", "").by(&ca);
     accepted(&[&host().by(&ca)], &[&ca]);
-    judged(&[&client], &[&ca], [None, Some("doesn't contain any SANs")]);
+    assert_verdicts(&[&client], &[&ca], [None, Some("doesn't contain any SANs")]);
     refused(
         &[&host().by(&client), &client],
         &[&ca],
@@ -258,7 +259,7 @@ fn intermediates_are_shown_in_any_order_or_trusted_themselves() {
 }
 
 #[test]
-fn the_limits_of_an_authority_hold() {
+fn the_constraints_of_a_ca_are_enforced() {
     for (limit, why) in [
         (",pathlen:0", "path length"),
         (" keyUsage=digitalSignature", "not authorized to sign"),
@@ -295,7 +296,7 @@ fn only_extended_key_usages_say_what_a_certificate_is_for() {
         ("keyUsage=dataEncipherment nsCertType=email", [None, None]),
     ] {
         let leaf = request("host", &format!("{HOST} {usage}")).by(&ca);
-        judged(&[&leaf], &[&ca], expected);
+        assert_verdicts(&[&leaf], &[&ca], expected);
     }
 }
 
@@ -335,8 +336,8 @@ fn the_search_among_certificates_that_sign_each_other_ends() {
     let first = request("ca", CA).self_signed();
     let copies = [(); 20].map(|()| request("ca", CA).key(&first.key).self_signed());
     let leaf = host().by(&first);
-    let shown: Vec<_> = [&leaf].into_iter().chain(&copies).collect();
-    refused(&shown, &[&host().self_signed()], "limit reached");
+    let presented: Vec<_> = [&leaf].into_iter().chain(&copies).collect();
+    refused(&presented, &[&host().self_signed()], "limit reached");
 }
 
 #[tokio::test]
@@ -355,8 +356,8 @@ async fn a_certificate_is_of_no_use_without_its_key() {
             Arc::make_mut(loaded.server.as_mut().unwrap()).cert_resolver = pair;
         }
         let expected = "tls: invalid signature by the certificate";
-        assert_eq!(meet(&other, &honest).await.unwrap_err().1, expected);
-        assert_eq!(meet(&honest, &other).await.unwrap_err().0, expected);
+        assert_eq!(handshake(&other, &honest).await.unwrap_err().1, expected);
+        assert_eq!(handshake(&honest, &other).await.unwrap_err().0, expected);
     }
 }
 
@@ -392,7 +393,7 @@ fn keys_are_read_in_pkcs_1_pkcs_8_and_sec_1_whatever_their_label() {
             "passphrase",
         ),
         (rsa.private_key_to_der(), "it is in DER"),
-        (rsa.public_key_to_pem(), "of the kind PUBLIC KEY"),
+        (rsa.public_key_to_pem(), "of type PUBLIC KEY"),
     ] {
         let why = pem::private_key(&written.unwrap()).unwrap_err();
         assert!(why.contains(expected), "{why}");
