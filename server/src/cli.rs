@@ -20,7 +20,7 @@ use ballast_storage::backend::Kind;
 use rustix::mm::MlockAllFlags;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{Asked, Config, Stop, Values, flags};
+use crate::config::{Config, Stop, flags};
 use crate::node::{Node, StartError};
 use crate::raft::End;
 use crate::{data_dir, logging};
@@ -43,8 +43,12 @@ pub fn run(args: &[String]) -> ExitCode {
         Some("wal") => wal::run(&args[1..]),
         _ => match configure(args) {
             Ok(config) => serve(config),
-            Err(Stop::PrintAndExit(text)) => {
-                print(&text);
+            Err(Stop::Help) => {
+                print(&usage());
+                ExitCode::SUCCESS
+            }
+            Err(Stop::Version) => {
+                print(&version());
                 ExitCode::SUCCESS
             }
             Err(Stop::BadFlag(why)) => {
@@ -67,15 +71,8 @@ pub fn run(args: &[String]) -> ExitCode {
 }
 
 fn configure(args: &[String]) -> Result<Config, Stop> {
-    let values = match Values::from_args(args)? {
-        Asked::Help => return Err(Stop::PrintAndExit(usage())),
-        Asked::Version => return Err(Stop::PrintAndExit(version())),
-        Asked::Run(values) => values,
-    };
-    let env: Vec<(String, String)> = std::env::vars_os()
-        .map(|(name, value)| (name.display().to_string(), value.display().to_string()))
-        .collect();
-    let mut config = Config::from_values(&values.complete(&env)?).map_err(Stop::BadConfig)?;
+    let env: Vec<_> = std::env::vars_os().collect();
+    let mut config = Config::load(args, &env)?;
     // Who was forced alone has others by now, or there would be no snapshot.
     config.force_new_cluster &= std::env::var_os(ANEW).is_none();
     Ok(config)
@@ -235,8 +232,8 @@ fn usage() -> String {
     for flag in flags::FLAGS {
         let note = match flag.effect {
             flags::Effect::Used => "",
-            flags::Effect::None => "  (accepted, changes nothing)",
-            flags::Effect::Missing(_) => "  (not supported yet: default only)",
+            flags::Effect::Ignored => "  (accepted, changes nothing)",
+            flags::Effect::Unsupported(_) => "  (not supported yet: default only)",
         };
         // Writing to a string cannot fail.
         let _ = writeln!(text, "  --{} '{}'{note}", flag.name, flag.default);

@@ -273,10 +273,10 @@ impl Node {
 fn gate_states(config: &Config) -> Vec<GateState> {
     GATES
         .iter()
-        .map(|(name, stage, _)| GateState {
-            name,
-            stage: stage.label(),
-            enabled: config.gate(name),
+        .map(|gate| GateState {
+            name: gate.name,
+            stage: gate.stage.label(),
+            enabled: config.gate(*gate),
         })
         .collect()
 }

@@ -30,7 +30,7 @@ use tonic::{Status, Streaming};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::clock::Clock;
-use crate::config::{Asked, Config, Stop, Values};
+use crate::config::{Config, Stop};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::jobs::corruption_check;
 use crate::logging::{self, LogFormat, Outputs};
@@ -55,8 +55,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    #[error("{0}")]
-    BadArgs(String),
+    #[error("failed to start the runtime: {0}")]
+    Runtime(std::io::Error),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
@@ -80,9 +80,9 @@ enum Failure {
 }
 
 pub(super) fn run(args: &[String]) -> ExitCode {
-    let config = match config(args) {
-        Ok(Some(config)) => config,
-        Ok(None) => {
+    let config = match Config::load(args, &[]) {
+        Ok(config) => config,
+        Err(Stop::Help | Stop::Version) => {
             super::print(HELP);
             return ExitCode::SUCCESS;
         }
@@ -97,7 +97,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
         .build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(rebuild(&config)),
-        Err(error) => Err(Failure::BadArgs(error.to_string())),
+        Err(error) => Err(Failure::Runtime(error)),
     };
     let dir = config.data_dir.display();
     match outcome {
@@ -112,24 +112,6 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             super::complain(&format!("Error: cannot rebuild {dir}: {error}"));
             ExitCode::FAILURE
         }
-    }
-}
-
-/// By the server's rules. None when help is asked for.
-fn config(args: &[String]) -> Result<Option<Config>, Failure> {
-    let stopped = |stop| match stop {
-        Stop::PrintAndExit(text) | Stop::BadFlag(text) | Stop::BadConfig(text) => {
-            Failure::BadArgs(text)
-        }
-    };
-    match Values::from_args(args).map_err(stopped)? {
-        Asked::Run(values) => {
-            let values = values.complete(&[]).map_err(stopped)?;
-            Config::from_values(&values)
-                .map(Some)
-                .map_err(Failure::BadArgs)
-        }
-        Asked::Help | Asked::Version => Ok(None),
     }
 }
 

@@ -30,7 +30,7 @@ use tonic::transport::Endpoint;
 use tower::service_fn;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::config::{Asked, Config, Stop, Values};
+use crate::config::{Config, flags};
 use crate::logging::{self, LogFormat, Outputs};
 use crate::net::url::Url;
 use crate::peer::{Dial, channel};
@@ -535,33 +535,24 @@ fn run_restore(args: &Restore) -> Result<String, Failure> {
 
 /// Validates the flags that restore shares with the server, by the server's rules.
 fn server_config(args: &Restore) -> Result<Config, String> {
-    let flags = [
-        ("name", &args.name),
-        ("data-dir", &args.data_dir),
-        ("wal-dir", &args.wal_dir),
-        ("initial-cluster", &args.initial_cluster),
-        ("initial-cluster-token", &args.initial_cluster_token),
+    let given = [
+        (flags::NAME, &args.name),
+        (flags::DATA_DIR, &args.data_dir),
+        (flags::WAL_DIR, &args.wal_dir),
+        (flags::INITIAL_CLUSTER, &args.initial_cluster),
+        (flags::INITIAL_CLUSTER_TOKEN, &args.initial_cluster_token),
         (
-            "initial-advertise-peer-urls",
+            flags::INITIAL_ADVERTISE_PEER_URLS,
             &args.initial_advertise_peer_urls,
         ),
     ];
-    let words: Vec<String> = flags
+    let words: Vec<String> = given
         .iter()
         .filter(|(_, value)| !value.is_empty())
-        .map(|(name, value)| format!("--{name}={value}"))
+        .map(|(flag, value)| format!("--{}={value}", flag.name))
         .collect();
-    let stopped = |stop| match stop {
-        Stop::PrintAndExit(text) | Stop::BadFlag(text) | Stop::BadConfig(text) => text,
-    };
-    match Values::from_args(&words).map_err(stopped)? {
-        Asked::Run(values) => {
-            // The environment is the server's, not ours.
-            let values = values.complete(&[]).map_err(stopped)?;
-            Config::from_values(&values)
-        }
-        Asked::Help | Asked::Version => Err("these flags start no server".to_owned()),
-    }
+    // ETCD_ variables configure servers, not restores.
+    Config::load(&words, &[]).map_err(|stop| stop.to_string())
 }
 
 /// Builds in a staging directory and renames it, so that a server never finds a partial database.

@@ -4,12 +4,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::default_route;
+use super::flags::{self, Flag};
 use super::initial_cluster::{self, InitialCluster};
-use super::{Values, default_route, flags};
+use super::values::Values;
 use crate::net::url::Url;
 
-const CLIENTS: &str = "advertise-client-urls";
-const PEERS: &str = "initial-advertise-peer-urls";
+const CLIENTS: &Flag = flags::ADVERTISE_CLIENT_URLS;
+const PEERS: &Flag = flags::INITIAL_ADVERTISE_PEER_URLS;
 
 /// `--advertise-client-urls` of a member that listens on `listen`.
 pub(super) fn to_clients(
@@ -19,11 +21,12 @@ pub(super) fn to_clients(
 ) -> Result<Vec<Url>, String> {
     // As in etcd, a configuration file is exempt from this check.
     if values.from_file.is_none()
-        && values.is_given("listen-client-urls")
+        && values.is_given(flags::LISTEN_CLIENT_URLS)
         && !values.is_given(CLIENTS)
     {
         return Err(format!(
-            "--{CLIENTS} is required when --listen-client-urls is set explicitly"
+            "--{} is required when --listen-client-urls is set explicitly",
+            CLIENTS.name
         ));
     }
     let given = given(values, CLIENTS)?;
@@ -36,9 +39,9 @@ pub(super) fn to_peers(
     listen: &[Url],
     warnings: &mut Vec<String>,
 ) -> Result<InitialCluster, String> {
-    let name = values.text("name");
-    let mut text = values.text("initial-cluster").to_owned();
-    let is_default = text == flags::default_of("initial-cluster");
+    let name = values.text(flags::NAME);
+    let mut text = values.text(flags::INITIAL_CLUSTER).to_owned();
+    let is_default = text == flags::INITIAL_CLUSTER.default;
     let given = given(values, PEERS)?;
     // If `--initial-cluster` lists the same URL, replacing it here would cause a mismatch.
     let is_repeated = !is_default
@@ -48,7 +51,7 @@ pub(super) fn to_peers(
     } else {
         on_default_route(PEERS, &given, listen, warnings)
     };
-    let is_alone = is_default && (name != flags::default_of("name") || routed.is_some());
+    let is_alone = is_default && (name != flags::NAME.default || routed.is_some());
     let advertised = routed.unwrap_or(given);
     if is_alone {
         let parts = advertised.iter().map(|url| format!("{name}={url}"));
@@ -58,7 +61,7 @@ pub(super) fn to_peers(
         text,
         own_name: name.to_owned(),
         advertised,
-        is_new: values.text("initial-cluster-state") == "new",
+        is_new: values.text(flags::INITIAL_CLUSTER_STATE) == "new",
     })
 }
 
@@ -68,20 +71,22 @@ pub(super) fn local_address(advertised: &[Url], warnings: &mut Vec<String>) -> O
     let found = addresses.find(|at: &IpAddr| !at.is_loopback() && !at.is_unspecified());
     if found.is_none() {
         warnings.push(format!(
-            "unable to set a member local address due to lack of suitable local addresses in --{PEERS}"
+            "unable to set a member local address due to lack of suitable local addresses in --{}",
+            PEERS.name
         ));
     }
     found
 }
 
-fn given(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
+fn given(values: &Values, flag: &Flag) -> Result<Vec<Url>, String> {
     let urls = Url::parse_list(match values.text(flag) {
-        "" => flags::default_of(flag),
+        "" => flag.default,
         text => text,
     })?;
+    let name = flag.name;
     match urls.iter().find(|url| url.host() == Some("")) {
         Some(url) => Err(format!(
-            "--{flag} \"{url}\" must be \"host:port\" (unexpected empty host ({url}))"
+            "--{name} \"{url}\" must be \"host:port\" (unexpected empty host ({url}))"
         )),
         None => Ok(urls),
     }
@@ -90,26 +95,27 @@ fn given(values: &Values, flag: &str) -> Result<Vec<Url>, String> {
 /// If the member listens on all addresses but advertises the default URL on localhost, returns a
 /// URL with the address of the default route.
 fn on_default_route(
-    flag: &str,
+    flag: &Flag,
     given: &[Url],
     listen: &[Url],
     warnings: &mut Vec<String>,
 ) -> Option<Vec<Url>> {
     let listen = listen.first().filter(|url| url.host() == Some("0.0.0.0"))?;
-    if !matches!(given, [only] if only.as_str() == flags::default_of(flag)) {
+    if !matches!(given, [only] if only.as_str() == flag.default) {
         return None;
     }
+    let name = flag.name;
     match default_route::address() {
         Ok(address) => {
             let url = format!("http://{}", SocketAddr::new(address, listen.port()?));
             warnings.push(format!(
-                "detected default host for advertise: --{flag}={url}"
+                "detected default host for advertise: --{name}={url}"
             ));
             Url::parse_list(&url).ok()
         }
         Err(error) => {
             warnings.push(format!(
-                "failed to detect default host for --{flag}: {error}"
+                "failed to detect default host for --{name}: {error}"
             ));
             None
         }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::values::parse_duration;
+use super::syntax::parse_duration;
 
 /// A member defragments when its database reaches both the size and the free percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +28,6 @@ impl Default for AutoDefrag {
         }
     }
 }
-
-/// The default rule as a flag's text.
-pub const DEFAULT: &str = "size=100MiB,free=45%,interval=10m";
 
 /// None for `off`.
 pub fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
@@ -89,6 +86,7 @@ fn parse_bytes(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::flags;
 
     #[test]
     fn a_rule_is_off_or_parts_with_defaults() {
@@ -101,7 +99,7 @@ mod tests {
         };
         for (text, expected) in [
             ("off", Ok(None)),
-            (DEFAULT, rule(100, 45, 600)),
+            (flags::AUTO_DEFRAG.default, Ok(Some(AutoDefrag::default()))),
             ("size=1GiB", rule(1024, 45, 600)),
             ("free=60", rule(100, 60, 600)),
             ("interval=1h30m, size=2097152, free=5%", rule(2, 5, 5400)),

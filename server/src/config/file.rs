@@ -10,7 +10,8 @@ use std::fs::File;
 use std::io::Read as _;
 
 use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
-use super::values::{self, Stop, Values};
+use super::syntax::parse_int;
+use super::values::{Stop, Values};
 use super::yaml::{self, Node};
 use crate::text_file;
 
@@ -24,7 +25,11 @@ const SECTIONS: [&str; 5] = [
     "discovery-config.client",
 ];
 /// Options for which an empty string is a value and does not select the default.
-const EMPTY_IS_A_VALUE: [&str; 3] = ["name", "initial-cluster", "initial-cluster-token"];
+const EMPTY_IS_A_VALUE: [&Flag; 3] = [
+    flags::NAME,
+    flags::INITIAL_CLUSTER,
+    flags::INITIAL_CLUSTER_TOKEN,
+];
 
 pub(super) fn read(path: &str) -> Result<Values, Stop> {
     let mut bytes = Vec::new();
@@ -129,7 +134,7 @@ fn read_section(values: &mut Values, section: &str, node: &Node) -> Result<(), S
 fn flag_of(section: &str, name: &str) -> Option<&'static Flag> {
     let prefix = match (section, name) {
         ("", _) => "",
-        ("client-transport-security.", "allowed-cn") => return Some(&CLIENT_ALLOWED_CN),
+        ("client-transport-security.", "allowed-cn") => return Some(CLIENT_ALLOWED_CN),
         ("client-transport-security.", "allowed-hostname") => "client-cert-",
         ("client-transport-security.", "crl-file") => "client-",
         // The section has the same remaining options as the peer section.
@@ -175,13 +180,13 @@ fn set(values: &mut Values, flag: &'static Flag, node: &Node) -> Result<(), Stri
         _ => vec![scalar(node)?],
     };
     let text = items.join(",");
-    match (name, text.as_str()) {
-        (_, "") if !EMPTY_IS_A_VALUE.contains(&name) => return Ok(()),
-        ("self-signed-cert-validity", "0") => return Ok(()),
+    match (flag, text.as_str()) {
+        (_, "") if !EMPTY_IS_A_VALUE.contains(&flag) => return Ok(()),
+        (flags::SELF_SIGNED_CERT_VALIDITY, "0") => return Ok(()),
         _ => {}
     }
     // Tolerate a choice from an older etcd, such as `discovery-fallback: proxy`.
-    if let (Effect::None, Form::Choice(choices)) = (flag.effect, flag.form)
+    if let (Effect::Ignored, Form::Choice(choices)) = (flag.effect, flag.form)
         && !choices.contains(&text.as_str())
     {
         values
@@ -216,7 +221,7 @@ fn as_flag_text(form: Form, typed: &str) -> String {
 /// Also accepts `8.589934592e+09`, which is how Helm writes large numbers.
 fn whole_number(typed: &str) -> Option<i64> {
     let digits = typed.replace('_', "");
-    values::parse_int(&digits).or_else(|| {
+    parse_int(&digits).or_else(|| {
         let number: f64 = digits.parse().ok()?;
         (number.fract() == 0.0 && number.abs() < i64::MAX as f64).then_some(number as i64)
     })

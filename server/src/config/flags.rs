@@ -1,11 +1,220 @@
-//! Every flag of etcd 3.7 and our own few: name, default, form, and what it does here.
+//! The table of all server flags and their defaults: add a flag or change a default here.
 //!
-//! A flag whose feature this release does not have is accepted at its default and refused
-//! otherwise: nobody shall believe that a connection is encrypted when it is not.
+//! A row gives a flag its `ETCD_` variable, its option in configuration files and its line in
+//! `--help`. To use the value, add a field to `Config` and set it in `config/validate.rs`. Update
+//! docs/configuration.md too; a test compares it with this table.
+//!
+//! A flag for a feature that this release lacks is accepted only at its default, so that an
+//! administrator never relies on protection that is not there.
 //!
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 
-/// The form of a value.
+use Effect::{Ignored, Unsupported, Used};
+use Form::{AutoDefrag, AutoUint, Bool, Choice, Duration, Gates, Int, Text, Uint, Uint32, Urls};
+
+/// Declares a constant for each row and lists them in [`FLAGS`]. Code refers to a flag by its
+/// constant, so a misspelt name does not compile.
+macro_rules! flags {
+    ($($constant:ident = $flag:expr;)*) => {
+        $(pub const $constant: &Flag = &$flag;)*
+        /// Every flag of etcd 3.7, in etcd's order, followed by Ballast's own.
+        pub const FLAGS: &[&Flag] = &[$($constant),*];
+    };
+}
+
+// Each row is `flag(name, default, form, effect)`. Values are in Go's syntax.
+flags! {
+    // Member.
+    NAME = flag("name", "default", Text, Used);
+    DATA_DIR = flag("data-dir", "", Text, Used);
+    WAL_DIR = flag("wal-dir", "", Text, Used);
+    LISTEN_PEER_URLS = flag("listen-peer-urls", "http://localhost:2380", Urls, Used);
+    LISTEN_CLIENT_URLS = flag("listen-client-urls", "http://localhost:2379", Urls, Used);
+    LISTEN_CLIENT_HTTP_URLS = flag("listen-client-http-urls", "", Urls, Used);
+    LISTEN_METRICS_URLS = flag("listen-metrics-urls", "", Urls, Used);
+    MAX_SNAPSHOTS = flag("max-snapshots", "5", Uint, Ignored);
+    MAX_WALS = flag("max-wals", "5", Uint, Used);
+    SNAPSHOT_COUNT = flag("snapshot-count", "10000", Uint, Used);
+    SNAPSHOT_CATCHUP_ENTRIES = flag("snapshot-catchup-entries", "5000", Uint, Used);
+    HEARTBEAT_INTERVAL = flag("heartbeat-interval", "100", Uint, Used);
+    ELECTION_TIMEOUT = flag("election-timeout", "1000", Uint, Used);
+    INITIAL_ELECTION_TICK_ADVANCE = flag("initial-election-tick-advance", "true", Bool, Ignored);
+    QUOTA_BACKEND_BYTES = flag("quota-backend-bytes", "0", Int, Used);
+    BACKEND_BBOLT_FREELIST_TYPE =
+        flag("backend-bbolt-freelist-type", "map", Choice(&["array", "map"]), Ignored);
+    BACKEND_BATCH_INTERVAL =
+        flag("backend-batch-interval", "0s", Duration, Used).zero_means("100ms");
+    BACKEND_BATCH_LIMIT = flag("backend-batch-limit", "0", Int, Used).zero_means("10000");
+    MAX_TXN_OPS = flag("max-txn-ops", "128", Uint, Used);
+    MAX_REQUEST_BYTES = flag("max-request-bytes", "1572864", Uint, Used);
+    MAX_CONCURRENT_STREAMS = flag("max-concurrent-streams", "4294967295", Uint32, Used);
+    GRPC_KEEPALIVE_MIN_TIME =
+        flag("grpc-keepalive-min-time", "5s", Duration, Used).zero_means("5m");
+    GRPC_KEEPALIVE_INTERVAL = flag("grpc-keepalive-interval", "2h", Duration, Used);
+    GRPC_KEEPALIVE_TIMEOUT = flag("grpc-keepalive-timeout", "20s", Duration, Used);
+    SOCKET_REUSE_PORT = flag("socket-reuse-port", "false", Bool, Used);
+    SOCKET_REUSE_ADDRESS = flag("socket-reuse-address", "false", Bool, Ignored);
+    RAFT_READ_TIMEOUT = flag("raft-read-timeout", "5s", Duration, Ignored);
+    RAFT_WRITE_TIMEOUT = flag("raft-write-timeout", "5s", Duration, Ignored);
+    MEMORY_MLOCK = flag("memory-mlock", "false", Bool, Used);
+
+    // Cluster.
+    INITIAL_ADVERTISE_PEER_URLS =
+        flag("initial-advertise-peer-urls", "http://localhost:2380", Urls, Used);
+    ADVERTISE_CLIENT_URLS = flag("advertise-client-urls", "http://localhost:2379", Urls, Used);
+    INITIAL_CLUSTER = flag("initial-cluster", "default=http://localhost:2380", Text, Used);
+    INITIAL_CLUSTER_STATE =
+        flag("initial-cluster-state", "new", Choice(&["new", "existing"]), Used);
+    INITIAL_CLUSTER_TOKEN = flag("initial-cluster-token", "etcd-cluster", Text, Used);
+    STRICT_RECONFIG_CHECK = flag("strict-reconfig-check", "true", Bool, Used);
+    PRE_VOTE = flag("pre-vote", "true", Bool, Ignored);
+    MAX_LEARNERS = flag("max-learners", "1", Int, Used);
+    DISCOVERY_TOKEN = flag("discovery-token", "", Text, NO_DISCOVERY);
+    DISCOVERY_ENDPOINTS = flag("discovery-endpoints", "", Text, NO_DISCOVERY);
+    DISCOVERY_DIAL_TIMEOUT = flag("discovery-dial-timeout", "2s", Duration, Ignored);
+    DISCOVERY_REQUEST_TIMEOUT = flag("discovery-request-timeout", "5s", Duration, Ignored);
+    DISCOVERY_KEEPALIVE_TIME = flag("discovery-keepalive-time", "2s", Duration, Ignored);
+    DISCOVERY_KEEPALIVE_TIMEOUT = flag("discovery-keepalive-timeout", "6s", Duration, Ignored);
+    DISCOVERY_INSECURE_TRANSPORT = flag("discovery-insecure-transport", "true", Bool, Ignored);
+    DISCOVERY_INSECURE_SKIP_TLS_VERIFY =
+        flag("discovery-insecure-skip-tls-verify", "false", Bool, Ignored);
+    DISCOVERY_CERT = flag("discovery-cert", "", Text, NO_DISCOVERY);
+    DISCOVERY_KEY = flag("discovery-key", "", Text, NO_DISCOVERY);
+    DISCOVERY_CACERT = flag("discovery-cacert", "", Text, NO_DISCOVERY);
+    DISCOVERY_USER = flag("discovery-user", "", Text, NO_DISCOVERY);
+    DISCOVERY_PASSWORD = flag("discovery-password", "", Text, NO_DISCOVERY);
+    DISCOVERY_SRV = flag("discovery-srv", "", Text, NO_DISCOVERY);
+    DISCOVERY_SRV_NAME = flag("discovery-srv-name", "", Text, NO_DISCOVERY);
+    DISCOVERY_FALLBACK = flag("discovery-fallback", "exit", Choice(&["exit"]), Ignored);
+    AUTO_COMPACTION_RETENTION = flag("auto-compaction-retention", "0", Text, Used);
+    AUTO_COMPACTION_MODE = flag("auto-compaction-mode", "periodic", Text, Used);
+    V2_DEPRECATION = flag("v2-deprecation", "write-only",
+        Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), Ignored);
+
+    // Security.
+    CERT_FILE = flag("cert-file", "", Text, Used);
+    KEY_FILE = flag("key-file", "", Text, Used);
+    CLIENT_CERT_FILE = flag("client-cert-file", "", Text, Used);
+    CLIENT_KEY_FILE = flag("client-key-file", "", Text, Used);
+    CLIENT_CERT_AUTH = flag("client-cert-auth", "false", Bool, Used);
+    CLIENT_CRL_FILE = flag("client-crl-file", "", Text, NO_CRL);
+    CLIENT_CERT_ALLOWED_HOSTNAME = flag("client-cert-allowed-hostname", "", Text, Used);
+    TRUSTED_CA_FILE = flag("trusted-ca-file", "", Text, Used);
+    AUTO_TLS = flag("auto-tls", "false", Bool, Used);
+    PEER_CERT_FILE = flag("peer-cert-file", "", Text, Used);
+    PEER_KEY_FILE = flag("peer-key-file", "", Text, Used);
+    PEER_CLIENT_CERT_FILE = flag("peer-client-cert-file", "", Text, Used);
+    PEER_CLIENT_KEY_FILE = flag("peer-client-key-file", "", Text, Used);
+    PEER_CLIENT_CERT_AUTH = flag("peer-client-cert-auth", "false", Bool, Used);
+    PEER_TRUSTED_CA_FILE = flag("peer-trusted-ca-file", "", Text, Used);
+    PEER_CERT_ALLOWED_CN = flag("peer-cert-allowed-cn", "", Text, Used);
+    PEER_CERT_ALLOWED_HOSTNAME = flag("peer-cert-allowed-hostname", "", Text, Used);
+    PEER_AUTO_TLS = flag("peer-auto-tls", "false", Bool, Used);
+    PEER_CRL_FILE = flag("peer-crl-file", "", Text, NO_CRL);
+    PEER_SKIP_CLIENT_SAN_VERIFICATION =
+        flag("peer-skip-client-san-verification", "false", Bool, Used);
+    SELF_SIGNED_CERT_VALIDITY = flag("self-signed-cert-validity", "1", Uint, Used);
+    CIPHER_SUITES = flag("cipher-suites", "", Text, Used);
+    TLS_MIN_VERSION = flag("tls-min-version", "TLS1.2", Text, Used);
+    TLS_MAX_VERSION = flag("tls-max-version", "", Text, Used);
+    CORS = flag("cors", "*", Text, Used);
+    HOST_WHITELIST = flag("host-whitelist", "*", Text, Used);
+
+    // Auth.
+    AUTH_TOKEN = flag("auth-token", "simple", Text, NO_AUTH);
+    BCRYPT_COST = flag("bcrypt-cost", "10", Uint, Ignored);
+    AUTH_TOKEN_TTL = flag("auth-token-ttl", "300", Uint, Ignored);
+
+    // Observability.
+    ENABLE_PPROF = flag("enable-pprof", "false", Bool, Ignored);
+    METRICS = flag("metrics", "basic", Choice(&["basic", "extensive"]), Used);
+    LOGGER = flag("logger", "zap", Choice(&["zap"]), Ignored);
+    LOG_OUTPUTS = flag("log-outputs", "default", Text, Used);
+    LOG_LEVEL = flag("log-level", "info",
+        Choice(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), Used);
+    LOG_FORMAT = flag("log-format", "json", Choice(&["json", "console"]), Used);
+    ENABLE_LOG_ROTATION = flag("enable-log-rotation", "false", Bool, Used);
+    LOG_ROTATION_CONFIG_JSON = flag("log-rotation-config-json", LOG_ROTATION_DEFAULT, Text, Used);
+    WARNING_UNARY_REQUEST_DURATION =
+        flag("warning-unary-request-duration", "300ms", Duration, Used);
+    WARNING_APPLY_DURATION = flag("warning-apply-duration", "100ms", Duration, Used);
+    ENABLE_DISTRIBUTED_TRACING = flag("enable-distributed-tracing", "false", Bool, Used);
+    DISTRIBUTED_TRACING_ADDRESS = flag("distributed-tracing-address", "localhost:4317", Text, Used);
+    DISTRIBUTED_TRACING_SERVICE_NAME = flag("distributed-tracing-service-name", "etcd", Text, Used);
+    DISTRIBUTED_TRACING_INSTANCE_ID = flag("distributed-tracing-instance-id", "", Text, Used);
+    DISTRIBUTED_TRACING_SAMPLING_RATE = flag("distributed-tracing-sampling-rate", "0", Int, Used);
+
+    // Tuning.
+    ENABLE_GRPC_GATEWAY = flag("enable-grpc-gateway", "true", Bool, Used);
+    CORRUPT_CHECK_TIME = flag("corrupt-check-time", "0s", Duration, Used);
+    COMPACT_HASH_CHECK_TIME = flag("compact-hash-check-time", "1m", Duration, Used);
+    COMPACTION_BATCH_LIMIT = flag("compaction-batch-limit", "0", Int, Used).zero_means("1000");
+    COMPACTION_SLEEP_INTERVAL =
+        flag("compaction-sleep-interval", "0s", Duration, Used).zero_means("10ms");
+    WATCH_PROGRESS_NOTIFY_INTERVAL =
+        flag("watch-progress-notify-interval", "0s", Duration, Used).zero_means("10m");
+    BOOTSTRAP_DEFRAG_THRESHOLD_MEGABYTES =
+        flag("bootstrap-defrag-threshold-megabytes", "0", Uint, Used);
+    DOWNGRADE_CHECK_TIME = flag("downgrade-check-time", "5s", Duration, Used);
+    FEATURE_GATES = flag("feature-gates", "", Gates, Used);
+
+    // Unsafe.
+    FORCE_NEW_CLUSTER = flag("force-new-cluster", "false", Bool, Used);
+    UNSAFE_NO_FSYNC = flag("unsafe-no-fsync", "false", Bool, Used);
+
+    // Ballast only.
+    UNSAFE_IGNORE_AUTH = flag("unsafe-ignore-auth", "false", Bool, Used);
+    LEASE_CHECKPOINT_INTERVAL = flag("lease-checkpoint-interval", "5m", Duration, Used);
+    LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);
+    VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used);
+    RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used);
+    AUTO_DEFRAG = flag("auto-defrag", "size=100MiB,free=45%,interval=10m", AutoDefrag, Used);
+    STORAGE_ENGINE = flag("storage-engine", "redb", Choice(&["redb", "sled"]), Used);
+}
+
+/// The value of a size that is derived from the memory limit (`config/memory.rs`).
+pub const AUTO: &str = "auto";
+
+const LOG_ROTATION_DEFAULT: &str =
+    r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
+
+const NO_CRL: Effect = Unsupported("this release has no certificate revocation lists");
+const NO_DISCOVERY: Effect = Unsupported("this release has no discovery service");
+const NO_AUTH: Effect = Unsupported("this release has no users and roles");
+
+/// Flags of very old etcd releases. Like etcd, the server accepts and ignores them.
+pub const OBSOLETE: &[&str] = &[
+    "cluster-active-size",
+    "cluster-remove-delay",
+    "cluster-sync-interval",
+    "config",
+    "force",
+    "max-result-buffer",
+    "max-retry-attempts",
+    "peer-heartbeat-interval",
+    "peer-election-timeout",
+    "retry-interval",
+    "snapshot",
+    "v",
+    "vv",
+];
+
+/// Warnings for deprecated flags.
+pub const DEPRECATED: &[(&Flag, &str)] = &[
+    (
+        MAX_SNAPSHOTS,
+        "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
+    ),
+    (
+        V2_DEPRECATION,
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.",
+    ),
+];
+
+/// `allowed-cn` in a file's `client-transport-security`. etcd has no flag or variable for it.
+pub const CLIENT_ALLOWED_CN: &Flag = &flag("client-cert-allowed-cn", "", Text, Used);
+
+/// The syntax of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Text,
@@ -25,21 +234,23 @@ pub enum Form {
     AutoDefrag,
 }
 
-/// What a flag does here.
+/// How the server treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     Used,
-    /// Accepted: it tunes something that this server does otherwise.
-    None,
-    /// Refused unless at its default; the reason, said to the user.
-    Missing(&'static str),
+    /// Accepted for compatibility, but without effect.
+    Ignored,
+    /// Any value but the default is refused, with this reason.
+    Unsupported(&'static str),
 }
 
-/// One flag.
-#[derive(Clone, Copy, Debug)]
+/// One row of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flag {
     pub name: &'static str,
     pub default: &'static str,
+    /// The value that the `Values::positive_*` getters use in place of 0. Usually the default.
+    pub zero_means: &'static str,
     pub form: Form,
     pub effect: Effect,
 }
@@ -48,414 +259,24 @@ const fn flag(name: &'static str, default: &'static str, form: Form, effect: Eff
     Flag {
         name,
         default,
+        zero_means: default,
         form,
         effect,
     }
 }
 
-/// Chosen by what memory there is (config/memory.rs).
-pub const AUTO: &str = "auto";
+impl Flag {
+    const fn zero_means(self, zero_means: &'static str) -> Self {
+        Self { zero_means, ..self }
+    }
 
-const REVOKED: Effect = Effect::Missing("this release reads no lists of revoked certificates");
-const DISCOVERY: Effect = Effect::Missing("this release has no discovery service");
-const USERS: Effect = Effect::Missing("this release has no users and roles");
+    /// `ETCD_SOME_FLAG` for `some-flag`.
+    pub fn env_name(&self) -> String {
+        format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
+    }
+}
 
-/// In etcd's order. Durations are in Go's notation.
-pub const FLAGS: &[Flag] = &[
-    // Member.
-    flag("name", "default", Form::Text, Effect::Used),
-    flag("data-dir", "", Form::Text, Effect::Used),
-    flag("wal-dir", "", Form::Text, Effect::Used),
-    flag(
-        "listen-peer-urls",
-        "http://localhost:2380",
-        Form::Urls,
-        Effect::Used,
-    ),
-    flag(
-        "listen-client-urls",
-        "http://localhost:2379",
-        Form::Urls,
-        Effect::Used,
-    ),
-    flag("listen-client-http-urls", "", Form::Urls, Effect::Used),
-    flag("listen-metrics-urls", "", Form::Urls, Effect::Used),
-    flag("max-snapshots", "5", Form::Uint, Effect::None),
-    flag("max-wals", "5", Form::Uint, Effect::Used),
-    flag("snapshot-count", "10000", Form::Uint, Effect::Used),
-    flag("snapshot-catchup-entries", "5000", Form::Uint, Effect::Used),
-    flag("heartbeat-interval", "100", Form::Uint, Effect::Used),
-    flag("election-timeout", "1000", Form::Uint, Effect::Used),
-    flag(
-        "initial-election-tick-advance",
-        "true",
-        Form::Bool,
-        Effect::None,
-    ),
-    flag("quota-backend-bytes", "0", Form::Int, Effect::Used),
-    flag(
-        "backend-bbolt-freelist-type",
-        "map",
-        Form::Choice(&["array", "map"]),
-        Effect::None,
-    ),
-    flag("backend-batch-interval", "0s", Form::Duration, Effect::Used),
-    flag("backend-batch-limit", "0", Form::Int, Effect::Used),
-    flag("max-txn-ops", "128", Form::Uint, Effect::Used),
-    flag("max-request-bytes", "1572864", Form::Uint, Effect::Used),
-    flag(
-        "max-concurrent-streams",
-        "4294967295",
-        Form::Uint32,
-        Effect::Used,
-    ),
-    flag(
-        "grpc-keepalive-min-time",
-        "5s",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag(
-        "grpc-keepalive-interval",
-        "2h",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag(
-        "grpc-keepalive-timeout",
-        "20s",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag("socket-reuse-port", "false", Form::Bool, Effect::Used),
-    flag("socket-reuse-address", "false", Form::Bool, Effect::Used),
-    flag("raft-read-timeout", "5s", Form::Duration, Effect::None),
-    flag("raft-write-timeout", "5s", Form::Duration, Effect::None),
-    flag("memory-mlock", "false", Form::Bool, Effect::Used),
-    // Cluster.
-    flag(
-        "initial-advertise-peer-urls",
-        "http://localhost:2380",
-        Form::Urls,
-        Effect::Used,
-    ),
-    flag(
-        "advertise-client-urls",
-        "http://localhost:2379",
-        Form::Urls,
-        Effect::Used,
-    ),
-    flag(
-        "initial-cluster",
-        "default=http://localhost:2380",
-        Form::Text,
-        Effect::Used,
-    ),
-    flag(
-        "initial-cluster-state",
-        "new",
-        Form::Choice(&["new", "existing"]),
-        Effect::Used,
-    ),
-    flag(
-        "initial-cluster-token",
-        "etcd-cluster",
-        Form::Text,
-        Effect::Used,
-    ),
-    flag("strict-reconfig-check", "true", Form::Bool, Effect::Used),
-    flag("pre-vote", "true", Form::Bool, Effect::None),
-    flag("max-learners", "1", Form::Int, Effect::Used),
-    flag("discovery-token", "", Form::Text, DISCOVERY),
-    flag("discovery-endpoints", "", Form::Text, DISCOVERY),
-    flag("discovery-dial-timeout", "2s", Form::Duration, Effect::None),
-    flag(
-        "discovery-request-timeout",
-        "5s",
-        Form::Duration,
-        Effect::None,
-    ),
-    flag(
-        "discovery-keepalive-time",
-        "2s",
-        Form::Duration,
-        Effect::None,
-    ),
-    flag(
-        "discovery-keepalive-timeout",
-        "6s",
-        Form::Duration,
-        Effect::None,
-    ),
-    flag(
-        "discovery-insecure-transport",
-        "true",
-        Form::Bool,
-        Effect::None,
-    ),
-    flag(
-        "discovery-insecure-skip-tls-verify",
-        "false",
-        Form::Bool,
-        Effect::None,
-    ),
-    flag("discovery-cert", "", Form::Text, DISCOVERY),
-    flag("discovery-key", "", Form::Text, DISCOVERY),
-    flag("discovery-cacert", "", Form::Text, DISCOVERY),
-    flag("discovery-user", "", Form::Text, DISCOVERY),
-    flag("discovery-password", "", Form::Text, DISCOVERY),
-    flag("discovery-srv", "", Form::Text, DISCOVERY),
-    flag("discovery-srv-name", "", Form::Text, DISCOVERY),
-    flag(
-        "discovery-fallback",
-        "exit",
-        Form::Choice(&["exit"]),
-        Effect::None,
-    ),
-    flag("auto-compaction-retention", "0", Form::Text, Effect::Used),
-    flag("auto-compaction-mode", "periodic", Form::Text, Effect::Used),
-    flag(
-        "v2-deprecation",
-        "write-only",
-        Form::Choice(&[
-            "write-only",
-            "write-only-skip-check",
-            "write-only-drop-data",
-            "gone",
-        ]),
-        Effect::None,
-    ),
-    // Security.
-    flag("cert-file", "", Form::Text, Effect::Used),
-    flag("key-file", "", Form::Text, Effect::Used),
-    flag("client-cert-file", "", Form::Text, Effect::Used),
-    flag("client-key-file", "", Form::Text, Effect::Used),
-    flag("client-cert-auth", "false", Form::Bool, Effect::Used),
-    flag("client-crl-file", "", Form::Text, REVOKED),
-    flag("client-cert-allowed-hostname", "", Form::Text, Effect::Used),
-    flag("trusted-ca-file", "", Form::Text, Effect::Used),
-    flag("auto-tls", "false", Form::Bool, Effect::Used),
-    flag("peer-cert-file", "", Form::Text, Effect::Used),
-    flag("peer-key-file", "", Form::Text, Effect::Used),
-    flag("peer-client-cert-file", "", Form::Text, Effect::Used),
-    flag("peer-client-key-file", "", Form::Text, Effect::Used),
-    flag("peer-client-cert-auth", "false", Form::Bool, Effect::Used),
-    flag("peer-trusted-ca-file", "", Form::Text, Effect::Used),
-    flag("peer-cert-allowed-cn", "", Form::Text, Effect::Used),
-    flag("peer-cert-allowed-hostname", "", Form::Text, Effect::Used),
-    flag("peer-auto-tls", "false", Form::Bool, Effect::Used),
-    flag("peer-crl-file", "", Form::Text, REVOKED),
-    flag(
-        "peer-skip-client-san-verification",
-        "false",
-        Form::Bool,
-        Effect::Used,
-    ),
-    flag("self-signed-cert-validity", "1", Form::Uint, Effect::Used),
-    flag("cipher-suites", "", Form::Text, Effect::Used),
-    flag("tls-min-version", "TLS1.2", Form::Text, Effect::Used),
-    flag("tls-max-version", "", Form::Text, Effect::Used),
-    flag("cors", "*", Form::Text, Effect::Used),
-    flag("host-whitelist", "*", Form::Text, Effect::Used),
-    // Auth.
-    flag("auth-token", "simple", Form::Text, USERS),
-    flag("bcrypt-cost", "10", Form::Uint, Effect::None),
-    flag("auth-token-ttl", "300", Form::Uint, Effect::None),
-    // Observability.
-    flag("enable-pprof", "false", Form::Bool, Effect::None),
-    flag(
-        "metrics",
-        "basic",
-        Form::Choice(&["basic", "extensive"]),
-        Effect::Used,
-    ),
-    flag("logger", "zap", Form::Choice(&["zap"]), Effect::None),
-    flag("log-outputs", "default", Form::Text, Effect::Used),
-    flag(
-        "log-level",
-        "info",
-        Form::Choice(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]),
-        Effect::Used,
-    ),
-    flag(
-        "log-format",
-        "json",
-        Form::Choice(&["json", "console"]),
-        Effect::Used,
-    ),
-    flag("enable-log-rotation", "false", Form::Bool, Effect::Used),
-    flag(
-        "log-rotation-config-json",
-        r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
-        Form::Text,
-        Effect::Used,
-    ),
-    flag(
-        "warning-unary-request-duration",
-        "300ms",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag(
-        "warning-apply-duration",
-        "100ms",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag(
-        "enable-distributed-tracing",
-        "false",
-        Form::Bool,
-        Effect::Used,
-    ),
-    flag(
-        "distributed-tracing-address",
-        "localhost:4317",
-        Form::Text,
-        Effect::Used,
-    ),
-    flag(
-        "distributed-tracing-service-name",
-        "etcd",
-        Form::Text,
-        Effect::Used,
-    ),
-    flag(
-        "distributed-tracing-instance-id",
-        "",
-        Form::Text,
-        Effect::Used,
-    ),
-    flag(
-        "distributed-tracing-sampling-rate",
-        "0",
-        Form::Int,
-        Effect::Used,
-    ),
-    // Tuning.
-    flag("enable-grpc-gateway", "true", Form::Bool, Effect::Used),
-    flag("corrupt-check-time", "0s", Form::Duration, Effect::Used),
-    flag(
-        "compact-hash-check-time",
-        "1m",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag("compaction-batch-limit", "0", Form::Int, Effect::Used),
-    flag(
-        "compaction-sleep-interval",
-        "0s",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag(
-        "watch-progress-notify-interval",
-        "0s",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag(
-        "bootstrap-defrag-threshold-megabytes",
-        "0",
-        Form::Uint,
-        Effect::Used,
-    ),
-    flag("downgrade-check-time", "5s", Form::Duration, Effect::Used),
-    flag("feature-gates", "", Form::Gates, Effect::Used),
-    // Unsafe.
-    flag("force-new-cluster", "false", Form::Bool, Effect::Used),
-    flag("unsafe-no-fsync", "false", Form::Bool, Effect::Used),
-    // Ours.
-    flag("unsafe-ignore-auth", "false", Form::Bool, Effect::Used),
-    flag(
-        "lease-checkpoint-interval",
-        "5m",
-        Form::Duration,
-        Effect::Used,
-    ),
-    flag("leader-lease-reads", "false", Form::Bool, Effect::Used),
-    flag("value-cache-bytes", AUTO, Form::AutoUint, Effect::Used),
-    flag("response-memory-bytes", AUTO, Form::AutoUint, Effect::Used),
-    flag(
-        "auto-defrag",
-        super::auto_defrag::DEFAULT,
-        Form::AutoDefrag,
-        Effect::Used,
-    ),
-    flag(
-        "storage-engine",
-        "redb",
-        Form::Choice(&["redb", "sled"]),
-        Effect::Used,
-    ),
-];
-
-/// Accepted and ignored, as etcd does for flags of its distant past.
-pub const ANCIENT: &[&str] = &[
-    "cluster-active-size",
-    "cluster-remove-delay",
-    "cluster-sync-interval",
-    "config",
-    "force",
-    "max-result-buffer",
-    "max-retry-attempts",
-    "peer-heartbeat-interval",
-    "peer-election-timeout",
-    "retry-interval",
-    "snapshot",
-    "v",
-    "vv",
-];
-
-/// Warnings for deprecated flags.
-pub const DEPRECATED: &[(&str, &str)] = &[
-    (
-        "max-snapshots",
-        "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
-    ),
-    (
-        "v2-deprecation",
-        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.",
-    ),
-];
-
-/// `allowed-cn` in a file's `client-transport-security`. etcd has no flag or variable for it.
-pub const CLIENT_ALLOWED_CN: Flag = flag("client-cert-allowed-cn", "", Form::Text, Effect::Used);
-
+/// Looks up a name from the user's input.
 pub fn find(name: &str) -> Option<&'static Flag> {
-    FLAGS.iter().find(|flag| flag.name == name)
-}
-
-pub fn default_of(name: &str) -> &'static str {
-    find(name).map_or("", |flag| flag.default)
-}
-
-/// `some-flag` is `ETCD_SOME_FLAG`.
-pub fn env_name(name: &str) -> String {
-    format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_flag_stands_twice() {
-        for (i, flag) in FLAGS.iter().enumerate() {
-            assert!(
-                FLAGS[i + 1..].iter().all(|other| other.name != flag.name),
-                "{}",
-                flag.name
-            );
-            assert!(!ANCIENT.contains(&flag.name), "{}", flag.name);
-        }
-    }
-
-    #[test]
-    fn every_default_has_its_own_form() {
-        for flag in FLAGS {
-            crate::config::values::check(flag, flag.default)
-                .unwrap_or_else(|why| panic!("{}: {why}", flag.name));
-        }
-    }
+    FLAGS.iter().copied().find(|flag| flag.name == name)
 }

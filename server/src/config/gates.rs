@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use super::values::parse_bool;
+use super::syntax::parse_bool;
 
 /// How mature a gate's feature is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,31 +23,56 @@ impl Stage {
     }
 
     /// The gate that sets every gate of this stage that is not set by name.
-    const fn gate(self) -> &'static str {
+    const fn gate(self) -> Gate {
         match self {
-            Stage::Alpha => "AllAlpha",
-            Stage::Beta => "AllBeta",
+            Stage::Alpha => ALL_ALPHA,
+            Stage::Beta => ALL_BETA,
         }
     }
 }
 
-/// Name, stage and default. The defaults are etcd's but for one: `LeaseCheckpoint` is on here.
-pub const GATES: &[(&str, Stage, bool)] = &[
-    ("StopGRPCServiceOnDefrag", Stage::Alpha, false),
-    ("InitialCorruptCheck", Stage::Alpha, false),
-    ("CompactHashCheck", Stage::Alpha, false),
-    ("TxnModeWriteWithSharedBuffer", Stage::Beta, true),
-    ("LeaseCheckpoint", Stage::Alpha, true),
-    ("LeaseCheckpointPersist", Stage::Alpha, false),
-    ("SetMemberLocalAddr", Stage::Alpha, false),
-    ("FastLeaseKeepAlive", Stage::Beta, true),
-    ("PriorityRequest", Stage::Alpha, false),
-    ("AllAlpha", Stage::Alpha, false),
-    ("AllBeta", Stage::Beta, false),
+/// A feature gate. Code refers to one by its constant, so a misspelt name does not compile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gate {
+    pub name: &'static str,
+    pub stage: Stage,
+    pub default: bool,
+}
+
+const fn gate(name: &'static str, stage: Stage, default: bool) -> Gate {
+    Gate {
+        name,
+        stage,
+        default,
+    }
+}
+
+pub const INITIAL_CORRUPT_CHECK: Gate = gate("InitialCorruptCheck", Stage::Alpha, false);
+pub const COMPACT_HASH_CHECK: Gate = gate("CompactHashCheck", Stage::Alpha, false);
+/// The only default that differs from etcd's.
+pub const LEASE_CHECKPOINT: Gate = gate("LeaseCheckpoint", Stage::Alpha, true);
+pub const LEASE_CHECKPOINT_PERSIST: Gate = gate("LeaseCheckpointPersist", Stage::Alpha, false);
+pub const SET_MEMBER_LOCAL_ADDR: Gate = gate("SetMemberLocalAddr", Stage::Alpha, false);
+pub const ALL_ALPHA: Gate = gate("AllAlpha", Stage::Alpha, false);
+pub const ALL_BETA: Gate = gate("AllBeta", Stage::Beta, false);
+
+/// All gates. Those without a constant are accepted but have no effect.
+pub const GATES: &[Gate] = &[
+    gate("StopGRPCServiceOnDefrag", Stage::Alpha, false),
+    INITIAL_CORRUPT_CHECK,
+    COMPACT_HASH_CHECK,
+    gate("TxnModeWriteWithSharedBuffer", Stage::Beta, true),
+    LEASE_CHECKPOINT,
+    LEASE_CHECKPOINT_PERSIST,
+    SET_MEMBER_LOCAL_ADDR,
+    gate("FastLeaseKeepAlive", Stage::Beta, true),
+    gate("PriorityRequest", Stage::Alpha, false),
+    ALL_ALPHA,
+    ALL_BETA,
 ];
 
 /// Parses `Name=true,Other=false` and returns all enabled gates, defaults included.
-pub fn parse(text: &str) -> Result<Vec<&'static str>, String> {
+pub fn parse(text: &str) -> Result<Vec<Gate>, String> {
     let mut given = HashMap::new();
     let parts = text.split(',').map(str::trim);
     for part in parts.filter(|part| !part.is_empty()) {
@@ -56,26 +81,30 @@ pub fn parse(text: &str) -> Result<Vec<&'static str>, String> {
             .ok_or_else(|| format!("missing bool value for {part}"))?;
         let (name, value) = (name.trim(), value.trim());
         let on = parse_bool(value).ok_or_else(|| format!("invalid value of {name}: {value}"))?;
-        if !GATES.iter().any(|(known, ..)| *known == name) {
+        if !GATES.iter().any(|gate| gate.name == name) {
             return Err(format!("unrecognized feature gate: {name}"));
         }
         given.insert(name, on);
     }
-    let on = GATES.iter().filter(|(name, stage, default)| {
-        let set = given.get(name).or(given.get(stage.gate()));
-        *set.unwrap_or(default)
+    let on = GATES.iter().filter(|gate| {
+        let set = given.get(gate.name).or(given.get(gate.stage.gate().name));
+        *set.unwrap_or(&gate.default)
     });
-    Ok(on.map(|(name, ..)| *name).collect())
+    Ok(on.copied().collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn enabled(text: &str) -> Vec<&'static str> {
+        parse(text).unwrap().iter().map(|gate| gate.name).collect()
+    }
+
     #[test]
     fn only_known_gates_can_be_set() {
         assert_eq!(
-            parse("FastLeaseKeepAlive=false").unwrap(),
+            enabled("FastLeaseKeepAlive=false"),
             ["TxnModeWriteWithSharedBuffer", "LeaseCheckpoint"]
         );
         assert!(parse("Nope=true").is_err());
@@ -83,12 +112,12 @@ mod tests {
 
     #[test]
     fn a_stage_sets_the_gates_that_are_not_named() {
-        assert_eq!(parse("AllBeta=false").unwrap(), ["LeaseCheckpoint"]);
+        assert_eq!(enabled("AllBeta=false"), ["LeaseCheckpoint"]);
         for text in [
             "AllAlpha=true,CompactHashCheck=false",
             "CompactHashCheck=false,AllAlpha=true",
         ] {
-            let on = parse(text).unwrap();
+            let on = enabled(text);
             assert!(on.contains(&"InitialCorruptCheck"), "{text}");
             assert!(!on.contains(&"CompactHashCheck"), "{text}");
         }

@@ -4,54 +4,81 @@
 //!
 //! etcd: server/embed/{config,etcd}.go, client/pkg/tlsutil.
 
-use std::path::PathBuf;
-
 use super::Config;
-use super::flags::CLIENT_ALLOWED_CN;
+use super::flags::{self, Flag};
 use super::values::Values;
 use crate::net::url::Url;
 use crate::tls::options::{Side, TlsOptions};
 use crate::tls::suites::{self, Versions};
 
+/// The flags that exist once for clients and once for peers.
+struct SideFlags {
+    side: Side,
+    cert_file: &'static Flag,
+    key_file: &'static Flag,
+    client_cert_file: &'static Flag,
+    client_key_file: &'static Flag,
+    trusted_ca_file: &'static Flag,
+    client_cert_auth: &'static Flag,
+    auto_tls: &'static Flag,
+    allowed_cn: &'static Flag,
+    allowed_hostname: &'static Flag,
+}
+
+const CLIENT: SideFlags = SideFlags {
+    side: Side::Client,
+    cert_file: flags::CERT_FILE,
+    key_file: flags::KEY_FILE,
+    client_cert_file: flags::CLIENT_CERT_FILE,
+    client_key_file: flags::CLIENT_KEY_FILE,
+    trusted_ca_file: flags::TRUSTED_CA_FILE,
+    client_cert_auth: flags::CLIENT_CERT_AUTH,
+    auto_tls: flags::AUTO_TLS,
+    allowed_cn: flags::CLIENT_ALLOWED_CN,
+    allowed_hostname: flags::CLIENT_CERT_ALLOWED_HOSTNAME,
+};
+
+const PEER: SideFlags = SideFlags {
+    side: Side::Peer,
+    cert_file: flags::PEER_CERT_FILE,
+    key_file: flags::PEER_KEY_FILE,
+    client_cert_file: flags::PEER_CLIENT_CERT_FILE,
+    client_key_file: flags::PEER_CLIENT_KEY_FILE,
+    trusted_ca_file: flags::PEER_TRUSTED_CA_FILE,
+    client_cert_auth: flags::PEER_CLIENT_CERT_AUTH,
+    auto_tls: flags::PEER_AUTO_TLS,
+    allowed_cn: flags::PEER_CERT_ALLOWED_CN,
+    allowed_hostname: flags::PEER_CERT_ALLOWED_HOSTNAME,
+};
+
 impl TlsOptions {
-    fn from_values(side: Side, values: &Values, versions: Versions) -> Result<Self, String> {
-        let text = |name: &str| {
-            let flag = side.flag(name);
-            values.text(flag.trim_start_matches('-')).to_owned()
-        };
-        let list = |name: &str| values.list(side.flag(name).trim_start_matches('-'));
-        let file = |name: &str| Some(text(name)).filter(|path| !path.is_empty());
-        let pair = |what: &str, cert: &str, key: &str| {
-            let (cert_file, key_file) = (file(cert), file(key));
+    fn from_values(names: &SideFlags, values: &Values, versions: Versions) -> Result<Self, String> {
+        let side = names.side;
+        let pair = |rule: &str, cert: &Flag, key: &Flag| {
+            let (cert_file, key_file) = (values.path(cert), values.path(key));
             if cert_file.is_some() == key_file.is_some() {
-                return Ok((cert_file.map(PathBuf::from), key_file.map(PathBuf::from)));
+                return Ok((cert_file, key_file));
             }
-            let shown = |file: Option<String>| file.unwrap_or_default();
             Err(format!(
-                "{what}[key: {}, cert: {}] ({}, {})",
-                shown(key_file),
-                shown(cert_file),
-                side.flag(cert),
-                side.flag(key)
+                "{rule}[key: {}, cert: {}] (--{}, --{})",
+                values.text(key),
+                values.text(cert),
+                cert.name,
+                key.name
             ))
         };
         let (cert_file, key_file) = pair(
             "KeyFile and CertFile must both be present",
-            "cert-file",
-            "key-file",
+            names.cert_file,
+            names.key_file,
         )?;
         let (client_cert_file, client_key_file) = pair(
             "ClientKeyFile and ClientCertFile must both be present or both absent",
-            "client-cert-file",
-            "client-key-file",
+            names.client_cert_file,
+            names.client_key_file,
         )?;
-        let (allowed_cns, allowed_hostnames) = match side {
-            Side::Client | Side::Tool => (
-                list(CLIENT_ALLOWED_CN.name),
-                list("client-cert-allowed-hostname"),
-            ),
-            Side::Peer => (list("cert-allowed-cn"), list("cert-allowed-hostname")),
-        };
+        let allowed_cns = values.list(names.allowed_cn);
+        let allowed_hostnames = values.list(names.allowed_hostname);
         if !allowed_cns.is_empty() && !allowed_hostnames.is_empty() {
             return Err(format!(
                 "AllowedCNs and AllowedHostnames are mutually exclusive (cns={allowed_cns:?}, hostnames={allowed_hostnames:?})"
@@ -59,18 +86,18 @@ impl TlsOptions {
         }
         let options = Self {
             side,
-            auto: values.bool(side.flag("auto-tls").trim_start_matches('-')) && cert_file.is_none(),
+            auto: values.bool(names.auto_tls) && cert_file.is_none(),
             cert_file,
             key_file,
             client_cert_file,
             client_key_file,
-            trusted_ca_file: file("trusted-ca-file").map(PathBuf::from),
-            client_cert_auth: values.bool(side.flag("client-cert-auth").trim_start_matches('-')),
+            trusted_ca_file: values.path(names.trusted_ca_file),
+            client_cert_auth: values.bool(names.client_cert_auth),
             allowed_cns,
             allowed_hostnames,
             skip_client_san_verification: side == Side::Client
-                || values.bool("peer-skip-client-san-verification"),
-            auto_validity_years: values.u64("self-signed-cert-validity"),
+                || values.bool(flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
+            auto_validity_years: values.u64(flags::SELF_SIGNED_CERT_VALIDITY),
             versions,
         };
         options.check_auto()?;
@@ -101,16 +128,15 @@ pub fn from_values(
     warnings: &mut Vec<String>,
 ) -> Result<(TlsOptions, TlsOptions), String> {
     let versions = suites::versions(
-        values.text("tls-min-version"),
-        values.text("tls-max-version"),
-        values.text("cipher-suites"),
+        values.text(flags::TLS_MIN_VERSION),
+        values.text(flags::TLS_MAX_VERSION),
+        values.text(flags::CIPHER_SUITES),
         warnings,
     )?;
-    let side = |side| TlsOptions::from_values(side, values, versions.clone());
-    let (client, peer) = (side(Side::Client)?, side(Side::Peer)?);
-    for options in [&client, &peer] {
-        let auto = options.side.flag("auto-tls");
-        if values.bool(auto.trim_start_matches('-')) && !options.auto {
+    let side = |names| TlsOptions::from_values(names, values, versions.clone());
+    let (client, peer) = (side(&CLIENT)?, side(&PEER)?);
+    for (options, names) in [(&client, CLIENT), (&peer, PEER)] {
+        if values.bool(names.auto_tls) && !options.auto {
             let side = options.side.name();
             warnings.push(format!("ignoring {side} auto TLS since certs given"));
         }

@@ -7,7 +7,7 @@ use ballast_api::etcdserverpb as pb;
 use super::StartError;
 use crate::bootstrap::Identity;
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::{Config, gates};
 use crate::data_dir::DataDir;
 use crate::jobs::corruption_check;
 use crate::metrics;
@@ -36,7 +36,7 @@ pub(super) async fn start_raft(
     for member in identity.known.iter().chain(&replica.cluster.members()) {
         peers.set(member.id, &member.peer_ur_ls);
     }
-    if config.gate("InitialCorruptCheck") && replica.store.applied().index > 0 {
+    if config.gate(gates::INITIAL_CORRUPT_CHECK) && replica.store.applied().index > 0 {
         let own_id = replica.cluster.member_id;
         let members = replica.cluster.members();
         let ids: Vec<u64> = members

@@ -34,7 +34,8 @@ fn a_scalar_is_read_by_the_form_of_its_option() {
         ("name", "\tm1 # after a tab", "m1"),
         ("name", "!!str 5", "5"),
     ] {
-        assert_eq!(values(&format!("{name}: {typed}")).text(name), expected);
+        let flag = flags::find(name).unwrap();
+        assert_eq!(values(&format!("{name}: {typed}")).text(flag), expected);
     }
 }
 
@@ -60,8 +61,8 @@ fn the_last_of_two_options_wins_and_the_first_is_not_checked() {
     let values = values(
         "max-wals: TODO\nMax-Wals: 7\nsocket-options: {reuse-port: yes}\nsocket-options: {reuse-address: yes}",
     );
-    assert_eq!(values.u64("max-wals"), 7);
-    assert!(values.bool("socket-reuse-address") && !values.bool("socket-reuse-port"));
+    assert_eq!(values.u64(flags::MAX_WALS), 7);
+    assert!(values.bool(flags::SOCKET_REUSE_ADDRESS) && !values.bool(flags::SOCKET_REUSE_PORT));
     assert!(values.warnings[0].contains("\"max-wals\" is given twice"));
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::config::{Asked, Config, Values};
+use crate::config::tests::config;
 use crate::tls::tests::{Authority, handshake};
 use crate::tls::{Tls, TlsError};
 
@@ -19,14 +19,6 @@ impl Authority {
             &dir.join("data"),
             &["127.0.0.1".to_owned()],
         )
-    }
-}
-
-fn config(line: &str) -> Result<Config, String> {
-    let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    match Values::from_args(&args) {
-        Ok(Asked::Run(values)) => Config::from_values(&values),
-        other => Err(format!("{other:?}")),
     }
 }
 

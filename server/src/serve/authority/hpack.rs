@@ -158,7 +158,7 @@ fn write_integer(out: &mut Vec<u8>, pattern: u8, mask: u8, value: usize) {
         None => out.push(pattern | value as u8),
         Some(excess) => {
             out.push(pattern | mask);
-            // HPACK continues an integer as protobuf writes one.
+            // HPACK's continuation bytes are the same as a protobuf varint.
             prost::encoding::encode_varint(excess as u64, out);
         }
     }

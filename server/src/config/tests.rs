@@ -1,0 +1,259 @@
+//! Tests defaults and validation, and compares docs/configuration.md with the flag and gate tables.
+
+use std::collections::BTreeSet;
+
+use super::flags::{Effect, FLAGS, OBSOLETE};
+use super::*;
+
+const MANUAL: &str = include_str!("../../../docs/configuration.md");
+
+pub(super) fn config(line: &str) -> Result<Config, String> {
+    let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    Config::load(&args, &[]).map_err(|stop| stop.to_string())
+}
+
+#[test]
+fn defaults_are_etcds() {
+    let config = config("").unwrap();
+    assert_eq!(config.quota_bytes, Some(2 << 30));
+    assert_eq!(config.request_timeout(), Duration::from_secs(7));
+    assert_eq!(config.lease_ttl_secs_min(), 2);
+    assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
+    assert_eq!(config.auto_compaction, AutoCompaction::Off);
+    assert!(
+        config
+            .initial_cluster
+            .members()
+            .unwrap()
+            .contains_key("default")
+    );
+}
+
+#[test]
+fn contradictions_are_refused_in_etcds_words() {
+    for (line, expected) in [
+        (
+            "--listen-client-urls http://127.0.0.1:1",
+            "--advertise-client-urls is required",
+        ),
+        (
+            "--heartbeat-interval 300",
+            "--election-timeout[1000ms] should be at least as 5 times",
+        ),
+        ("--election-timeout 60000", "is too long"),
+        (
+            "--listen-client-urls http://example.com:1 --advertise-client-urls http://example.com:1",
+            "expected IP in URL for binding",
+        ),
+        (
+            "--auto-compaction-mode hourly",
+            "unknown auto-compaction-mode",
+        ),
+        (
+            "--enable-distributed-tracing --distributed-tracing-sampling-rate 1000001",
+            "tracing sampling rate must be less than 1000000",
+        ),
+        (
+            "--compact-hash-check-time 0s",
+            "--compact-hash-check-time must be >0 (set to 0s)",
+        ),
+        (
+            "--feature-gates LeaseCheckpoint=false,LeaseCheckpointPersist=true",
+            "requires enabling feature gate LeaseCheckpoint",
+        ),
+        (
+            "--listen-metrics-urls https://127.0.0.1:1",
+            "must be provided for metrics secure url",
+        ),
+        (
+            "--listen-client-urls http://127.0.0.1:1 --advertise-client-urls http://127.0.0.1:1 --listen-client-http-urls http://127.0.0.1:1",
+            "cannot bind both --listen-client-urls and --listen-client-http-urls",
+        ),
+        (
+            "--log-outputs default,/l",
+            "multi logoutput for \"default\" is not supported yet",
+        ),
+        (
+            "--enable-log-rotation --log-outputs stderr",
+            "requires a single file path",
+        ),
+        (
+            "--enable-log-rotation --log-outputs /a,/b",
+            "requires a single file path",
+        ),
+        (
+            "--enable-log-rotation --log-outputs /a --log-rotation-config-json {",
+            "improperly formatted log rotation config",
+        ),
+    ] {
+        let why = config(line).unwrap_err();
+        assert!(why.contains(expected), "{line}: {why}");
+    }
+}
+
+#[test]
+fn zero_selects_etcds_default() {
+    let default = config("").unwrap();
+    let config = config(
+        "--snapshot-count 0 --snapshot-catchup-entries 0 --grpc-keepalive-min-time 0 --grpc-keepalive-timeout 0 --max-concurrent-streams 0",
+    )
+    .unwrap();
+    assert_eq!(
+        (config.snapshot_count, config.snapshot_catchup_entries),
+        (default.snapshot_count, default.snapshot_catchup_entries)
+    );
+    assert_eq!(config.keepalive_min_time, Duration::from_mins(5));
+    assert_eq!(config.keepalive_interval, None);
+    assert_eq!(config.concurrent_streams_max, u32::MAX);
+}
+
+#[test]
+fn log_outputs_lists_every_target() {
+    let config =
+        config("--log-outputs stderr,/l/a.log,stdout,systemd/journal --enable-log-rotation")
+            .unwrap();
+    assert_eq!(
+        config.log_outputs,
+        [
+            Target::File("/l/a.log".into()),
+            Target::Stderr,
+            Target::Stdout,
+            Target::Journal
+        ]
+    );
+    assert_eq!(config.log_rotation, Some(Rotation::default()));
+}
+
+#[test]
+fn retention_is_hours_a_duration_or_revisions() {
+    let read = |mode: &str, retention: &str| {
+        config(&format!(
+            "--auto-compaction-mode={mode} --auto-compaction-retention={retention}"
+        ))
+    };
+    for (mode, retention, expected) in [
+        (
+            "periodic",
+            "1",
+            AutoCompaction::Periodic(Duration::from_secs(3600)),
+        ),
+        (
+            "periodic",
+            "5m",
+            AutoCompaction::Periodic(Duration::from_secs(300)),
+        ),
+        ("revision", "1000", AutoCompaction::Revision(1000)),
+        ("revision", "0", AutoCompaction::Off),
+        ("periodic", "", AutoCompaction::Off),
+    ] {
+        assert_eq!(
+            read(mode, retention).unwrap().auto_compaction,
+            expected,
+            "{mode} {retention}"
+        );
+    }
+    for bad in ["1d", "-1", "9999999999999999"] {
+        assert!(read("periodic", bad).is_err());
+    }
+    let config = read("revision", "1h").unwrap();
+    assert_eq!(
+        config.auto_compaction,
+        AutoCompaction::Revision(3_600_000_000_000)
+    );
+    let warnings = config.warnings.join("\n");
+    assert!(warnings.contains("a duration needs --auto-compaction-mode=periodic"));
+}
+
+#[test]
+fn the_default_initial_cluster_uses_the_members_name() {
+    let config = config("--name a --initial-advertise-peer-urls http://h:1").unwrap();
+    assert_eq!(config.initial_cluster.text, "a=http://h:1");
+}
+
+#[test]
+fn a_signed_limit_falls_back_unless_it_is_positive() {
+    for (value, expected) in [("0", 10_000), ("-1", 10_000), ("+7", 7)] {
+        let config = config(&format!("--backend-batch-limit={value}")).unwrap();
+        assert_eq!(config.batch_limit, expected, "{value}");
+    }
+}
+
+#[test]
+fn the_largest_request_limit_does_not_overflow() {
+    let config = config(&format!("--max-request-bytes={}", u64::MAX)).unwrap();
+    assert!(config.watch_config().fragment_bytes > config.request_bytes_max);
+}
+
+#[test]
+fn flag_names_are_unique() {
+    let mut seen: BTreeSet<&str> = OBSOLETE.iter().copied().collect();
+    for flag in FLAGS {
+        assert!(seen.insert(flag.name), "{}", flag.name);
+    }
+}
+
+#[test]
+fn every_default_has_the_form_of_its_flag() {
+    for flag in FLAGS {
+        for value in [flag.default, flag.zero_means] {
+            assert_eq!(values::check(flag, value), Ok(()), "{}", flag.name);
+        }
+    }
+}
+
+/// The table rows of the manual's section `## heading`, as cells without backticks.
+fn manual_rows(heading: &str) -> Vec<Vec<String>> {
+    let mut sections = MANUAL.split("\n## ");
+    let section = sections.find(|text| text.lines().next() == Some(heading));
+    let lines = section.expect(heading).lines();
+    let cell = |text: &str| text.trim().replace('`', "");
+    lines
+        .filter_map(|line| line.strip_prefix("| `"))
+        .map(|row| row.split('|').map(cell).collect())
+        .collect()
+}
+
+#[test]
+fn the_manual_lists_every_flag_with_its_default_and_effect() {
+    let mut undocumented: BTreeSet<&str> = FLAGS.iter().map(|flag| flag.name).collect();
+    for heading in ["Flags", "Flags without effect", "Refused flags"] {
+        for row in manual_rows(heading) {
+            let name = row[0].trim_start_matches('-');
+            assert!(undocumented.remove(name), "--{name} is unknown or repeated");
+            let flag = flags::find(name).unwrap();
+            let section = match flag.effect {
+                Effect::Used => "Flags",
+                Effect::Ignored => "Flags without effect",
+                Effect::Unsupported(_) => "Refused flags",
+            };
+            assert_eq!(heading, section, "the section of --{name}");
+            assert_eq!(row[1], flag.default, "the default of --{name}");
+            if flag.zero_means != flag.default {
+                let note = format!("0 means {}", flag.zero_means);
+                assert!(row[2].ends_with(&note), "--{name} should say: {note}");
+            }
+        }
+    }
+    assert!(
+        undocumented.is_empty(),
+        "add {undocumented:?} to docs/configuration.md"
+    );
+}
+
+#[test]
+fn the_manual_lists_every_gate_with_its_stage_and_default() {
+    let documented: BTreeSet<String> = manual_rows("Feature gates")
+        .iter()
+        .map(|row| row[..3].join(" "))
+        .collect();
+    let declared: BTreeSet<String> = gates::GATES
+        .iter()
+        .filter(|gate| ![gates::ALL_ALPHA, gates::ALL_BETA].contains(gate))
+        .map(|gate| {
+            let stage = gate.stage.label().to_lowercase();
+            let default = if gate.default { "on" } else { "off" };
+            format!("{} {stage} {default}", gate.name)
+        })
+        .collect();
+    assert_eq!(documented, declared);
+}
