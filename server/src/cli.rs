@@ -1,212 +1,112 @@
-//! The command line: which command, and for the server its life from flags to the end.
+//! Dispatches the command line to the server (`cli/server.rs`) or to one of the tools.
 //!
-//! Not here: the offline commands themselves (`cli/`).
+//! There are two argument parsers because etcd has two. The server's flags follow Go's `flag`
+//! package (`-name value`, `ETCD_` variables, Go's error texts), which clap cannot reproduce, so
+//! `config/sources.rs` parses them. The tools follow etcdutl's GNU style and use clap.
 //!
 //! etcd: server/etcdmain, etcdutl.
 
 mod check;
 mod defrag;
 mod rebuild;
+mod server;
 mod snapshot;
 mod systemd;
 mod wal;
 
-use std::fmt::Write;
-use std::os::unix::process::CommandExt;
+use std::ffi::OsString;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use ballast_api::API_VERSION;
 use ballast_storage::backend::Kind;
-use rustix::mm::MlockAllFlags;
-use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{Config, Stop, flags};
-use crate::node::{Node, StartError};
-use crate::raft::End;
-use crate::{data_dir, logging};
+use crate::config::flags::{Effect, FLAGS};
+use crate::config::{Config, Stop};
+use crate::logging;
 
-/// Runs the command that `args` (without the program's name) ask for.
-pub fn run(args: &[String]) -> ExitCode {
+/// The exit status for an invalid command line, as in Go's `flag` package.
+const EXIT_USAGE: u8 = 2;
+
+/// The man page is generated from this layout (`packaging/man-page`).
+const USAGE: &str = "Usage:
+
+  ballast [flags]
+    Start a server. Each flag can also be set as ETCD_<FLAG>.
+
+  ballast --config-file FILE
+    Start a server from a YAML or JSON file. Other flags and variables are ignored.
+
+  ballast --version
+    Print the version.
+
+  ballast snapshot save|status|verify|restore FILE [flags]
+    Save, inspect or restore a snapshot in etcd's format. Add -h for details.
+
+  ballast check DIR
+    Verify the data of a stopped member without changing it.
+
+  ballast defrag --data-dir DIR
+    Defragment the database of a stopped member.
+
+  ballast rebuild <the member's flags>
+    Replace the data of a stopped member with the leader's.
+
+  ballast wal dump DIR
+    Print the write-ahead log, one JSON line per entry.
+
+Flags:
+";
+
+/// Runs the command in `args`, which exclude the program's name.
+pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let args: Vec<String> = match args.into_iter().map(utf8_argument).collect() {
+        Ok(args) => args,
+        Err(stop) => return report(stop),
+    };
     match args.first().map(String::as_str) {
-        Some("help") => {
-            print(&usage());
-            ExitCode::SUCCESS
-        }
-        Some("version") => {
-            print(&version());
-            ExitCode::SUCCESS
-        }
+        Some("help") => report(Stop::Help),
+        Some("version") => report(Stop::Version),
         Some("check") => check::run(&args[1..]),
         Some("defrag") => defrag::run(&args[1..]),
         Some("rebuild") => rebuild::run(&args[1..]),
         Some("snapshot") => snapshot::run(&args[1..]),
         Some("wal") => wal::run(&args[1..]),
-        _ => match configure(args) {
-            Ok(config) => serve(config),
-            Err(Stop::Help) => {
-                print(&usage());
-                ExitCode::SUCCESS
-            }
-            Err(Stop::Version) => {
-                print(&version());
-                ExitCode::SUCCESS
-            }
-            Err(Stop::BadFlag(why)) => {
-                complain(&format!(
-                    "{why}\nUsage: ballast [flags]; ballast -h lists them"
-                ));
-                ExitCode::from(2)
-            }
-            Err(Stop::BadConfig(why)) => {
-                logging::start(
-                    tracing_subscriber::filter::LevelFilter::INFO,
-                    logging::LogFormat::Json,
-                    logging::Outputs::stderr(),
-                );
-                tracing::error!(error = %why, "failed to verify flags");
-                ExitCode::FAILURE
-            }
-        },
+        _ => {
+            let env: Vec<_> = std::env::vars_os().collect();
+            Config::load(&args, &env).map_or_else(report, server::run)
+        }
     }
 }
 
-fn configure(args: &[String]) -> Result<Config, Stop> {
-    let env: Vec<_> = std::env::vars_os().collect();
-    let mut config = Config::load(args, &env)?;
-    // Who was forced alone has others by now, or there would be no snapshot.
-    config.force_new_cluster &= std::env::var_os(ANEW).is_none();
-    Ok(config)
+fn utf8_argument(arg: OsString) -> Result<String, Stop> {
+    arg.into_string().map_err(|arg| {
+        let arg = arg.as_encoded_bytes().escape_ascii();
+        Stop::BadFlag(format!("argument \"{arg}\" is not valid UTF-8"))
+    })
 }
 
-/// Serves until a signal or a failure.
-fn serve(config: Config) -> ExitCode {
-    let outputs = match logging::Outputs::open(&config.log_outputs, config.log_rotation) {
-        Ok(outputs) => outputs,
-        Err(error) => {
-            complain(&format!("cannot open --log-outputs: {error}"));
+/// Prints the help, the version or the error, and returns the exit status.
+fn report(stop: Stop) -> ExitCode {
+    match stop {
+        Stop::Help => print(&usage()),
+        Stop::Version => print(&version()),
+        Stop::BadFlag(why) => {
+            print_error(&format!(
+                "{why}\nUsage: ballast [flags]; ballast -h lists them"
+            ));
+            return ExitCode::from(EXIT_USAGE);
+        }
+        Stop::BadConfig(why) => {
+            logging::start_default();
+            tracing::error!(error = %why, "failed to verify flags");
             return ExitCode::FAILURE;
         }
-    };
-    logging::start(config.log_level, config.log_format, outputs);
-    // The allocator asks for huge pages, which would cost an idle store twice its memory.
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(error = %error, "cannot switch transparent huge pages off");
-    }
-    if config.memory_mlock {
-        // As it is touched: locking what is merely reserved would fill the memory at once.
-        let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
-        if let Err(error) = rustix::mm::mlockall(flags) {
-            tracing::error!(error = %error, "--memory-mlock: cannot lock memory; raise this process's limit (ulimit -l)");
-            return ExitCode::FAILURE;
-        }
-    }
-    for warning in &config.warnings {
-        tracing::warn!("{warning}");
-    }
-    // Checked before the directory is made, so that a wrong list leaves nothing behind.
-    if data_dir::is_free(&config.data_dir)
-        && let Err(why) = config.initial_cluster.members()
-    {
-        tracing::error!(error = %why, "failed to verify flags");
-        return ExitCode::FAILURE;
-    }
-    tracing::info!(
-        name = %config.name,
-        data_dir = %config.data_dir.display(),
-        pid = std::process::id(),
-        "starting ballast"
-    );
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-    {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            tracing::error!(error = %error, "failed to start");
-            return ExitCode::FAILURE;
-        }
-    };
-    let outcome = runtime.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        let starting = Node::start(config);
-        let node = tokio::select! {
-            node = starting => match node {
-                Err(StartError::Ended(End::Removed)) => {
-                    tracing::error!("{}; its data may be deleted", End::Removed);
-                    return Ok(None);
-                }
-                Err(StartError::Ended(End::RestartRequired)) => re_exec(),
-                node => node?,
-            },
-            _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
-            _ = terminate.recv() => return Ok(Some(SignalKind::terminate())),
-        };
-        systemd::notify_ready();
-        let received = tokio::select! {
-            _ = interrupt.recv() => SignalKind::interrupt(),
-            _ = terminate.recv() => SignalKind::terminate(),
-            // Nothing is flushed on top of storage that failed.
-            end = node.failed() => match end {
-                End::Failed(why) => anyhow::bail!("this member cannot go on: {why}"),
-                // As etcd ends: nothing failed.
-                End::Removed => {
-                    tracing::error!("{end}; its data may be deleted");
-                    node.stop().await?;
-                    return Ok(None);
-                }
-                End::RestartRequired => re_exec(),
-            },
-        };
-        tracing::info!(
-            signal = received.as_raw_value(),
-            "received signal; shutting down"
-        );
-        node.stop().await?;
-        anyhow::Ok(Some(received))
-    });
-    runtime.shutdown_timeout(std::time::Duration::from_millis(100));
-    match outcome {
-        Ok(Some(received)) => end_by(received),
-        Ok(None) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!(error = %format!("{error:#}"), "failed to run");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// In the environment of a process that took the place of another one: nobody started it, and what
-/// is asked of a start was done.
-const ANEW: &str = "BALLAST_BEGUN_ANEW";
-
-/// The same program with the same arguments, in this process's place: what is in memory is not what
-/// the directory holds.
-fn re_exec() -> ! {
-    tracing::info!("beginning anew on the database of the snapshot");
-    let mut args = std::env::args_os();
-    let name = args.next().unwrap_or_default();
-    // This very program, even if another lies under its name by now.
-    let error = std::process::Command::new("/proc/self/exe")
-        .arg0(name)
-        .args(args)
-        .env(ANEW, "1")
-        .exec();
-    tracing::error!(%error, "cannot begin anew; start this member again");
-    std::process::exit(1)
-}
-
-/// Ends the process as the signal would have, so that whoever sent it sees it; as the first process
-/// of a container there is nobody to tell.
-fn end_by(received: SignalKind) -> ExitCode {
-    if std::process::id() != 1 {
-        // Returns only when it cannot.
-        let _ = signal_hook::low_level::emulate_default_handler(received.as_raw_value());
     }
     ExitCode::SUCCESS
 }
 
-/// A command's `--storage-engine`.
+/// Parses a tool's `--storage-engine`.
 fn storage_engine(name: &str) -> Result<Kind, String> {
     Kind::named(name).ok_or_else(|| {
         format!(
@@ -226,41 +126,69 @@ fn version() -> String {
 }
 
 fn usage() -> String {
-    let mut text = String::from(
-        "Usage:\n\n  ballast [flags]\n    Start a server. Each flag is also read from ETCD_<FLAG>.\n\n  ballast --version\n  ballast --config-file FILE\n    A YAML or JSON file with the flags' names; other flags and the environment are ignored.\n\n  ballast snapshot save|status|verify|restore FILE [flags]\n    Snapshots in etcd's format; -h after it tells more.\n\n  ballast check DIR\n    Looks the data of a member that does not run through; changes nothing.\n\n  ballast defrag --data-dir DIR\n    Rewrites the database of a member that does not run.\n\n  ballast rebuild <the member's flags>\n    Replaces the data of a member that does not run by the leader's.\n\n  ballast wal dump DIR\n    The log, one JSON line per entry.\n\nFlags:\n",
-    );
-    for flag in flags::FLAGS {
+    let mut text = USAGE.to_owned();
+    for flag in FLAGS {
         let note = match flag.effect {
-            flags::Effect::Used => "",
-            flags::Effect::Ignored => "  (accepted, changes nothing)",
-            flags::Effect::Unsupported(_) => "  (not supported yet: default only)",
+            Effect::Used => "",
+            Effect::Ignored => "  (accepted, has no effect)",
+            Effect::Unsupported(_) => "  (not supported: default only)",
         };
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "  --{} '{}'{note}", flag.name, flag.default);
+        text.push_str(&format!("  --{} '{}'{note}\n", flag.name, flag.default));
     }
     text
 }
 
-/// Parses what follows the command's name, or prints why not, or the help that was asked for.
-fn parse<A: clap::Parser>(command: &'static str, args: &[String]) -> Result<A, ExitCode> {
+/// Parses a tool's arguments. If clap prints help or an error instead, returns the exit status:
+/// success or `on_error`.
+fn parse<A: clap::Parser>(command: &str, args: &[String], on_error: u8) -> Result<A, ExitCode> {
     let words = std::iter::once(command).chain(args.iter().map(String::as_str));
     A::try_parse_from(words).map_err(|error| {
         // Nothing can be done about a closed terminal.
         let _ = error.print();
-        // A wrong flag ends as a wrong flag of the server does.
-        ExitCode::from(if error.use_stderr() { 2 } else { 0 })
+        ExitCode::from(if error.use_stderr() { on_error } else { 0 })
     })
 }
 
-#[expect(clippy::print_stdout, reason = "what a person asked to see")]
+/// Prints a command's output. Exits if it cannot be written.
 fn print(text: &str) {
-    print!("{text}");
+    if let Err(error) = write_output(io::stdout(), text) {
+        print_error(&format!("Error: failed to write to stdout: {error}"));
+        std::process::exit(1);
+    }
 }
 
-#[expect(
-    clippy::print_stderr,
-    reason = "logging is not configured when flags are bad"
-)]
-fn complain(text: &str) {
-    eprintln!("{text}");
+/// A reader that quits early, as in `ballast --help | head`, is not an error.
+fn write_output(mut out: impl Write, text: &str) -> io::Result<()> {
+    match out.write_all(text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        result => result,
+    }
+}
+
+fn print_error(text: &str) {
+    // A failure to write to stderr has nowhere to be reported.
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStringExt as _;
+
+    use super::*;
+
+    #[test]
+    fn an_argument_that_is_not_utf8_is_a_usage_error() {
+        let arg = OsString::from_vec(b"/caf\xe9".to_vec());
+        let why = utf8_argument(arg.clone()).unwrap_err().to_string();
+        assert_eq!(why, r#"argument "/caf\xe9" is not valid UTF-8"#);
+        assert_eq!(run(["check".into(), arg]), ExitCode::from(EXIT_USAGE));
+    }
+
+    #[test]
+    fn a_closed_pipe_is_the_only_write_error_that_is_ignored() {
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        assert!(write_output(writer, USAGE).is_ok());
+        assert!(write_output(&mut [0_u8; 1][..], USAGE).is_err());
+    }
 }

@@ -15,7 +15,7 @@ use ballast_storage::{StorageError, dirs};
 use rustix::fs::{FlockOperation, flock};
 
 /// Only the owner may read the store.
-const DIR_MODE: u32 = 0o700;
+pub const DIR_MODE: u32 = 0o700;
 
 /// The staging directory of a restore, renamed to `member` when it is complete.
 pub const RESTORING: &str = "member.restoring";

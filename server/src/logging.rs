@@ -152,6 +152,11 @@ impl<const PER_SECOND_MAX: u32> Default for Limit<PER_SECOND_MAX> {
     }
 }
 
+/// Logs to stderr with the default level and format, for commands that have no log flags.
+pub fn start_default() {
+    start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
+}
+
 /// Installs the global logger. A second call has no effect.
 pub fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
     let lines = tracing_subscriber::fmt::layer()

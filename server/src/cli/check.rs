@@ -36,7 +36,7 @@ struct Args {
 }
 
 pub(super) fn run(args: &[String]) -> ExitCode {
-    let args = match super::parse::<Args>("ballast check", args) {
+    let args = match super::parse::<Args>("ballast check", args, super::EXIT_USAGE) {
         Ok(args) => args,
         Err(code) => return code,
     };
@@ -45,7 +45,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
     let facts = match inspect(&args.dir, args.wal_dir.as_deref(), &mut problems) {
         Ok(facts) => facts,
         Err(error) => {
-            super::complain(&format!("Error: cannot check {dir}: {error}"));
+            super::print_error(&format!("Error: cannot check {dir}: {error}"));
             return ExitCode::FAILURE;
         }
     };

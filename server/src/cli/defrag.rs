@@ -17,10 +17,9 @@ use ballast_storage::backend::Kind;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{DefragReport, Pace, Store, StoreOptions};
 use clap::Parser;
-use tracing_subscriber::filter::LevelFilter;
 
 use crate::data_dir::{DataDir, DataDirError};
-use crate::logging::{self, LogFormat, Outputs};
+use crate::logging;
 
 /// The storage engine's cache. The value cache is disabled.
 const ENGINE_CACHE_BYTES: u64 = 64 << 20;
@@ -53,11 +52,11 @@ enum Failure {
 }
 
 pub(super) fn run(args: &[String]) -> ExitCode {
-    let args = match super::parse::<Args>("ballast defrag", args) {
+    let args = match super::parse::<Args>("ballast defrag", args, super::EXIT_USAGE) {
         Ok(args) => args,
         Err(code) => return code,
     };
-    logging::start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
+    logging::start_default();
     let dir = args.data_dir.display();
     match defragment(&args.data_dir, args.storage_engine) {
         Ok(report) => {
@@ -68,7 +67,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            super::complain(&format!("Error: Failed to defragment {dir} ({error})"));
+            super::print_error(&format!("Error: Failed to defragment {dir} ({error})"));
             ExitCode::FAILURE
         }
     }

@@ -27,13 +27,12 @@ use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
 use prost::Message as _;
 use tonic::{Status, Streaming};
-use tracing_subscriber::filter::LevelFilter;
 
 use crate::clock::Clock;
 use crate::config::{Config, Stop};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::jobs::corruption_check;
-use crate::logging::{self, LogFormat, Outputs};
+use crate::logging;
 use crate::node;
 use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers, Purpose};
@@ -87,11 +86,11 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Err(why) => {
-            super::complain(&format!("Error: {why}"));
-            return ExitCode::from(2);
+            super::print_error(&format!("Error: {why}"));
+            return ExitCode::from(super::EXIT_USAGE);
         }
     };
-    logging::start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
+    logging::start_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
@@ -109,7 +108,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            super::complain(&format!("Error: cannot rebuild {dir}: {error}"));
+            super::print_error(&format!("Error: cannot rebuild {dir}: {error}"));
             ExitCode::FAILURE
         }
     }

@@ -37,7 +37,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
         [command, dir] if command == "dump" => match dump_to(Path::new(dir), std::io::stdout()) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                super::complain(&error.to_string());
+                super::print_error(&error.to_string());
                 ExitCode::FAILURE
             }
         },
@@ -46,8 +46,8 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             ExitCode::SUCCESS
         }
         _ => {
-            super::complain(USAGE);
-            ExitCode::from(2)
+            super::print_error(USAGE);
+            ExitCode::from(super::EXIT_USAGE)
         }
     }
 }

@@ -144,7 +144,7 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
         cluster.members[1].put_eventually("k", &n.to_string()).await;
     }
     cluster.members[0].resume();
-    cluster.members[0].wait_for_log("beginning anew").await;
+    cluster.members[0].wait_for_log("restarting to open").await;
     cluster.wait_for_equal_hashes().await;
     assert!(member_ids(&cluster).await.contains(&behind));
     for member in &cluster.members {

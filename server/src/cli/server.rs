@@ -1,0 +1,161 @@
+//! Runs the server process: sets it up, starts the member, and handles signals and the exit.
+//!
+//! Not here: assembling the member (`node.rs`).
+//!
+//! etcd: server/etcdmain/etcd.go, pkg/osutil.
+
+use std::os::unix::process::CommandExt;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use rustix::mm::MlockAllFlags;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{print_error, systemd};
+use crate::config::Config;
+use crate::node::{Node, StartError};
+use crate::raft::End;
+use crate::{data_dir, logging};
+
+/// Set when the process has re-executed itself: one-time start options must not apply again.
+const REEXECED: &str = "BALLAST_REEXECED";
+/// How long the exit waits for blocking tasks that are still running.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Serves until a signal, a failure or the member's removal.
+pub(super) fn run(mut config: Config) -> ExitCode {
+    // Ignore `--force-new-cluster` after a re-exec: a snapshot was received, so there are other
+    // members.
+    config.force_new_cluster &= std::env::var_os(REEXECED).is_none();
+    if let Err(code) = prepare(&config) {
+        return code;
+    }
+    tracing::info!(
+        name = %config.name,
+        data_dir = %config.data_dir.display(),
+        pid = std::process::id(),
+        "starting ballast"
+    );
+    let runtime = match tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+    {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            tracing::error!(error = %error, "failed to start");
+            return ExitCode::FAILURE;
+        }
+    };
+    let outcome = runtime.block_on(serve(config));
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    match outcome {
+        Ok(Some(received)) => exit_by_signal(received),
+        Ok(None) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!(error = %format!("{error:#}"), "failed to run");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Sets up logging and memory, and checks `--initial-cluster`. Reports its own errors.
+fn prepare(config: &Config) -> Result<(), ExitCode> {
+    let outputs = match logging::Outputs::open(&config.log_outputs, config.log_rotation) {
+        Ok(outputs) => outputs,
+        Err(error) => {
+            print_error(&format!("cannot open --log-outputs: {error}"));
+            return Err(ExitCode::FAILURE);
+        }
+    };
+    logging::start(config.log_level, config.log_format, outputs);
+    // The allocator asks for huge pages, which would cost an idle store twice its memory.
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!(error = %error, "failed to disable transparent huge pages");
+    }
+    if config.memory_mlock {
+        // Lock pages on first use: locking all reserved address space would fill the memory.
+        let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
+        if let Err(error) = rustix::mm::mlockall(flags) {
+            tracing::error!(error = %error, "--memory-mlock: cannot lock memory; raise this process's limit (ulimit -l)");
+            return Err(ExitCode::FAILURE);
+        }
+    }
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    // Checked before the directory is created, so that an invalid list leaves nothing behind.
+    if data_dir::is_free(&config.data_dir)
+        && let Err(why) = config.initial_cluster.members()
+    {
+        tracing::error!(error = %why, "failed to verify flags");
+        return Err(ExitCode::FAILURE);
+    }
+    Ok(())
+}
+
+/// Runs the member. Returns the signal that stopped it, or None if it was removed from the cluster.
+async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let starting = Node::start(config);
+    let node = tokio::select! {
+        node = starting => match node {
+            Err(StartError::Ended(End::Removed)) => {
+                tracing::error!("{}; its data may be deleted", End::Removed);
+                return Ok(None);
+            }
+            Err(StartError::Ended(End::RestartRequired)) => re_exec(),
+            node => node?,
+        },
+        _ = interrupt.recv() => return Ok(Some(SignalKind::interrupt())),
+        _ = terminate.recv() => return Ok(Some(SignalKind::terminate())),
+    };
+    systemd::notify_ready();
+    let received = tokio::select! {
+        _ = interrupt.recv() => SignalKind::interrupt(),
+        _ = terminate.recv() => SignalKind::terminate(),
+        // After a failure the node is not stopped, because that would write to failed storage.
+        end = node.failed() => match end {
+            End::Failed(why) => anyhow::bail!("this member cannot continue: {why}"),
+            // Like etcd, a removed member exits with success.
+            End::Removed => {
+                tracing::error!("{end}; its data may be deleted");
+                node.stop().await?;
+                return Ok(None);
+            }
+            End::RestartRequired => re_exec(),
+        },
+    };
+    tracing::info!(
+        signal = received.as_raw_value(),
+        "received signal; shutting down"
+    );
+    node.stop().await?;
+    Ok(Some(received))
+}
+
+/// Replaces this process with the same program and arguments, because an installed snapshot has
+/// made the state in memory obsolete.
+fn re_exec() -> ! {
+    tracing::info!("restarting to open the installed snapshot");
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_default();
+    // This is always the running binary, even if an upgrade has replaced its file.
+    let error = std::process::Command::new("/proc/self/exe")
+        .arg0(name)
+        .args(args)
+        .env(REEXECED, "1")
+        .exec();
+    tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
+    std::process::exit(1)
+}
+
+/// Re-raises the signal, so that the parent sees it in the exit status. The kernel ignores that for
+/// PID 1, which exits with success instead.
+fn exit_by_signal(received: SignalKind) -> ExitCode {
+    if std::process::id() != 1 {
+        // Returns only on failure.
+        let _ = signal_hook::low_level::emulate_default_handler(received.as_raw_value());
+    }
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,203 @@
+//! `ballast snapshot status` and `verify`: report on a snapshot file without changing it.
+
+use std::path::PathBuf;
+
+use ballast_storage::StorageError;
+use ballast_storage::bolt::{self, SnapshotStatus};
+use ballast_storage::check::Problems;
+use clap::ValueEnum;
+
+use super::Failure;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct StatusArgs {
+    file: PathBuf,
+    #[arg(short, long, value_enum, default_value_t)]
+    write_out: Format,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Each problem is printed with its location. Exit code: 0 no problems, 1 otherwise."
+)]
+pub(super) struct Verify {
+    file: PathBuf,
+    /// Accept a file without a hash, such as a copy of etcd's member/snap/db.
+    #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    skip_hash_check: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+enum Format {
+    #[default]
+    Simple,
+    Fields,
+    Json,
+    Table,
+}
+
+pub(super) fn run_status(args: &StatusArgs) -> Result<String, Failure> {
+    let status = bolt::status(&args.file).map_err(|error| match error {
+        StorageError::Io { .. } => Failure::Storage(error),
+        _ => Failure::Damaged(error),
+    })?;
+    Ok(match args.write_out {
+        Format::Simple => format!("{}\n", cells(&status).join(", ")),
+        Format::Fields => format!(
+            "\"Hash\" : {}\n\"Revision\" : {}\n\"Keys\" : {}\n\"Size\" : {}\n\"Version\" : {}\n",
+            status.hash, status.revision, status.total_keys, status.total_size, status.version
+        ),
+        Format::Json => format!(
+            "{{\"hash\":{},\"revision\":{},\"totalKey\":{},\"totalSize\":{},\"version\":{}}}\n",
+            status.hash,
+            status.revision,
+            status.total_keys,
+            status.total_size,
+            serde_json::Value::from(status.version)
+        ),
+        Format::Table => table(&cells(&status)),
+    })
+}
+
+fn cells(status: &SnapshotStatus) -> [String; 5] {
+    [
+        format!("{:x}", status.hash),
+        status.revision.to_string(),
+        status.total_keys.to_string(),
+        human_bytes(status.total_size),
+        status.version.clone(),
+    ]
+}
+
+const HEADERS: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
+
+/// Draws a one-row table as etcdutl does: headers centred, cells right-aligned.
+fn table(cells: &[String; 5]) -> String {
+    let widths: Vec<usize> = HEADERS
+        .iter()
+        .zip(cells)
+        .map(|(header, cell)| header.len().max(cell.len()) + 2)
+        .collect();
+    let line = |left, middle, right| {
+        let bars: Vec<String> = widths
+            .iter()
+            .map(|width| "\u{2500}".repeat(*width))
+            .collect();
+        format!("{left}{}{right}\n", bars.join(middle))
+    };
+    let row = |texts: Vec<String>| format!("\u{2502}{}\u{2502}\n", texts.join("\u{2502}"));
+    let headers = HEADERS
+        .iter()
+        .zip(&widths)
+        .map(|(header, width)| format!("{header:^width$}"));
+    let values = cells
+        .iter()
+        .zip(&widths)
+        .map(|(cell, width)| format!("{cell:>0$} ", width - 1));
+    [
+        line("\u{250c}", "\u{252c}", "\u{2510}"),
+        row(headers.collect()),
+        line("\u{251c}", "\u{253c}", "\u{2524}"),
+        row(values.collect()),
+        line("\u{2514}", "\u{2534}", "\u{2518}"),
+    ]
+    .concat()
+}
+
+/// Formats a size as etcdutl does: decimal units, with one decimal place below 10.
+fn human_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let mut unit = 0;
+    let mut scale = 1_u64;
+    while unit + 1 < UNITS.len() && bytes / scale >= 1000 {
+        scale *= 1000;
+        unit += 1;
+    }
+    let value = (bytes as f64 / scale as f64 * 10.0 + 0.5).floor() / 10.0;
+    if value < 10.0 {
+        format!("{value:.1} {}", UNITS[unit])
+    } else {
+        format!("{value:.0} {}", UNITS[unit])
+    }
+}
+
+pub(super) fn run_verify(args: &Verify) -> Result<String, Failure> {
+    let mut problems = Problems::default();
+    let verified = match bolt::verify(&args.file, &mut problems) {
+        Ok(verified) => Some(verified),
+        Err(StorageError::Io { op, path, source }) if problems.is_empty() => {
+            return Err(Failure::Storage(StorageError::Io { op, path, source }));
+        }
+        Err(error) => {
+            problems.add(error.to_string());
+            None
+        }
+    };
+    let file = args.file.display();
+    if verified.as_ref().is_some_and(|v| !v.hashed) && !args.skip_hash_check {
+        problems.add(format!("{file}: {}", Failure::MissingHash));
+    }
+    if problems.is_empty()
+        && let Some(v) = verified
+    {
+        return Ok(format!(
+            "{file} is sound: revision {}, {} records, {} keys, {} leases{}\n",
+            v.revision,
+            v.records,
+            v.keys,
+            v.leases,
+            if v.hashed { "" } else { "; it has no hash" }
+        ));
+    }
+    Err(Failure::Problems(problems))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_read_as_etcdutl_prints_them() {
+        for (bytes, text) in [
+            (0, "0 B"),
+            (9, "9 B"),
+            (24_576, "25 kB"),
+            (999, "999 B"),
+            (1_000, "1.0 kB"),
+            (9_949, "9.9 kB"),
+            (9_951, "10 kB"),
+            (20_480_000, "20 MB"),
+            (2_147_483_648, "2.1 GB"),
+        ] {
+            assert_eq!(human_bytes(bytes), text, "{bytes}");
+        }
+    }
+
+    #[test]
+    fn the_table_is_etcdutls() {
+        let status = SnapshotStatus {
+            hash: 0xfbc2_1f19,
+            revision: 62,
+            total_keys: 19,
+            total_size: 24_576,
+            version: "3.7.0".to_owned(),
+        };
+        let expected = [
+            "\u{250c}----------\u{252c}----------\u{252c}------------\u{252c}------------\u{252c}---------\u{2510}",
+            "|   HASH   | REVISION | TOTAL KEYS | TOTAL SIZE | VERSION |",
+            "\u{251c}----------\u{253c}----------\u{253c}------------\u{253c}------------\u{253c}---------\u{2524}",
+            "| fbc21f19 |       62 |         19 |      25 kB |   3.7.0 |",
+            "\u{2514}----------\u{2534}----------\u{2534}------------\u{2534}------------\u{2534}---------\u{2518}",
+            "",
+        ];
+        let expected = expected
+            .join("\n")
+            .replace('-', "\u{2500}")
+            .replace('|', "\u{2502}");
+        assert_eq!(table(&cells(&status)), expected);
+    }
+}
