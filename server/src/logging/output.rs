@@ -208,7 +208,12 @@ impl LogFile {
 
     fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
         let now = Clock::default().wall();
-        fs::rename(&self.path, backup_name(&self.path, now, rotation.localtime))?;
+        // If the file was deleted or moved away, there is nothing to keep: just start a new one.
+        if let Err(error) = fs::rename(&self.path, backup_name(&self.path, now, rotation.localtime))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
+        }
         self.file = append(&self.path)?;
         self.bytes = 0;
         if let Some(housekeeper) = &self.housekeeper {
@@ -380,6 +385,18 @@ mod tests {
             let texts: io::Result<Vec<_>> = files.into_iter().map(unpack).collect();
             texts.is_ok_and(|texts| texts == ["earlier", "later"])
         });
+    }
+
+    #[test]
+    fn rotation_recreates_a_file_that_was_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("server.log");
+        let rotation = Rotation::parse(r#"{"maxsize": 1}"#).unwrap();
+        let mut log = LogFile::open(&path, Some(rotation)).unwrap();
+        log.write(&vec![b'x'; 1 << 20]).unwrap();
+        fs::remove_file(&path).unwrap();
+        log.write(b"line\n").unwrap();
+        assert_eq!(fs::read_to_string(path).unwrap(), "line\n");
     }
 
     #[test]
