@@ -26,21 +26,30 @@ const BACKDATED: Duration = Duration::from_secs(3600);
 /// missing.
 pub fn files(dir: &Path, hosts: &[String], years: u64) -> io::Result<(PathBuf, PathBuf)> {
     let (cert_file, key_file) = (dir.join("cert.pem"), dir.join("key.pem"));
-    if cert_file.exists() && key_file.exists() {
+    // A crash during an earlier attempt may have left an empty file.
+    let is_written = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    if is_written(&cert_file) && is_written(&key_file) {
         return Ok((cert_file, key_file));
     }
     fs::create_dir_all(dir)?;
     let (certificate, key) = generate(hosts, years).map_err(io::Error::other)?;
-    fs::write(&cert_file, certificate)?;
-    let mut private = fs::OpenOptions::new()
+    // Empty the key first and fill it last, so that a crash cannot leave a mismatched pair.
+    write_synced(&key_file, "", 0o600)?;
+    write_synced(&cert_file, &certificate, 0o666)?;
+    write_synced(&key_file, &key, 0o600)?;
+    tracing::warn!(path = %cert_file.display(), years, "automatically generate certificates");
+    Ok((cert_file, key_file))
+}
+
+fn write_synced(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
-        .mode(0o600)
-        .open(&key_file)?;
-    private.write_all(key.as_bytes())?;
-    tracing::warn!(path = %cert_file.display(), years, "automatically generate certificates");
-    Ok((cert_file, key_file))
+        .mode(mode)
+        .open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }
 
 /// Certificate and key in PEM.
@@ -71,6 +80,19 @@ fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Err
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tls::pem;
+
+    #[test]
+    fn an_empty_key_left_by_a_crash_is_replaced_with_a_matching_pair() {
+        let dir = tempfile::tempdir().unwrap();
+        let hosts = ["localhost".to_owned()];
+        let (cert, key) = files(dir.path(), &hosts, 1).unwrap();
+        fs::write(&key, "").unwrap();
+        files(dir.path(), &hosts, 1).unwrap();
+        let key = pem::private_key(&fs::read(key).unwrap()).unwrap();
+        let chain = pem::certificates(&fs::read(cert).unwrap()).unwrap();
+        assert!(chain[0].key.public_eq(&key));
+    }
 
     #[test]
     fn a_certificate_is_made_once_and_its_key_is_private() {
