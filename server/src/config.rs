@@ -119,10 +119,10 @@ pub struct Config {
     pub reuse_port: bool,
     pub watch_progress_interval: Duration,
     /// How often the leader records the remaining TTL of long leases.
-    pub lease_checkpoint_every: Duration,
+    pub lease_checkpoint_period: Duration,
 
     /// How often the leader checks whether a downgrade is complete. 0 disables the check.
-    pub downgrade_check_every: Duration,
+    pub downgrade_check_interval: Duration,
     /// How often the leader compares all members' data.
     pub corruption: CorruptionChecks,
     /// A request that takes longer is logged as slow.
@@ -168,7 +168,7 @@ impl Config {
     /// etcd's default.
     pub fn lease_checkpoint_interval(&self) -> Option<Duration> {
         self.gate(gates::LEASE_CHECKPOINT)
-            .then_some(self.lease_checkpoint_every)
+            .then_some(self.lease_checkpoint_period)
     }
 
     pub fn watch_config(&self) -> WatchConfig {

@@ -78,7 +78,7 @@ pub fn set_level(level: LevelFilter) {
 
 /// Call this before stopping openraft, which logs an error for every call that the shutdown
 /// interrupts. A real failure is still reported by the result of the shutdown.
-pub fn library_stops() {
+pub fn silence_openraft() {
     OPENRAFT_SILENCED.store(true, Ordering::Relaxed);
     reload_filter();
 }
@@ -92,11 +92,11 @@ fn reload_filter() {
     }
 }
 
-fn filter(level: LevelFilter, library_stops: bool) -> Targets {
+fn filter(level: LevelFilter, silenced: bool) -> Targets {
     // openraft logs internals at `info`, and every attempt to reach a stopped peer at `warn`.
     let openraft = if level >= LevelFilter::DEBUG {
         level
-    } else if library_stops {
+    } else if silenced {
         LevelFilter::OFF
     } else {
         LevelFilter::ERROR

@@ -192,7 +192,7 @@ impl Node {
         }
         self.serving.tasks.spawn(cluster_version::run(
             Arc::clone(context),
-            config.downgrade_check_every,
+            config.downgrade_check_interval,
             self.serving.stop.clone(),
         ));
         self.serving.tasks.spawn(corruption_check::run(
@@ -251,7 +251,7 @@ impl Node {
         if !self.serving.end(DRAIN).await {
             tracing::warn!("client connections did not drain in time; closing them");
         }
-        logging::library_stops();
+        logging::silence_openraft();
         self.context.raft.shutdown().await;
         // Peer streams are long-lived and end only when Raft has stopped.
         self.peering.end(PEERS_DRAIN).await;

@@ -55,7 +55,7 @@ pub enum Listener {
 
 /// Settings of every connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Connections {
+pub struct ConnectionSettings {
     pub concurrent_streams_max: u32,
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
@@ -83,7 +83,7 @@ impl Listener {
         self,
         served: Served,
         security: Security,
-        settings: Connections,
+        settings: ConnectionSettings,
         limit: ConnectionLimit,
         tasks: Tasks,
         stop: CancellationToken,
@@ -133,7 +133,7 @@ async fn connection(
     stream: Stream,
     remote: Remote,
     served: Served,
-    settings: Connections,
+    settings: ConnectionSettings,
     stop: CancellationToken,
 ) {
     let mut builder = auto::Builder::new(TokioExecutor::new());

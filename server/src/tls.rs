@@ -333,11 +333,11 @@ fn client_config(
 }
 
 /// Describes a handshake error, in the words of etcd's logs where possible.
-pub fn words(error: &io::Error) -> String {
+pub fn describe_error(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
         Some(rustls::Error::AlertReceived(alert)) => match alert_text(*alert) {
-            Some(words) => format!("remote error: tls: {words}"),
+            Some(text) => format!("remote error: tls: {text}"),
             None => format!("remote error: tls: {alert:?}"),
         },
         Some(rustls::Error::NoCertificatesPresented) => {

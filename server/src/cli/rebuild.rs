@@ -155,7 +155,7 @@ async fn replace(
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let (leader, mut parts) = request_snapshot(&peers, &others).await?;
-        check_leader(&peers, leader, &others, config.corruption.patience).await?;
+        check_leader(&peers, leader, &others, config.corruption.timeout).await?;
         let head = read_head(&mut parts).await?;
         let applied = head.applied.unwrap_or_default();
         let applied = LogPosition {
@@ -220,16 +220,16 @@ async fn check_leader(
     peers: &Peers,
     leader: u64,
     others: &[u64],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Failure> {
     // Ask the leader first, to learn the revision.
-    let revision = corruption_check::ask(peers, &[leader], 0, patience).await;
+    let revision = corruption_check::ask(peers, &[leader], 0, timeout).await;
     let revision = match revision.first().map(|answer| &answer.hash) {
         Some(Ok(hash)) => hash.current_revision,
         Some(Err(why)) => return Err(Failure::NoLeader(why.clone())),
         None => return Err(Failure::NoLeader(String::new())),
     };
-    let answers = corruption_check::ask(peers, others, revision, patience).await;
+    let answers = corruption_check::ask(peers, others, revision, timeout).await;
     let agreeing = corruption_check::agreeing_with(leader, &answers);
     // A majority of all members, counting this one as disagreeing.
     if agreeing > others.len().div_ceil(2) {

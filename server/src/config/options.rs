@@ -21,9 +21,11 @@ pub struct WatchConfig {
 #[derive(Clone, Copy, Debug)]
 pub struct CorruptionChecks {
     /// The interval of the periodic check. None disables it.
-    pub every: Option<Duration>,
-    pub compactions_every: Option<Duration>,
-    pub patience: Duration,
+    pub periodic_interval: Option<Duration>,
+    /// The interval of `CompactHashCheck`. None disables it.
+    pub compaction_interval: Option<Duration>,
+    /// How long to wait for a member's hash.
+    pub timeout: Duration,
 }
 
 /// The origins (`--cors`) and, without TLS, the host names (`--host-whitelist`) that HTTP requests

@@ -97,8 +97,8 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         keepalive_min_time: values.positive_duration(flags::GRPC_KEEPALIVE_MIN_TIME),
         reuse_port: values.bool(flags::SOCKET_REUSE_PORT),
         watch_progress_interval: values.positive_duration(flags::WATCH_PROGRESS_NOTIFY_INTERVAL),
-        lease_checkpoint_every: values.positive_duration(flags::LEASE_CHECKPOINT_INTERVAL),
-        downgrade_check_every: values.duration(flags::DOWNGRADE_CHECK_TIME),
+        lease_checkpoint_period: values.positive_duration(flags::LEASE_CHECKPOINT_INTERVAL),
+        downgrade_check_interval: values.duration(flags::DOWNGRADE_CHECK_TIME),
         corruption: corruption(values, &gates, election)?,
         warn_request_after: values.positive_duration(flags::WARNING_UNARY_REQUEST_DURATION),
         warn_apply_after: values.duration(flags::WARNING_APPLY_DURATION),
@@ -358,11 +358,12 @@ fn corruption(
         return Err("--compact-hash-check-time must be >0 (set to 0s)".to_owned());
     }
     Ok(CorruptionChecks {
-        every: Some(values.duration(flags::CORRUPT_CHECK_TIME)).filter(|time| !time.is_zero()),
-        compactions_every: gates
+        periodic_interval: Some(values.duration(flags::CORRUPT_CHECK_TIME))
+            .filter(|time| !time.is_zero()),
+        compaction_interval: gates
             .contains(&gates::COMPACT_HASH_CHECK)
             .then_some(compactions),
-        patience: REQUEST_TIMEOUT_BASE + 2 * election,
+        timeout: REQUEST_TIMEOUT_BASE + 2 * election,
     })
 }
 

@@ -197,7 +197,7 @@ pub async fn check_at_start(
 
 /// Runs the periodic and the compaction checks while this member leads, until `stop`.
 pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: CancellationToken) {
-    if let Some(interval) = checks.every {
+    if let Some(interval) = checks.periodic_interval {
         tracing::info!(
             local_member_id = %format!("{:x}", context.cluster.member_id),
             interval = ?interval,
@@ -205,8 +205,8 @@ pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: Cancella
         );
     }
     let mut checked = i64::MIN;
-    let mut periodic = ticks(checks.every);
-    let mut compactions = ticks(checks.compactions_every);
+    let mut periodic = ticks(checks.periodic_interval);
+    let mut compactions = ticks(checks.compaction_interval);
     loop {
         let compaction_due = tokio::select! {
             () = stop.cancelled() => return,
@@ -217,8 +217,8 @@ pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: Cancella
             continue;
         }
         if compaction_due {
-            checked = check_compactions(&context, checks.patience, checked).await;
-        } else if let Err(why) = check_now(&context, checks.patience).await {
+            checked = check_compactions(&context, checks.timeout, checked).await;
+        } else if let Err(why) = check_now(&context, checks.timeout).await {
             tracing::warn!(error = %why, "failed to check hash KV");
         }
     }

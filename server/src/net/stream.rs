@@ -145,7 +145,7 @@ async fn handshake(
 
 fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, error: &io::Error) {
     let remote = remote.map_or_else(|| "@".to_owned(), |remote| remote.to_string());
-    let error_text = tls::words(error);
+    let error_text = tls::describe_error(error);
     // Health checks of load balancers connect and close at once.
     if error.kind() == io::ErrorKind::UnexpectedEof {
         tracing::debug!(remote_addr = %remote, server_name, side = side.name(), "connection closed before the TLS handshake");

@@ -11,7 +11,7 @@ use crate::net::stream::Security;
 use crate::net::url::{Endpoint, Url};
 use crate::peer::Purpose;
 use crate::rpc::peer::PeerMux;
-use crate::serve::{Connections, Listener, Routes, Served};
+use crate::serve::{ConnectionSettings, Listener, Routes, Served};
 use crate::tls::{Tls, TlsError};
 
 /// The interval between pings on connections from peers.
@@ -29,7 +29,7 @@ impl Node {
             config.http_access.clone(),
         ));
         let mux = PeerMux::new(&self.context, Arc::clone(&http));
-        let settings = Connections {
+        let settings = ConnectionSettings {
             concurrent_streams_max: config.concurrent_streams_max,
             keepalive_interval: Some(PEER_PING_INTERVAL),
             // Any of these connections may carry a snapshot.
@@ -63,7 +63,7 @@ impl Node {
     ) {
         let split = !config.listen_client_http_urls.is_empty();
         let routes = Routes::new(&self.context, http, config);
-        let settings = Connections {
+        let settings = ConnectionSettings {
             concurrent_streams_max: config.concurrent_streams_max,
             keepalive_interval: config.keepalive_interval,
             keepalive_timeout: config.keepalive_timeout,

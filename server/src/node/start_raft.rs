@@ -44,9 +44,9 @@ pub(super) async fn start_raft(
             .map(|member| member.id)
             .filter(|id| *id != own_id)
             .collect();
-        let patience = config.corruption.patience;
+        let timeout = config.corruption.timeout;
         let checked =
-            corruption_check::check_at_start(own_id, &replica.store, &peers, &ids, patience);
+            corruption_check::check_at_start(own_id, &replica.store, &peers, &ids, timeout);
         checked.await.map_err(StartError::Corrupt)?;
     }
     let founders = identity.founds.then(|| {

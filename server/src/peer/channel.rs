@@ -118,8 +118,12 @@ async fn connect_any(urls: &[Url], dial: &Dial) -> io::Result<Stream> {
 /// Connects to one URL, once. An error names the URL, and uses etcd's text where there is one.
 pub async fn connect(url: &Url, dial: &Dial) -> io::Result<Stream> {
     let connected = connect_once(url, dial).await;
-    connected
-        .map_err(|error| io::Error::new(error.kind(), format!("{url}: {}", tls::words(&error))))
+    connected.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("{url}: {}", tls::describe_error(&error)),
+        )
+    })
 }
 
 async fn connect_once(url: &Url, dial: &Dial) -> io::Result<Stream> {

@@ -29,8 +29,9 @@ pub(crate) async fn handshake(from: &Arc<Tls>, to: &Arc<Tls>) -> Result<(), (Str
     match (connected, accepted) {
         (Ok(7), Ok(())) => Ok(()),
         (connected, accepted) => {
-            let text =
-                |error: Option<io::Error>| error.map_or(String::new(), |error| words(&error));
+            let text = |error: Option<io::Error>| {
+                error.map_or(String::new(), |error| describe_error(&error))
+            };
             Err((text(connected.err()), text(accepted.err())))
         }
     }
