@@ -327,7 +327,7 @@ async fn clients_cannot_exhaust_the_members_file_descriptors() {
     let idle_clients: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap())
         .collect();
-    server.wait_for_log("further ones wait").await.unwrap();
+    server.wait_for_log("new ones wait").await.unwrap();
     // More than one log segment, so that the member has to open new files.
     for _ in 0..80 {
         let value = vec![7; 1 << 20];

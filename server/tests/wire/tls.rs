@@ -213,7 +213,7 @@ async fn a_renewed_certificate_is_served_without_a_restart() {
     client.put(server.port).await.unwrap();
     fs::write(authority.file("server.key"), "").unwrap();
     client.put(server.port).await.unwrap();
-    assert!(server.log().contains("going on with the earlier ones"));
+    assert!(server.log().contains("failed to reload TLS files"));
 }
 
 #[tokio::test]
