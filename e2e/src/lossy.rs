@@ -38,6 +38,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use fuser::{INodeNo, Notifier};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,6 @@ pub use content::Losses;
 pub use tree::{Names, Usage};
 
 use crate::{paths, wait};
-use mount::Device;
 use tree::{Ino, Tree};
 
 const SOURCE: &str = "ballast-lossy";
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Executes one control command.
-    fn execute(&self, line: &str, device: &Device) -> Result<String> {
+    fn execute(&self, line: &str, notifier: &Notifier) -> Result<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["off"] => {
@@ -220,49 +220,48 @@ impl State {
             ["full", bytes] => {
                 lock(&self.tree).capacity = bytes.parse().context("invalid number of bytes")?;
             }
-            ["flip", file, offset] => self.flip(file, offset, "0", device)?,
-            ["flip", file, offset, bit] => self.flip(file, offset, bit, device)?,
+            ["flip", file, offset] => self.flip(file, offset, "0", notifier)?,
+            ["flip", file, offset, bit] => self.flip(file, offset, bit, notifier)?,
             _ => bail!("unknown command: {line}"),
         }
         Ok(String::new())
     }
 
-    fn flip(&self, file: &str, offset: &str, bit: &str, device: &Device) -> Result<()> {
+    fn flip(&self, file: &str, offset: &str, bit: &str, notifier: &Notifier) -> Result<()> {
         let offset = offset.parse().context("invalid offset")?;
         let bit = bit.parse().context("invalid bit number")?;
         let ino = lock(&self.tree)
             .flip(file, offset, bit)
             .with_context(|| format!("no byte {offset} in {file}"))?;
-        // The tree must be unlocked here: the kernel may hold the page's lock while it waits for a
-        // read.
-        device.invalidate(ino);
-        Ok(())
+        // Drop the cached pages. The tree must be unlocked here: the kernel may hold the page's
+        // lock while it waits for a read.
+        Ok(notifier.inval_inode(INodeNo(ino), 0, 0)?)
     }
 }
 
 /// Serves until the standard input ends, then unmounts.
 pub fn run(args: &Args) -> Result<()> {
     let state = Arc::new(State::new(args.names));
-    let device = Arc::new(Device::mount(&args.mount)?);
-    let served = (Arc::clone(&device), Arc::clone(&state));
-    std::thread::spawn(move || served.0.serve(&served.1));
+    let mut session = mount::mount(Arc::clone(&state), &args.mount)?;
+    let (notifier, mut unmounter) = (session.notifier(), session.unmount_callable());
+    std::thread::spawn(move || session.run());
     let listener = UnixListener::bind(&args.socket)
         .with_context(|| format!("listen on {}", args.socket.display()))?;
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (state, device) = (Arc::clone(&state), Arc::clone(&device));
-            std::thread::spawn(move || serve_commands(&state, &stream, &device));
+            let (state, notifier) = (Arc::clone(&state), notifier.clone());
+            std::thread::spawn(move || serve_commands(&state, &stream, &notifier));
         }
     });
     std::io::stdin().read_to_end(&mut Vec::new())?;
     // The unmount is lazy: a program that still has files open gets errors once this process exits.
-    unmount(&args.mount, UnmountFlags::DETACH)?;
+    unmounter.unmount()?;
     Ok(())
 }
 
-fn serve_commands(state: &State, stream: &UnixStream, device: &Device) {
+fn serve_commands(state: &State, stream: &UnixStream, notifier: &Notifier) {
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
-        let response = match state.execute(&line, device) {
+        let response = match state.execute(&line, notifier) {
             Ok(response) => format!("ok {response}\n"),
             Err(error) => format!("error {error:#}\n"),
         };
@@ -304,12 +303,13 @@ impl Lossy {
             .process_group(0)
             .spawn()?;
         let mut lossy = Self { child, folder };
-        wait::wait_for_blocking("the lossy file system", START_TIMEOUT, || {
+        let mut retry = wait::Retry::new("the lossy file system is mounted", START_TIMEOUT);
+        while retry.record(lossy.stats()).is_none() {
             if let Some(status) = lossy.child.try_wait()? {
-                bail!("the file system exited with {status}");
+                bail!("the lossy file system exited with {status}");
             }
-            Ok(lossy.ask("stats").ok())
-        })?;
+            retry.sleep_blocking()?;
+        }
         Ok(lossy)
     }
 

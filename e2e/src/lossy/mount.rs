@@ -1,469 +1,373 @@
-//! The kernel's side of the file system: requests read from /dev/fuse, answered from a [`Tree`].
-//! The protocol is the kernel's own (`include/uapi/linux/fuse.h`, version 7.31), of which little is
-//! needed.
+//! The FUSE interface: serves the kernel's requests from a [`Tree`], through `fuser`.
 //!
-//! What would make it lie, and is avoided: a sync left unimplemented counts as done for the kernel;
-//! a cached name or attribute would outlive a cut (nothing is cached, and numbers change at a cut);
-//! a write with O_DSYNC is a write and a sync; `direct_io` would break mmap.
+//! The simulation is faithful only if:
+//! - `fsync` and `fsyncdir` are implemented. The kernel treats a missing one as a success.
+//! - Names and attributes are never cached, because they would outlive a cut.
+//! - File data goes through the page cache, because `direct_io` would break mmap. A cut renumbers
+//!   the inodes, so no cached page outlives it. On this path the kernel also follows each
+//!   `O_DSYNC` write with an `fsync`.
 
-use std::ffi::{CString, OsStr};
-use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::ffi::OsStrExt as _;
+use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use rustix::fs::OFlags;
+use fuser::{
+    BsdFileFlags, Config, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs,
+    ReplyWrite, Request, Session, TimeOrNow, WriteFlags,
+};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, mount};
 
-use super::content::SECTOR;
+use super::content::{PAGE, SECTOR};
 use super::tree::{Ino, Tree};
 use super::{SOURCE, State};
 
-const VERSION: (u32, u32) = (7, 31);
-const ASYNC_READ: u32 = 1 << 0;
-const BIG_WRITES: u32 = 1 << 5;
-const MAX_PAGES: u32 = 1 << 22;
-const WRITE_BYTES_MAX: u32 = 1 << 20;
-const WRITE_PAGES_MAX: u16 = 256;
-/// Of a request without the bytes to write.
-const HEAD_BYTES: usize = 4096;
-const IN_HEADER_BYTES: usize = 40;
-const OUT_HEADER_BYTES: u32 = 16;
-
+const NO_CACHE: &Duration = &Duration::ZERO;
+/// Inode numbers are never reused, and an open file has no state of its own.
+const GENERATION: Generation = Generation(0);
+const HANDLE: FileHandle = FileHandle(0);
+const BLOCK_BYTES: u32 = PAGE as u32;
 const NAME_BYTES_MAX: u32 = 255;
-const BLOCK_BYTES: u32 = 4096;
-const DIRECTORY_MODE: u32 = 0o040_000;
-const FILE_MODE: u32 = 0o100_000;
-const FALLOC_KEEP_SIZE: u32 = 1;
-const FALLOC_PUNCH_HOLE: u32 = 2;
-const RENAME_NOREPLACE: u32 = 1;
-/// What a setattr is about.
-const SET_MODE: u32 = 1 << 0;
-const SET_UID: u32 = 1 << 1;
-const SET_GID: u32 = 1 << 2;
-const SET_SIZE: u32 = 1 << 3;
-const NOTIFY_INVAL_INODE: i32 = 2;
+/// The size and the number of inodes that `statfs` reports for a disk without a limit.
+const UNLIMITED_BYTES: u64 = 1 << 44;
+const INODES: u64 = 1 << 20;
 
-/// A mounted file system.
-#[derive(Debug)]
-pub(super) struct Device {
-    file: File,
+/// Unwraps a result, or replies with its error and returns. fuser's reply types share no public
+/// trait.
+macro_rules! or_reply {
+    ($reply:ident, $result:expr) => {
+        match $result {
+            Ok(value) => value,
+            Err(errno) => return $reply.error(fuser::Errno::from_i32(errno.raw_os_error())),
+        }
+    };
 }
 
-/// What the kernel hears.
-enum Reply {
-    Now(Result<Vec<u8>, Errno>),
-    /// Somebody else will answer.
-    Later,
-    /// There is none to this kind of request.
-    Never,
+/// Mounts the file system. Requests wait until the session runs.
+pub(super) fn mount(state: Arc<State>, path: &Path) -> Result<Session<LossyFs>> {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::FSName(SOURCE.to_owned()),
+        MountOption::DefaultPermissions,
+    ];
+    Session::new(LossyFs { state }, path, &config).with_context(|| {
+        format!(
+            "cannot mount {}: this needs root and /dev/fuse",
+            path.display()
+        )
+    })
 }
 
-/// Reads a request's fields, all little-endian on the machines we test on.
-struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Errno> {
-        let (bytes, rest) = self.0.split_first_chunk().ok_or(Errno::INVAL)?;
-        self.0 = rest;
-        Ok(*bytes)
-    }
-
-    fn u32(&mut self) -> Result<u32, Errno> {
-        self.take().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Result<u64, Errno> {
-        self.take().map(u64::from_le_bytes)
-    }
-
-    fn name(&mut self) -> Result<&'a OsStr, Errno> {
-        let end = self.0.iter().position(|&byte| byte == 0);
-        let (name, rest) = self.0.split_at(end.ok_or(Errno::INVAL)?);
-        self.0 = &rest[1..];
-        Ok(OsStr::from_bytes(name))
-    }
+pub(super) struct LossyFs {
+    state: Arc<State>,
 }
 
-/// One request.
-struct Request<'a> {
-    opcode: u32,
-    unique: u64,
-    node: Ino,
-    owner: (u32, u32),
-    body: Fields<'a>,
-}
+impl LossyFs {
+    /// Serves a request whose reply carries no data.
+    fn apply(&self, reply: ReplyEmpty, change: impl FnOnce(&mut Tree) -> Result<(), Errno>) {
+        or_reply!(reply, self.state.with_tree(change));
+        reply.ok();
+    }
 
-impl<'a> Request<'a> {
-    fn parse(bytes: &'a [u8]) -> Result<Self, Errno> {
-        let (header, body) = bytes
-            .split_at_checked(IN_HEADER_BYTES)
-            .ok_or(Errno::INVAL)?;
-        let mut header = Fields(header);
-        header.u32()?;
-        Ok(Self {
-            opcode: header.u32()?,
-            unique: header.u64()?,
-            node: header.u64()?,
-            owner: (header.u32()?, header.u32()?),
-            body: Fields(body),
+    /// Runs `operation` and returns the attributes of the inode that it yields.
+    fn attributes_of(
+        &self,
+        operation: impl FnOnce(&mut Tree) -> Result<Ino, Errno>,
+    ) -> Result<FileAttr, Errno> {
+        self.state.with_tree(|tree| {
+            let ino = operation(tree)?;
+            attributes(tree, ino)
         })
     }
 }
 
-impl Device {
-    /// Mounts on a folder. Requests wait until [`serve`](Self::serve) runs.
-    pub(super) fn mount(path: &Path) -> Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).open("/dev/fuse");
-        let file = file.context("open /dev/fuse")?;
-        let data = format!(
-            "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions",
-            file.as_raw_fd()
+impl Filesystem for LossyFs {
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let attr = or_reply!(
+            reply,
+            self.attributes_of(|tree| tree.lookup(parent.0, name))
         );
-        let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        let data = CString::new(data)?;
-        mount(SOURCE, path, "fuse", flags, data.as_c_str())
-            .with_context(|| format!("mount on {}: this needs root", path.display()))?;
-        Ok(Self { file })
+        reply.entry(NO_CACHE, &attr, GENERATION);
     }
 
-    /// Answers until it is unmounted.
-    pub(super) fn serve(self: &Arc<Self>, state: &Arc<State>) -> Result<()> {
-        let mut buffer = vec![0; WRITE_BYTES_MAX as usize + HEAD_BYTES];
-        loop {
-            let count = match (&self.file).read(&mut buffer) {
-                Ok(count) => count,
-                // Given up by whoever asked.
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) if error.raw_os_error() == Some(Errno::NODEV.raw_os_error()) => {
-                    return Ok(());
-                }
-                Err(error) => return Err(error).context("read /dev/fuse"),
-            };
-            let Ok(request) = Request::parse(&buffer[..count]) else {
-                continue;
-            };
-            let unique = request.unique;
-            match self.response(state, request) {
-                Reply::Now(response) => self.reply(unique, response),
-                Reply::Later | Reply::Never => {}
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let attr = or_reply!(reply, self.attributes_of(|_| Ok(ino.0)));
+        reply.attr(NO_CACHE, &attr);
+    }
+
+    fn setattr(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        _atime: Option<TimeOrNow>,
+        _mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let result = self.attributes_of(|tree| {
+            let node = tree.node_mut(ino.0)?;
+            node.mode = mode.unwrap_or(node.mode) & 0o7777;
+            node.owner = (uid.unwrap_or(node.owner.0), gid.unwrap_or(node.owner.1));
+            if let Some(size) = size {
+                tree.set_len(ino.0, size)?;
             }
-        }
-    }
-
-    fn reply(&self, unique: u64, response: Result<Vec<u8>, Errno>) {
-        let (error, body) = match response {
-            Ok(body) => (0, body),
-            Err(errno) => (-errno.raw_os_error(), Vec::new()),
-        };
-        self.send(unique, error, &body);
-    }
-
-    fn send(&self, unique: u64, error: i32, body: &[u8]) {
-        let mut out = Out::default();
-        out.u32(OUT_HEADER_BYTES + body.len() as u32);
-        out.u32(error.cast_unsigned()).u64(unique).bytes(body);
-        // Of a request that was given up meanwhile, or of an inode that the kernel never saw.
-        drop((&self.file).write_all(&out.0));
-    }
-
-    /// Makes the kernel forget what it has of a file.
-    pub(super) fn invalidate(&self, ino: Ino) {
-        let mut body = Out::default();
-        body.u64(ino).u64(0).u64(0);
-        self.send(0, NOTIFY_INVAL_INODE, &body.0);
-    }
-
-    /// Syncs a file as the present faults have it, then replies: with a slow disk, later and
-    /// elsewhere.
-    fn sync(self: &Arc<Self>, state: &Arc<State>, request: &Request<'_>, body: Vec<u8>) -> Reply {
-        let (ino, unique) = (request.node, request.unique);
-        let slow = state.slow_sync();
-        if slow.is_zero() {
-            return Reply::Now(state.sync(ino).map(|()| body));
-        }
-        let (device, state) = (Arc::clone(self), Arc::clone(state));
-        std::thread::spawn(move || {
-            std::thread::sleep(slow);
-            device.reply(unique, state.sync(ino).map(|()| body));
+            Ok(ino.0)
         });
-        Reply::Later
+        let attr = or_reply!(reply, result);
+        reply.attr(NO_CACHE, &attr);
     }
 
-    fn response(self: &Arc<Self>, state: &Arc<State>, mut request: Request<'_>) -> Reply {
-        let node = request.node;
-        let done = |()| Vec::new();
-        let response = match request.opcode {
-            op::FORGET | op::INTERRUPT | op::BATCH_FORGET => return Reply::Never,
-            op::FSYNC => return self.sync(state, &request, Vec::new()),
-            op::WRITE => {
-                let written = self.write(state, &mut request);
-                return written.unwrap_or_else(|errno| Reply::Now(Err(errno)));
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        Owner { uid, gid }: Owner,
+        reply: ReplyEntry,
+    ) {
+        let result =
+            self.attributes_of(|tree| tree.make(parent.0, name, mode & !umask, (uid, gid), true));
+        let attr = or_reply!(reply, result);
+        reply.entry(NO_CACHE, &attr, GENERATION);
+    }
+
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _flags: i32,
+        _kill_suid_gid: bool,
+        Owner { uid, gid }: Owner,
+        reply: ReplyCreate,
+    ) {
+        let result = self.attributes_of(|tree| {
+            let ino = tree.make(parent.0, name, mode & !umask, (uid, gid), false)?;
+            tree.opened(ino)?;
+            Ok(ino)
+        });
+        let attr = or_reply!(reply, result);
+        reply.created(NO_CACHE, &attr, GENERATION, HANDLE, FopenFlags::empty());
+    }
+
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.apply(reply, |tree| tree.remove(parent.0, name, false));
+    }
+
+    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.apply(reply, |tree| tree.remove(parent.0, name, true));
+    }
+
+    fn rename(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        self.apply(reply, |tree| {
+            let replace = flags.is_empty();
+            if !replace && flags != RenameFlags::RENAME_NOREPLACE {
+                return Err(Errno::INVAL);
             }
-            op::INIT => Ok(init()),
-            op::RELEASE => {
-                // Of a killed program too, whose files close while the power is off.
-                state.closed(node);
-                Ok(Vec::new())
-            }
-            op::RELEASEDIR | op::DESTROY => Ok(Vec::new()),
-            op::FSYNCDIR => state.sync_dir(node).map(done),
-            _ => state.with_tree(|tree| on_tree(tree, &mut request)),
-        };
-        Reply::Now(response)
+            tree.rename((parent.0, name), (new_parent.0, new_name), replace)
+        });
+    }
+
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        or_reply!(reply, self.state.with_tree(|tree| tree.opened(ino.0)));
+        reply.opened(HANDLE, FopenFlags::empty());
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let read = |tree: &mut Tree| Ok(tree.file(ino.0)?.live.read(offset, size as usize));
+        let bytes = or_reply!(reply, self.state.with_tree(read));
+        reply.data(&bytes);
     }
 
     fn write(
-        self: &Arc<Self>,
-        state: &Arc<State>,
-        request: &mut Request<'_>,
-    ) -> Result<Reply, Errno> {
-        let body = &mut request.body;
-        let (_, offset, size) = (body.u64()?, body.u64()?, body.u32()?);
-        let (_, _, flags, _) = (body.u32()?, body.u64()?, body.u32()?, body.u32()?);
-        let data = body.0.get(..size as usize).ok_or(Errno::INVAL)?;
-        state.count_write();
-        state.with_tree(|tree| tree.write(request.node, offset, data))?;
-        let mut out = Out::default();
-        out.u32(size).u32(0);
-        if OFlags::from_bits_retain(flags).contains(OFlags::DSYNC) {
-            return Ok(self.sync(state, request, out.0));
-        }
-        Ok(Reply::Now(Ok(out.0)))
-    }
-}
-
-/// Kinds of requests.
-mod op {
-    pub(super) const LOOKUP: u32 = 1;
-    pub(super) const FORGET: u32 = 2;
-    pub(super) const GETATTR: u32 = 3;
-    pub(super) const SETATTR: u32 = 4;
-    pub(super) const MKDIR: u32 = 9;
-    pub(super) const UNLINK: u32 = 10;
-    pub(super) const RMDIR: u32 = 11;
-    pub(super) const RENAME: u32 = 12;
-    pub(super) const OPEN: u32 = 14;
-    pub(super) const READ: u32 = 15;
-    pub(super) const WRITE: u32 = 16;
-    pub(super) const STATFS: u32 = 17;
-    pub(super) const RELEASE: u32 = 18;
-    pub(super) const FSYNC: u32 = 20;
-    pub(super) const FLUSH: u32 = 25;
-    pub(super) const INIT: u32 = 26;
-    pub(super) const OPENDIR: u32 = 27;
-    pub(super) const READDIR: u32 = 28;
-    pub(super) const RELEASEDIR: u32 = 29;
-    pub(super) const FSYNCDIR: u32 = 30;
-    pub(super) const CREATE: u32 = 35;
-    pub(super) const INTERRUPT: u32 = 36;
-    pub(super) const DESTROY: u32 = 38;
-    pub(super) const BATCH_FORGET: u32 = 42;
-    pub(super) const FALLOCATE: u32 = 43;
-    pub(super) const RENAME2: u32 = 45;
-}
-
-/// Writes an answer's fields.
-#[derive(Default)]
-struct Out(Vec<u8>);
-
-impl Out {
-    fn u16(&mut self, number: u16) -> &mut Self {
-        self.bytes(&number.to_le_bytes())
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        self.state.count_write();
+        or_reply!(
+            reply,
+            self.state.with_tree(|tree| tree.write(ino.0, offset, data))
+        );
+        reply.written(data.len() as u32);
     }
 
-    fn u32(&mut self, number: u32) -> &mut Self {
-        self.bytes(&number.to_le_bytes())
+    /// Closing a file makes nothing durable, but fails while the power is off.
+    fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        self.apply(reply, |_| Ok(()));
     }
 
-    fn u64(&mut self, number: u64) -> &mut Self {
-        self.bytes(&number.to_le_bytes())
+    /// Also served while the power is off, which is when the files of a killed program close.
+    fn release(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.state.closed(ino.0);
+        reply.ok();
     }
 
-    fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
-        self.0.extend_from_slice(bytes);
-        self
-    }
-
-    /// Size, blocks, mode and owner; all times are zero.
-    fn attributes(&mut self, tree: &Tree, ino: Ino) -> Result<&mut Self, Errno> {
-        let node = tree.node(ino)?;
-        let block = u64::from(BLOCK_BYTES);
-        let (kind, size, allocated) = match &node.file {
-            Some(file) => (FILE_MODE, file.live.len, file.live.allocated()),
-            None => (DIRECTORY_MODE, block, block),
+    /// A slow sync waits on a thread of its own, so that it does not block other requests.
+    fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let (state, delay) = (Arc::clone(&self.state), self.state.slow_sync());
+        let sync = move || {
+            or_reply!(reply, state.sync(ino.0));
+            reply.ok();
         };
-        self.u64(ino).u64(size).u64(allocated / SECTOR as u64);
-        self.u64(0).u64(0).u64(0).u32(0).u32(0).u32(0);
-        self.u32(kind | node.mode).u32(1);
-        self.u32(node.owner.0).u32(node.owner.1);
-        Ok(self.u32(0).u32(BLOCK_BYTES).u32(0))
+        if delay.is_zero() {
+            return sync();
+        }
+        std::thread::spawn(move || {
+            std::thread::sleep(delay);
+            sync();
+        });
     }
 
-    /// A name's inode. The kernel is to remember neither name nor attributes.
-    fn entry(&mut self, tree: &Tree, ino: Ino) -> Result<&mut Self, Errno> {
-        self.u64(ino).u64(0).u64(0).u64(0).u32(0).u32(0);
-        self.attributes(tree, ino)
+    fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        or_reply!(reply, self.state.sync_dir(ino.0));
+        reply.ok();
     }
 
-    /// An open file; nothing special about it.
-    fn opened(&mut self) -> &mut Self {
-        self.u64(0).u32(0).u32(0)
-    }
-}
-
-fn init() -> Vec<u8> {
-    let mut out = Out::default();
-    out.u32(VERSION.0).u32(VERSION.1).u32(1 << 17);
-    out.u32(ASYNC_READ | BIG_WRITES | MAX_PAGES);
-    out.u16(16).u16(12).u32(WRITE_BYTES_MAX).u32(1);
-    out.u16(WRITE_PAGES_MAX).u16(0).u32(0);
-    out.bytes(&[0; 28]);
-    out.0
-}
-
-/// Requests that need nothing but the tree.
-fn on_tree(tree: &mut Tree, request: &mut Request<'_>) -> Result<Vec<u8>, Errno> {
-    let (node, owner, body) = (request.node, request.owner, &mut request.body);
-    let mut out = Out::default();
-    match request.opcode {
-        op::LOOKUP => {
-            let ino = tree.lookup(node, body.name()?)?;
-            out.entry(tree, ino)?;
-        }
-        op::GETATTR => {
-            out.u64(0).u64(0).attributes(tree, node)?;
-        }
-        op::SETATTR => {
-            set_attributes(tree, node, body)?;
-            out.u64(0).u64(0).attributes(tree, node)?;
-        }
-        op::MKDIR => {
-            let (mode, umask) = (body.u32()?, body.u32()?);
-            let ino = tree.make(node, body.name()?, mode & !umask, owner, true)?;
-            out.entry(tree, ino)?;
-        }
-        op::CREATE => {
-            let (_, mode, umask, _) = (body.u32()?, body.u32()?, body.u32()?, body.u32()?);
-            let ino = tree.make(node, body.name()?, mode & !umask, owner, false)?;
-            tree.opened(ino)?;
-            out.entry(tree, ino)?.opened();
-        }
-        op::UNLINK => tree.remove(node, body.name()?, false)?,
-        op::RMDIR => tree.remove(node, body.name()?, true)?,
-        op::RENAME | op::RENAME2 => {
-            let to = body.u64()?;
-            let flags = match request.opcode {
-                op::RENAME2 => (body.u32()?, body.u32()?).0,
-                _ => 0,
-            };
-            if flags & !RENAME_NOREPLACE != 0 {
-                return Err(Errno::INVAL);
+    fn readdir(
+        &self,
+        _: &Request,
+        INodeNo(dir): INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let result = self.state.with_tree(|tree| {
+            let dots = [(OsStr::new("."), dir), (OsStr::new(".."), dir)];
+            let entries = tree
+                .entries(dir)?
+                .iter()
+                .map(|(name, &ino)| (name.as_os_str(), ino));
+            let entries = dots.into_iter().chain(entries);
+            for (next_offset, (name, ino)) in (1..).zip(entries).skip(offset as usize) {
+                let full = reply.add(INodeNo(ino), next_offset, attributes(tree, ino)?.kind, name);
+                if full {
+                    break;
+                }
             }
-            let (from, name) = (body.name()?, body.name()?);
-            tree.rename((node, from), (to, name), flags == 0)?;
-        }
-        op::OPEN => {
-            tree.opened(node)?;
-            out.opened();
-        }
-        op::OPENDIR => {
-            out.opened();
-        }
-        op::FLUSH => {}
-        op::READ => {
-            let (_, offset, size) = (body.u64()?, body.u64()?, body.u32()?);
-            let bytes = tree.file(node)?.live.read(offset, size as usize);
-            return Ok(bytes);
-        }
-        op::READDIR => {
-            let (_, offset, size) = (body.u64()?, body.u64()?, body.u32()?);
-            return list(tree, node, offset as usize, size as usize);
-        }
-        op::STATFS => {
-            let blocks = tree.capacity.min(1 << 44) / u64::from(BLOCK_BYTES);
-            let used = tree.used().div_ceil(u64::from(BLOCK_BYTES));
-            let free = blocks.saturating_sub(used);
-            out.u64(blocks)
-                .u64(free)
-                .u64(free)
-                .u64(1 << 20)
-                .u64(1 << 20);
-            out.u32(BLOCK_BYTES).u32(NAME_BYTES_MAX).u32(BLOCK_BYTES);
-            out.bytes(&[0; 28]);
-        }
-        op::FALLOCATE => {
-            let (_, offset, length) = (body.u64()?, body.u64()?, body.u64()?);
-            allocate(tree, node, offset, length, body.u32()?)?;
-        }
-        _ => return Err(Errno::NOSYS),
+            Ok(())
+        });
+        or_reply!(reply, result);
+        reply.ok();
     }
-    Ok(out.0)
-}
 
-fn set_attributes(tree: &mut Tree, ino: Ino, body: &mut Fields<'_>) -> Result<(), Errno> {
-    let (valid, _, _, size) = (body.u32()?, body.u32()?, body.u64()?, body.u64()?);
-    // The lock's owner, the times.
-    body.take::<{ 4 * 8 + 3 * 4 }>()?;
-    let (mode, _, uid, gid) = (body.u32()?, body.u32()?, body.u32()?, body.u32()?);
-    let node = tree.node_mut(ino)?;
-    if valid & SET_MODE != 0 {
-        node.mode = mode & 0o7777;
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        let space = self
+            .state
+            .with_tree(|tree| Ok((tree.capacity, tree.used())));
+        let (capacity, used) = or_reply!(reply, space);
+        let blocks = capacity.min(UNLIMITED_BYTES) / u64::from(BLOCK_BYTES);
+        let free = blocks.saturating_sub(used.div_ceil(u64::from(BLOCK_BYTES)));
+        reply.statfs(
+            blocks,
+            free,
+            free,
+            INODES,
+            INODES,
+            BLOCK_BYTES,
+            NAME_BYTES_MAX,
+            BLOCK_BYTES,
+        );
     }
-    if valid & SET_UID != 0 {
-        node.owner.0 = uid;
-    }
-    if valid & SET_GID != 0 {
-        node.owner.1 = gid;
-    }
-    if valid & SET_SIZE != 0 {
-        tree.set_len(ino, size)?;
-    }
-    Ok(())
-}
 
-fn allocate(tree: &mut Tree, ino: Ino, offset: u64, length: u64, mode: u32) -> Result<(), Errno> {
-    match mode {
-        0 => tree.reserve(ino, offset + length, false),
-        FALLOC_KEEP_SIZE => tree.reserve(ino, offset + length, true),
-        // A hole's blocks are not given back: they only read as zeros.
-        mode if mode == FALLOC_KEEP_SIZE | FALLOC_PUNCH_HOLE => {
-            let end = tree.file(ino)?.live.len.min(offset + length);
-            let zeros = vec![0; end.saturating_sub(offset) as usize];
-            tree.write(ino, offset, &zeros)
-        }
-        _ => Err(Errno::OPNOTSUPP),
+    fn fallocate(
+        &self,
+        _: &Request,
+        INodeNo(ino): INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        const KEEP_SIZE: i32 = FallocateFlags::FALLOC_FL_KEEP_SIZE.bits();
+        const PUNCH_HOLE: i32 = FallocateFlags::FALLOC_FL_PUNCH_HOLE.bits() | KEEP_SIZE;
+        self.apply(reply, |tree| match mode {
+            0 | KEEP_SIZE => tree.reserve(ino, offset + length, mode == KEEP_SIZE),
+            // A hole reads as zeros, but its blocks are not freed.
+            PUNCH_HOLE => {
+                let end = tree.file(ino)?.live.len.min(offset + length);
+                tree.write(ino, offset, &vec![0; end.saturating_sub(offset) as usize])
+            }
+            _ => Err(Errno::OPNOTSUPP),
+        });
     }
 }
 
-/// Entries from number `offset` on, as many as fit.
-fn list(tree: &Tree, dir: Ino, offset: usize, size: usize) -> Result<Vec<u8>, Errno> {
-    let dots = [(OsStr::new("."), dir), (OsStr::new(".."), dir)];
-    let entries = tree.entries(dir)?.iter();
-    let entries = entries.map(|(name, &ino)| (name.as_os_str(), ino));
-    let all = dots.into_iter().chain(entries).enumerate();
-    let mut out = Out::default();
-    for (number, (name, ino)) in all.skip(offset) {
-        let kind = match tree.node(ino)?.file {
-            Some(_) => FILE_MODE >> 12,
-            None => DIRECTORY_MODE >> 12,
-        };
-        let mut entry = Out::default();
-        entry.u64(ino).u64(number as u64 + 1);
-        entry
-            .u32(name.len() as u32)
-            .u32(kind)
-            .bytes(name.as_bytes());
-        entry.0.resize(entry.0.len().next_multiple_of(8), 0);
-        if out.0.len() + entry.0.len() > size {
-            break;
-        }
-        out.bytes(&entry.0);
-    }
-    Ok(out.0)
+fn attributes(tree: &Tree, ino: Ino) -> Result<FileAttr, Errno> {
+    let node = tree.node(ino)?;
+    let (kind, size, allocated) = match &node.file {
+        Some(file) => (FileType::RegularFile, file.live.len, file.live.allocated()),
+        None => (FileType::Directory, BLOCK_BYTES.into(), BLOCK_BYTES.into()),
+    };
+    Ok(FileAttr {
+        ino: INodeNo(ino),
+        size,
+        blocks: allocated / SECTOR as u64,
+        atime: UNIX_EPOCH,
+        mtime: UNIX_EPOCH,
+        ctime: UNIX_EPOCH,
+        crtime: UNIX_EPOCH,
+        kind,
+        perm: node.mode as u16,
+        nlink: 1,
+        uid: node.owner.0,
+        gid: node.owner.1,
+        rdev: 0,
+        blksize: BLOCK_BYTES,
+        flags: 0,
+    })
 }
