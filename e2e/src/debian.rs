@@ -21,7 +21,7 @@ use crate::{packages, paths};
 const PACKAGES: &str = "adduser,etcd-client,systemd";
 
 /// What dpkg needs, and what systemd needs to sandbox a service.
-const CAPABILITIES: [&str; 10] = [
+const CAPABILITIES: [&str; 11] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -32,6 +32,7 @@ const CAPABILITIES: [&str; 10] = [
     "CAP_SETPCAP",
     "CAP_SETUID",
     "CAP_SYS_ADMIN",
+    "CAP_SYS_CHROOT",
 ];
 
 /// Ends a container whose suite was killed before it could remove it.
@@ -150,7 +151,11 @@ impl Debian {
     /// Runs a script as root in the container, and returns its trimmed output.
     pub fn shell(&self, script: &str) -> Result<String> {
         let arguments = ["exec", &self.id, "timeout", "60", "sh", "-ec", script];
-        Ok(stdout(&mut self.runc(&arguments))?.trim().to_owned())
+        let output = stdout(&mut self.runc(&arguments)).with_context(|| {
+            let journal = stdout(&mut self.runc(&["exec", &self.id, "journalctl", "--lines=20"]));
+            format!("the journal ends with:\n{}", journal.unwrap_or_default())
+        })?;
+        Ok(output.trim().to_owned())
     }
 
     /// Runs the README's example against the store on 127.0.0.1:2379.
