@@ -92,7 +92,7 @@ fn a_skipped_option_causes_a_warning() {
             "discovery-fallback: proxy",
             "\"discovery-fallback: proxy\" is ignored",
         ),
-        ("enable-pprof: true", "--enable-pprof changes nothing"),
+        ("enable-pprof: true", "--enable-pprof has no effect"),
         ("data_dir: /d", "write \"data-dir\""),
         (
             "experimental-initial-corrupt-check: true",
