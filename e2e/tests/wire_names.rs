@@ -134,7 +134,7 @@ async fn a_member_that_joins_waits_for_the_names_of_the_others() -> Result<()> {
     hosts.set_resolvable(&[])?;
     members.all[joining].server.spawn()?;
     let server = &mut members.all[joining].server;
-    let line = "no member of the cluster to join answers yet";
+    let line = "failed to reach any member of the cluster to join";
     wait_for(line, TIMEOUT, || async {
         Ok(server.log().contains(line).then_some(()))
     })

@@ -227,7 +227,7 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
         if answered {
             break;
         }
-        tracing::warn!(urls = %asked, "no member of the cluster to join answers yet");
+        tracing::warn!(urls = %asked, "failed to reach any member of the cluster to join");
     }
     if answered {
         return Err(BootstrapError::NotAdded {

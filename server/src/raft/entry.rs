@@ -198,7 +198,7 @@ static IGNORES_AUTH: AtomicBool = AtomicBool::new(false);
 /// Accepts entries with auth commands from now on. Applying them has no effect.
 pub(crate) fn ignore_auth_commands() {
     tracing::warn!(
-        "--unsafe-ignore-auth is set: this member will serve data that asks for authentication to every client"
+        "--unsafe-ignore-auth is set: this member will serve every client, even if the data has authentication enabled"
     );
     IGNORES_AUTH.store(true, Ordering::Relaxed);
 }
