@@ -1,0 +1,117 @@
+//! Checks that `docs/log-messages.md` explains every `warn!` and `error!` message.
+//!
+//! Texts that reach the log through a variable, such as the `error` field, are not checked.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Relative to `server/`, where Cargo runs this test.
+const SOURCE_DIRS: [&str; 3] = ["src", "storage/src", "../operator/src"];
+const PAGE: &str = "../docs/log-messages.md";
+
+fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).expect("the source directory exists") {
+        let path = entry.expect("the directory is readable").path();
+        if path.is_dir() {
+            files.extend(rust_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Reads a string literal from after its opening quote, joining continued lines.
+fn read_literal(chars: &mut std::str::Chars<'_>) -> String {
+    let mut text = String::new();
+    while let Some(next) = chars.next() {
+        match next {
+            '"' => break,
+            '\\' if chars.as_str().starts_with('\n') => {
+                *chars = chars.as_str().trim_start().chars();
+            }
+            '\\' => text.extend(chars.next()),
+            _ => text.push(next),
+        }
+    }
+    text
+}
+
+/// The last string literal among a macro's own arguments. tracing puts the message after the
+/// fields.
+fn message(arguments: &str) -> Option<String> {
+    let mut chars = arguments.chars();
+    let mut depth = 0;
+    let mut last = None;
+    loop {
+        match chars.next()? {
+            '"' if depth == 0 => last = Some(read_literal(&mut chars)),
+            '"' => drop(read_literal(&mut chars)),
+            '(' => depth += 1,
+            ')' if depth == 0 => return last,
+            ')' => depth -= 1,
+            _ => {}
+        }
+    }
+}
+
+fn messages(source: &str) -> Vec<String> {
+    ["warn!(", "error!("]
+        .into_iter()
+        .flat_map(|call| source.split(call).skip(1))
+        .map(|arguments| message(arguments).expect("every log call has a message"))
+        .collect()
+}
+
+/// Whether the first column of a table lists `message`. A `{placeholder}` matches any text.
+fn has_entry(page: &str, message: &str) -> bool {
+    let fixed: Vec<&str> = message.split(['{', '}']).step_by(2).collect();
+    page.lines()
+        .filter_map(|row| row.strip_prefix("| ")?.split(" | ").next())
+        .flat_map(|cell| cell.split("<br>"))
+        .map(|entry| entry.trim_matches('`').trim())
+        .any(|entry| match fixed[..] {
+            [whole] => entry == whole,
+            _ => fixed.iter().all(|part| entry.contains(part)),
+        })
+}
+
+#[test]
+fn every_warning_and_error_has_an_entry() {
+    let page = fs::read_to_string(PAGE).expect("the page exists");
+    let mut missing = Vec::new();
+    for dir in SOURCE_DIRS {
+        let mut found = 0;
+        for path in rust_files(Path::new(dir)) {
+            for message in messages(&fs::read_to_string(&path).expect("the source is text")) {
+                found += 1;
+                if !has_entry(&page, &message) {
+                    missing.push(format!("{}: {message}", path.display()));
+                }
+            }
+        }
+        assert!(found > 0, "found no log calls in {dir}");
+    }
+    assert!(missing.is_empty(), "add to {PAGE}:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn the_message_is_found_among_fields_and_arguments() {
+    let source = r#"
+        warn!("time spent" = %format!("{took})"), "disk \
+            is \"slow\"");
+        info!("started");
+        error!("lost {}", ids.join(","));
+    "#;
+    assert_eq!(messages(source), ["disk is \"slow\"", "lost {}"]);
+}
+
+#[test]
+fn only_a_whole_message_in_the_first_column_is_an_entry() {
+    let page = "| `failed to start ... job`<br>`` run `check` `` | `disk is slow` | Wait. |";
+    assert!(has_entry(page, "failed to start {kind} job"));
+    assert!(has_entry(page, "run `check`"));
+    assert!(!has_entry(page, "failed to start"));
+    assert!(!has_entry(page, "disk is slow"));
+}
