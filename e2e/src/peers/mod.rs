@@ -7,7 +7,7 @@
 //! Promises: outcomes are compared with a list in `e2e/expected`. An unlisted failure or pass fails
 //! the run, as does a listed test that did not run. The last line printed is `N passed, N failed`.
 //!
-//! Not here: building etcd's tools, which the suites use (`tools.rs`).
+//! Not here: building etcd's tools, which the suites use (`tools/`).
 
 pub mod expected;
 
