@@ -27,6 +27,8 @@ fn main() {
     if OVERRIDES.iter().all(|name| env::var_os(name).is_none())
         && let Some(folder) = static_openssl()
     {
+        // An exported symbol would keep the linker from dropping unused OpenSSL code.
+        println!("cargo::rustc-link-arg-bins=-Wl,--exclude-libs,ALL");
         for library in ["ssl", "crypto"] {
             println!("cargo::rustc-link-lib=static:-bundle={library}");
             println!("cargo::rerun-if-changed={folder}/lib{library}.a");
