@@ -254,14 +254,13 @@ impl Worker {
         };
         if wrote_key {
             self.seen.insert(op.key.clone(), op.revision);
+        } else if op.known && op.kvs.is_empty() && matches!(op.kind, Kind::Read | Kind::Cas) {
+            self.seen.remove(&op.key);
         }
         for kv in &op.kvs {
             if matches!(op.kind, Kind::Read | Kind::Cas | Kind::CasDelete) {
                 self.seen.insert(kv.key.clone(), kv.modified);
             }
-        }
-        if op.known && op.kvs.is_empty() && matches!(op.kind, Kind::Read | Kind::Cas) {
-            self.seen.remove(&op.key);
         }
         let known = op.known;
         self.shared.record(op);
