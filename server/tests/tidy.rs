@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// The modules of `server/src`, top first. A module may name only those that come after it.
 /// ARCHITECTURE.md draws the same list.
@@ -234,4 +235,14 @@ fn sources_are_ascii() {
 #[test]
 fn files_are_short() {
     assert_none(lines_where("rs", |at, _| at == 1200));
+}
+
+#[test]
+fn every_planted_bug_still_applies() {
+    for patch in fs::read_dir("../e2e/planted").unwrap() {
+        let patch = patch.unwrap().path().canonicalize().unwrap();
+        let mut check = Command::new("git");
+        check.args(["-C", "..", "apply", "--check"]).arg(&patch);
+        assert!(check.status().unwrap().success(), "{}", patch.display());
+    }
 }
