@@ -14,8 +14,7 @@ use ballast_e2e::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;
 use ballast_e2e::up::say;
 use ballast_e2e::wait;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use ballast_testkit::http;
 use tonic::Code;
 
 const REDB: &str = "--storage-engine=redb";
@@ -200,13 +199,8 @@ async fn a_failed_sync_during_startup_loses_no_write() -> Result<()> {
 }
 
 async fn metrics(server: &StoreServer) -> Result<String> {
-    let mut stream = TcpStream::connect(server.endpoint()).await?;
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n")
-        .await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let (_, body) = http::get(&format!("http://{}/metrics", server.endpoint())).await?;
+    Ok(body)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,8 +10,7 @@ use ballast_e2e::members::{Members, Setup};
 use ballast_e2e::store_server::{Client, Program};
 use ballast_e2e::up::say;
 use ballast_e2e::wait;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use ballast_testkit::http;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 /// Three election timeouts.
@@ -61,17 +60,11 @@ async fn write_through_the_handover(members: &Members, bytes: usize) -> Result<D
     }
 }
 
-async fn wait_for_readyz(members: &Members, status: &str, line: &str) -> Result<()> {
+async fn wait_for_readyz(members: &Members, status: u16, line: &str) -> Result<()> {
     wait::wait_for(line, TIMEOUT, || async {
-        let mut stream = TcpStream::connect(members.all[0].server.endpoint()).await?;
-        let request = b"GET /readyz?verbose HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n";
-        stream.write_all(request).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        ensure!(
-            answer.split(' ').nth(1) == Some(status) && answer.contains(line),
-            "{answer}"
-        );
+        let endpoint = members.all[0].server.endpoint();
+        let (code, body) = http::get(&format!("http://{endpoint}/readyz?verbose")).await?;
+        ensure!(code == status && body.contains(line), "{code} {body}");
         Ok(Some(()))
     })
     .await
@@ -84,12 +77,12 @@ async fn a_leader_whose_log_disk_is_full_hands_over_and_no_write_fails() -> Resu
     let slowest = write_through_the_handover(&members, 256 << 10).await?;
     say(&format!("full disk: the slowest write took {slowest:?}"));
     ensure!(slowest < HANDOVER_MAX);
-    wait_for_readyz(&members, "503", "[-]disk failed: no space left").await?;
+    wait_for_readyz(&members, 503, "[-]disk failed: no space left").await?;
     put(&members.client(0)?, 0, 1)
         .await
         .context("through the former leader")?;
     disk.ask("full max")?;
-    wait_for_readyz(&members, "200", "[+]disk ok").await
+    wait_for_readyz(&members, 200, "[+]disk ok").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,9 +96,9 @@ async fn a_leader_whose_log_disk_hangs_hands_over_and_no_write_fails() -> Result
         "hanging disk: another leader after {took:?}, the slowest write took {slowest:?}"
     ));
     ensure!(took < HANDOVER_MAX);
-    wait_for_readyz(&members, "503", "[-]disk failed: a sync").await?;
+    wait_for_readyz(&members, 503, "[-]disk failed: a sync").await?;
     disk.ask("slow-sync 0")?;
-    wait_for_readyz(&members, "200", "[+]disk ok").await
+    wait_for_readyz(&members, 200, "[+]disk ok").await
 }
 
 /// On this link, HTTP/2 pings queue behind the data for longer than an election timeout.

@@ -3,12 +3,10 @@
 //! The exceptions and their reasons are in `e2e/expected/etcd-metrics.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_e2e::store_server::{Program, StoreServer, etcdctl};
+use ballast_testkit::http;
 
 /// A family: its type, and the label names and buckets of its series.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,16 +18,10 @@ struct Family {
     methods: BTreeSet<String>,
 }
 
-fn scrape(server: &StoreServer) -> Result<String> {
-    let mut stream = TcpStream::connect(server.endpoint())?;
-    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-    // HTTP/1.0 avoids chunked encoding.
-    stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    let (head, body) = text.split_once("\r\n\r\n").context("no HTTP response")?;
-    ensure!(head.contains(" 200 OK"), "{head}");
-    Ok(body.to_owned())
+async fn scrape(server: &StoreServer) -> Result<String> {
+    let (code, body) = http::get(&format!("http://{}/metrics", server.endpoint())).await?;
+    ensure!(code == 200, "{code} {body}");
+    Ok(body)
 }
 
 fn families(text: &str) -> BTreeMap<String, Family> {
@@ -180,12 +172,12 @@ async fn compare() -> Result<()> {
         // The cluster's version has a metric only once it is decided, a moment after the start.
         server.client()?.wait_storage_version().await?;
     }
-    let (etcd_before, before) = (scrape(&etcd)?, scrape(&ours)?);
+    let (etcd_before, before) = (scrape(&etcd).await?, scrape(&ours).await?);
     for server in [&etcd, &ours] {
         exercise(server)?;
     }
-    let theirs_text = scrape(&etcd)?;
-    let ours_text = scrape(&ours)?;
+    let theirs_text = scrape(&etcd).await?;
+    let ours_text = scrape(&ours).await?;
     compare_families(&theirs_text, &ours_text)?;
 
     // The same requests must produce the same values.
