@@ -1,10 +1,8 @@
-//! The harness: it builds the tools it needs, stands up a real Kubernetes whose control plane is
-//! stored in a server under test, and takes all of it away again.
+//! The end-to-end harness: runs the server and the operator beside real etcd and Kubernetes.
 //!
-//! [`kubernetes::cluster::Cluster`] is what a test uses; `ballast-e2e up` is the same thing kept
-//! running for a person. Everything that runs lives in network, mount and process namespaces of its
-//! own, so several clusters can stand side by side and nothing is left on the machine afterwards.
-//! Nothing here knows how the server or the operator work inside: both are programs to start.
+//! Tests use [`kubernetes::cluster::Cluster`], and `ballast-e2e up` keeps one running. Each cluster
+//! has its own network, mount and process namespaces, so several can run side by side and none
+//! leaves anything behind. The harness knows the server and the operator only as programs.
 
 pub mod bench;
 pub mod command;

@@ -77,26 +77,26 @@ impl All {
 /// A low-priority thread that runs jobs one at a time, and ends when this handle is dropped. In a
 /// simulation jobs run inline, as with [`blocking`].
 #[derive(Debug)]
-pub struct Aside(Option<std::sync::mpsc::Sender<Piece>>);
+pub struct BackgroundThread(Option<std::sync::mpsc::Sender<Job>>);
 
-type Piece = Box<dyn FnOnce(&mut Throttle) + Send>;
+type Job = Box<dyn FnOnce(&mut Throttle) + Send>;
 
-impl Aside {
+impl BackgroundThread {
     pub fn new(name: &str) -> io::Result<Self> {
         if is_simulated() {
             return Ok(Self(None));
         }
-        let (pieces, all) = std::sync::mpsc::channel::<Piece>();
+        let (jobs, all) = std::sync::mpsc::channel::<Job>();
         std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
                 background::lower_priority(Priority::Low);
                 let mut throttle = Throttle::for_current_thread();
-                for piece in all {
-                    piece(&mut throttle);
+                for job in all {
+                    job(&mut throttle);
                 }
             })?;
-        Ok(Self(Some(pieces)))
+        Ok(Self(Some(jobs)))
     }
 
     /// Runs one job and returns its result. A long job should pause through its argument.
@@ -104,16 +104,16 @@ impl Aside {
         &self,
         work: impl FnOnce(&mut Throttle) -> T + Send + 'static,
     ) -> io::Result<T> {
-        let Some(pieces) = &self.0 else {
+        let Some(jobs) = &self.0 else {
             return Ok(work(&mut Throttle::default()));
         };
         let (answer, answered) = tokio::sync::oneshot::channel();
-        let piece = move |throttle: &mut Throttle| {
+        let job = move |throttle: &mut Throttle| {
             // The caller may have been cancelled.
             let _ = answer.send(work(throttle));
         };
         let ended = || io::Error::other("the background thread has stopped");
-        pieces.send(Box::new(piece)).map_err(|_| ended())?;
+        jobs.send(Box::new(job)).map_err(|_| ended())?;
         answered.await.map_err(|_| ended())
     }
 }

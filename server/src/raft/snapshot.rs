@@ -39,7 +39,7 @@ use crate::raft::node::RaftNode;
 use crate::raft::state_machine::SnapshotData;
 use crate::raft::wire;
 use crate::spool::{self, RelayError};
-use crate::tasks::{Aside, blocking};
+use crate::tasks::{BackgroundThread, blocking};
 
 /// Format 0: the file from start to end, followed by its SHA-256.
 const FORMAT_SEQUENTIAL: u32 = 0;
@@ -212,8 +212,8 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
         return Ok(()); // the runtime is shutting down
     };
     let mut pages = pages?;
-    let aside = match Aside::new("snapshot") {
-        Ok(aside) => aside,
+    let background = match BackgroundThread::new("snapshot") {
+        Ok(background) => background,
         Err(error) => {
             tracing::error!(%error, "failed to start the thread that sends a snapshot; check the process limits");
             return Ok(());
@@ -234,7 +234,7 @@ async fn read_pages(store: Arc<Store>, vote: pb::Vote, sender: &Parts) -> Result
             permit.await
         };
         let Ok(permit) = permit else { break };
-        let read = aside.run(move |throttle| {
+        let read = background.run(move |throttle| {
             let read = fill(permit, &mut pages, throttle);
             (pages, read)
         });
@@ -524,9 +524,9 @@ where
     S: Stream<Item = Result<pb::SnapshotPart, Status>> + Send,
 {
     futures::pin_mut!(parts);
-    let aside = Aside::new("install").map_err(receive_error)?;
+    let background = BackgroundThread::new("install").map_err(receive_error)?;
     let (store, file) = (Arc::clone(store), file.to_owned());
-    let begun = aside
+    let begun = background
         .run(move |_| Incoming::new(&store, &file, &head))
         .await;
     let mut incoming = begun
@@ -550,7 +550,7 @@ where
     let write = async {
         let mut ahead = ahead;
         while let Some(part) = ahead.recv().await {
-            let taken = aside.run(move |throttle| {
+            let taken = background.run(move |throttle| {
                 let taken = incoming.write_queued(part, &mut ahead, throttle);
                 (incoming, ahead, taken)
             });
