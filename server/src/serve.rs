@@ -6,6 +6,8 @@ mod authority;
 mod route;
 mod tcp;
 
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,11 +71,7 @@ impl Listener {
             .endpoint()
             .map_err(|why| std::io::Error::new(std::io::ErrorKind::InvalidInput, why))?;
         match endpoint {
-            Endpoint::Unix(path) => {
-                // Remove the socket file of a previous run.
-                let _ = std::fs::remove_file(&path);
-                Ok(Listener::Unix(UnixListener::bind(path)?))
-            }
+            Endpoint::Unix(path) => listen_unix(path.as_ref()).map(Listener::Unix),
             Endpoint::Tcp { host, port } => tcp::listen(&host, port, config).map(Listener::Tcp),
         }
     }
@@ -193,5 +191,32 @@ async fn connection(
     if let Err(error) = outcome {
         // Clients may disconnect at any time.
         tracing::debug!(error = %error, "connection closed with an error");
+    }
+}
+
+/// Replaces the socket that a previous run left at `path`, or an empty file, but no data.
+fn listen_unix(path: &Path) -> std::io::Result<UnixListener> {
+    if let Ok(existing) = path.symlink_metadata() {
+        if !existing.file_type().is_socket() && existing.len() > 0 {
+            return Err(std::io::Error::other("the path exists and is not a socket"));
+        }
+        std::fs::remove_file(path)?;
+    }
+    UnixListener::bind(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_unix_listener_replaces_an_old_socket_but_not_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (socket, file) = (dir.path().join("socket"), dir.path().join("file"));
+        drop(listen_unix(&socket).unwrap());
+        listen_unix(&socket).unwrap();
+        std::fs::write(&file, "kept").unwrap();
+        assert!(listen_unix(&file).is_err());
+        assert_eq!(std::fs::read(&file).unwrap(), b"kept");
     }
 }
