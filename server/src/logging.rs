@@ -8,7 +8,6 @@ mod journal;
 pub mod output;
 
 use std::fmt;
-use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -159,12 +158,10 @@ pub fn start_default() {
 
 /// Installs the global logger. A second call has no effect.
 pub fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
+    let colour = format == LogFormat::Console && output.are_terminals();
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(output)
-        .event_format(EtcdFormat {
-            format,
-            colour: format == LogFormat::Console && std::io::stderr().is_terminal(),
-        });
+        .event_format(EtcdFormat { format, colour });
     let (filter, handle) = reload::Layer::new(filter(level, false));
     let subscriber = tracing_subscriber::registry().with(lines.with_filter(filter));
     // Only tests start twice in a process.

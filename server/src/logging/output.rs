@@ -10,7 +10,7 @@
 //! etcd: setupLogging in server/embed/config_logging.go, and lumberjack.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -113,6 +113,15 @@ struct LogFile {
 impl Outputs {
     pub fn stderr() -> Self {
         Self(Arc::new(vec![Sink::Stderr]))
+    }
+
+    /// True when every output is a terminal, so that colour codes reach no file or pipe.
+    pub(super) fn are_terminals(&self) -> bool {
+        self.0.iter().all(|sink| match sink {
+            Sink::Stderr => io::stderr().is_terminal(),
+            Sink::Stdout => io::stdout().is_terminal(),
+            Sink::Journal(_) | Sink::File(_) => false,
+        })
     }
 
     /// Files are opened for appending.
