@@ -5,6 +5,7 @@
 //! etcd: server/etcdmain/etcd.go, pkg/osutil.
 
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -26,7 +27,10 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) fn run(mut config: Config) -> ExitCode {
     // Ignore `--force-new-cluster` after a re-exec: a snapshot was received, so there are other
     // members.
-    config.force_new_cluster &= std::env::var_os(REEXECED).is_none();
+    if std::env::var_os(REEXECED).is_some() {
+        config.force_new_cluster = false;
+        restore_process_name();
+    }
     if let Err(code) = prepare(&config) {
         return code;
     }
@@ -148,6 +152,16 @@ fn re_exec() -> ! {
         .exec();
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
     std::process::exit(1)
+}
+
+/// After [`re_exec`] the kernel calls the process "exe", which `pgrep ballast` would miss.
+fn restore_process_name() {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    if let Some(name) = program.file_name()
+        && let Err(error) = std::fs::write("/proc/self/comm", name.as_encoded_bytes())
+    {
+        tracing::debug!(%error, "failed to set the process name");
+    }
 }
 
 /// Re-raises the signal, so that the parent sees it in the exit status. The kernel ignores that for
