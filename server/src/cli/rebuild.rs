@@ -69,7 +69,8 @@ enum Failure {
     #[error("found no leader among the other members: {0}")]
     NoLeader(String),
     #[error(
-        "most members do not agree with the leader {leader:x}: move leadership to a healthy member first"
+        "most members do not agree with the leader {leader:x}, or are unreachable: start them, \
+         or move leadership to a healthy member; a rebuild needs at least three members"
     )]
     LeaderWrong { leader: u64 },
     #[error("failed to receive the leader's snapshot: {0}")]
