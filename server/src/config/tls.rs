@@ -51,75 +51,78 @@ const PEER: SideFlags = SideFlags {
     allowed_hostname: flags::PEER_CERT_ALLOWED_HOSTNAME,
 };
 
-impl TlsOptions {
-    fn from_values(names: &SideFlags, values: &Values, versions: Versions) -> Result<Self, String> {
-        let side = names.side;
-        let pair = |rule: &str, cert: &Flag, key: &Flag| {
-            let (cert_file, key_file) = (values.path(cert), values.path(key));
-            if cert_file.is_some() == key_file.is_some() {
-                return Ok((cert_file, key_file));
-            }
-            Err(format!(
-                "{rule}[key: {}, cert: {}] (--{}, --{})",
-                values.text(key),
-                values.text(cert),
-                cert.name,
-                key.name
-            ))
-        };
-        let (cert_file, key_file) = pair(
-            "KeyFile and CertFile must both be present",
-            names.cert_file,
-            names.key_file,
-        )?;
-        let (client_cert_file, client_key_file) = pair(
-            "ClientKeyFile and ClientCertFile must both be present or both absent",
-            names.client_cert_file,
-            names.client_key_file,
-        )?;
-        let allowed_cns = values.list(names.allowed_cn);
-        let allowed_hostnames = values.list(names.allowed_hostname);
-        if !allowed_cns.is_empty() && !allowed_hostnames.is_empty() {
-            return Err(format!(
-                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={allowed_cns:?}, hostnames={allowed_hostnames:?})"
-            ));
+fn side_from_values(
+    names: &SideFlags,
+    values: &Values,
+    versions: Versions,
+) -> Result<TlsOptions, String> {
+    let side = names.side;
+    let pair = |rule: &str, cert: &Flag, key: &Flag| {
+        let (cert_file, key_file) = (values.path(cert), values.path(key));
+        if cert_file.is_some() == key_file.is_some() {
+            return Ok((cert_file, key_file));
         }
-        let options = Self {
-            side,
-            auto: values.bool(names.auto_tls) && cert_file.is_none(),
-            cert_file,
-            key_file,
-            client_cert_file,
-            client_key_file,
-            trusted_ca_file: values.path(names.trusted_ca_file),
-            client_cert_auth: values.bool(names.client_cert_auth),
-            allowed_cns,
-            allowed_hostnames,
-            skip_client_san_verification: side == Side::Client
-                || values.bool(flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
-            auto_validity_years: values.u64(flags::SELF_SIGNED_CERT_VALIDITY),
-            versions,
-        };
-        options.check_auto()?;
-        Ok(options)
+        Err(format!(
+            "{rule}[key: {}, cert: {}] (--{}, --{})",
+            values.text(key),
+            values.text(cert),
+            cert.name,
+            key.name
+        ))
+    };
+    let (cert_file, key_file) = pair(
+        "KeyFile and CertFile must both be present",
+        names.cert_file,
+        names.key_file,
+    )?;
+    let (client_cert_file, client_key_file) = pair(
+        "ClientKeyFile and ClientCertFile must both be present or both absent",
+        names.client_cert_file,
+        names.client_key_file,
+    )?;
+    let allowed_cns = values.list(names.allowed_cn);
+    let allowed_hostnames = values.list(names.allowed_hostname);
+    if !allowed_cns.is_empty() && !allowed_hostnames.is_empty() {
+        return Err(format!(
+            "AllowedCNs and AllowedHostnames are mutually exclusive (cns={allowed_cns:?}, hostnames={allowed_hostnames:?})"
+        ));
     }
+    let options = TlsOptions {
+        side,
+        auto: values.bool(names.auto_tls) && cert_file.is_none(),
+        cert_file,
+        key_file,
+        client_cert_file,
+        client_key_file,
+        trusted_ca_file: values.path(names.trusted_ca_file),
+        client_cert_auth: values.bool(names.client_cert_auth),
+        allowed_cns,
+        allowed_hostnames,
+        skip_client_san_verification: side == Side::Client
+            || values.bool(flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
+        auto_validity_years: values.u64(flags::SELF_SIGNED_CERT_VALIDITY),
+        versions,
+    };
+    check_auto(&options)?;
+    Ok(options)
+}
 
-    fn check_auto(&self) -> Result<(), String> {
-        if !self.auto {
-            return Ok(());
-        }
-        if self.auto_validity_years == 0 {
-            return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
-        }
-        // etcd silently ignores these flags, so the administrator believes that peers are verified.
-        if self.side == Side::Peer && (self.trusted_ca_file.is_some() || self.client_cert_auth) {
-            return Err(
+fn check_auto(options: &TlsOptions) -> Result<(), String> {
+    if !options.auto {
+        return Ok(());
+    }
+    if options.auto_validity_years == 0 {
+        return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
+    }
+    // etcd silently ignores these flags, so the administrator believes that peers are verified.
+    if options.side == Side::Peer && (options.trusted_ca_file.is_some() || options.client_cert_auth)
+    {
+        return Err(
                 "--peer-auto-tls generates a self-signed certificate: --peer-trusted-ca-file and --peer-client-cert-auth cannot be used with it"
                     .to_owned(),
             );
-        }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Returns the client options and the peer options.
@@ -133,7 +136,7 @@ pub fn from_values(
         values.text(flags::CIPHER_SUITES),
         warnings,
     )?;
-    let side = |names| TlsOptions::from_values(names, values, versions.clone());
+    let side = |names| side_from_values(names, values, versions.clone());
     let (client, peer) = (side(&CLIENT)?, side(&PEER)?);
     for (options, names) in [(&client, CLIENT), (&peer, PEER)] {
         if values.bool(names.auto_tls) && !options.auto {
