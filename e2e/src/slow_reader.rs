@@ -1,4 +1,4 @@
-//! Checks case P08: a slow watcher receives every event in order, or is canceled as compacted.
+//! Checks that a slow watcher receives every event in order, or is canceled as compacted.
 //!
 //! The check assumes that each revision from 2 on is exactly one watched event.
 

@@ -1,4 +1,4 @@
-//! Checks case P16: jumps of the wall clock do not affect leases, which use the monotonic clock.
+//! Checks that jumps of the wall clock do not affect leases, which use the monotonic clock.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

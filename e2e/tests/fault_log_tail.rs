@@ -1,4 +1,4 @@
-//! Damages the end or the middle of the log, after a clean stop and after SIGKILL (case P24).
+//! Damages the end or the middle of the log, after a clean stop and after SIGKILL.
 //!
 //! After a clean stop, any change is damage: the member refuses to start, names the file and the
 //! offset, and leaves the file unchanged. After a kill, the member may truncate an unsynced record,

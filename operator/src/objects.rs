@@ -1,4 +1,4 @@
-//! Reads and writes Kubernetes objects for both pipelines.
+//! Reads and writes Kubernetes objects for the StoreCluster and StoreBackup controllers.
 //!
 //! Every request has a timeout. Patches are conditional on the `resourceVersion` that was read and
 //! deletions on the UID, so a pass that works from stale data changes nothing.

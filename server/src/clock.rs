@@ -1,4 +1,4 @@
-//! Reads the time. All other server code is handed a [`Clock`] or an instant.
+//! Reads monotonic time, wall-clock time and the time that the machine was suspended.
 //!
 //! Promises: `now` never goes backwards and does not follow the wall clock, so clock jumps change
 //! no lease.

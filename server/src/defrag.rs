@@ -29,9 +29,11 @@ use rule::Backoff;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Above this share of the quota a member defragments early, so that few writes have to wait.
 const QUOTA_NEAR_PERCENT: u64 = 90;
-/// The share of the quota that a run must free. Without a minimum, a full member would defragment
-/// all the time.
-const QUOTA_GAIN_PERCENT: u64 = 5;
+/// The share of the quota that such an early run must free.
+const QUOTA_EARLY_GAIN_PERCENT: u64 = 10;
+/// The share of the quota that must be free after a run for which a write waits. Without a minimum,
+/// a full member would defragment all the time.
+const QUOTA_HEADROOM_PERCENT: u64 = 5;
 /// Below this much live data the measured overhead says nothing about a larger database.
 const OVERHEAD_SAMPLE_BYTES_MIN: u64 = 1 << 20;
 /// The minimum time between two checks that find nothing to do.
@@ -200,7 +202,7 @@ impl Defragmenter {
         let sizes = self.store.sizes();
         let gain = sizes.allocated - self.expected_bytes(sizes).min(sizes.allocated);
         sizes.allocated * 100 >= quota.saturating_mul(QUOTA_NEAR_PERCENT)
-            && gain * 100 >= quota.saturating_mul(2 * QUOTA_GAIN_PERCENT)
+            && gain * 100 >= quota.saturating_mul(QUOTA_EARLY_GAIN_PERCENT)
     }
 
     /// Wakes the background loop if the file is near the quota and can shrink.
@@ -242,8 +244,8 @@ impl Defragmenter {
 
     fn fits(&self, quota: u64, cost: u64) -> bool {
         let expected = self.expected_bytes(self.store.sizes());
-        let gain = quota.saturating_mul(QUOTA_GAIN_PERCENT) / 100;
-        expected.saturating_add(cost).saturating_add(gain) < quota
+        let headroom = quota.saturating_mul(QUOTA_HEADROOM_PERCENT) / 100;
+        expected.saturating_add(cost).saturating_add(headroom) < quota
     }
 }
 

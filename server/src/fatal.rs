@@ -5,7 +5,7 @@ use ballast_storage::StorageError;
 use crate::version::TooOld;
 
 /// Calls [`stop_on_damage`], unless the error only says that the store has already stopped.
-pub fn stop_if_damaged(error: &StorageError) {
+pub fn stop_on_storage_error(error: &StorageError) {
     if !matches!(error, StorageError::Stopped { .. }) {
         stop_on_damage(error);
     }

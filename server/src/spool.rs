@@ -40,7 +40,7 @@ const FREE_BYTES_MIN: u64 = 480 << 20;
 const UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Chunks buffered for the reader.
-const CHUNKS_AHEAD: usize = 2;
+const CHUNKS_AHEAD_MAX: usize = 2;
 
 /// Why the reader did not get all chunks.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ pub fn relay<M: Message + Default>(
 ) {
     let mut dir = store.database_path();
     dir.pop();
-    let (reader, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let (reader, chunks) = mpsc::channel(CHUNKS_AHEAD_MAX);
     let spool = Spool::new(dir, FREE_BYTES_MIN);
     (
         chunks,

@@ -1,4 +1,4 @@
-//! Renders docs/bench.md and docs/bench-members.md: an introduction, then one section per row.
+//! Renders docs/bench.md and docs/bench-members.md, with one section per benchmark.
 //!
 //! Each section states its own conditions, so one row can be measured again without the others.
 

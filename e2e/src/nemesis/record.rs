@@ -1,4 +1,4 @@
-//! Defines the recorded history of a window, which the checks and `e2e/go/linearize` read.
+//! Defines the history of one window (one fault and its recovery), as the checks read it.
 //!
 //! Times are nanoseconds since the start of the run, all from the harness's clock. The field names
 //! are the JSON format that `linearize` parses.

@@ -1,4 +1,4 @@
-//! Runs the watchers of a window and records their responses.
+//! Runs watchers through one window (one fault and its recovery) and records their responses.
 //!
 //! Each member has one watcher of the whole keyspace, which resumes after every failure. Further
 //! short-lived watchers use random ranges, filters and start revisions. Each stream is recorded as

@@ -5,7 +5,7 @@
 //! starting a server. None of their code is kept in this repository.
 //!
 //! Promises: outcomes are compared with a list in `e2e/expected`. An unlisted failure or pass fails
-//! the run, as does a listed test that did not run. The last line printed is `N passed, N failed`.
+//! the run, as does a listed test that did not run. A run ends by printing `N passed, N failed`.
 //!
 //! Not here: building etcd's tools, which the suites use (`tools/`).
 

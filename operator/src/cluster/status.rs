@@ -384,7 +384,8 @@ fn no_space(observed: &Observed) -> ConditionState {
     )
 }
 
-/// The Degraded condition. Its reason is that of the first problem; its message lists them all.
+/// The Degraded condition. Its reason is that of the first problem, and its message lists the
+/// others. Failing defragmentations are reported only when there is no other problem.
 fn degraded(
     status: &StoreClusterStatus,
     decision: &Decision,

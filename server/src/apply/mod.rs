@@ -38,7 +38,7 @@ pub trait Apply: Send + Sync + std::fmt::Debug {
     /// transaction.
     fn apply_membership(&self, at: LogPosition, members: &[GroupMember], stored: Bytes);
     /// Called when no further entry is ready, to finish work that was batched across entries.
-    fn settle(&self) {}
+    fn finish_batch(&self) {}
 }
 
 /// A member as Raft's membership describes it.
@@ -184,7 +184,7 @@ impl Apply for Applier {
         self.publish(txn);
     }
 
-    fn settle(&self) {
+    fn finish_batch(&self) {
         self.hub.wake();
     }
 }

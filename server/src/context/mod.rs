@@ -1,4 +1,4 @@
-//! Gives services and jobs the parts of the member, and the common ways to propose and to read.
+//! Defines `Context`, through which services and jobs propose, read and reach the member's state.
 
 pub mod budget;
 pub mod call;

@@ -1,4 +1,4 @@
-//! Background loops that need the whole member. `node.rs` starts them; each ends with its token.
+//! Background loops that need the whole member. `node.rs` starts and cancels them.
 
 pub mod auto_compaction;
 pub mod cluster_version;

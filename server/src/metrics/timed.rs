@@ -1,4 +1,4 @@
-//! Times requests and applies by kind and outcome. Each series is created on first use.
+//! Records request and apply durations by kind and outcome. Each series is created on first use.
 //!
 //! etcd: server/etcdserver/metrics.go, server/etcdserver/txn/metrics.go.
 

@@ -52,6 +52,8 @@ pub struct RaftOptions {
 }
 
 impl RaftOptions {
+    /// Options for a single member, as tests use them. The server takes its settings and their
+    /// defaults from `config/flags.rs` instead (see `node/start_raft.rs`).
     pub fn new(member_id: u64, cluster_id: u64, wal_dir: impl Into<PathBuf>) -> Self {
         let identity = MemberIdentity {
             cluster_id,

@@ -48,7 +48,7 @@ const FORMAT_SEQUENTIAL: u32 = 0;
 pub(crate) const FORMAT: u32 = 1;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks read ahead: from the disk on the sender, from the connection on the receiver.
-const CHUNKS_AHEAD: usize = 8;
+const CHUNKS_AHEAD_MAX: usize = 8;
 /// If the follower takes no chunk for this long, the sender releases the database pages it holds.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
 const SHA_BYTES: u64 = 32;
@@ -150,7 +150,7 @@ pub(crate) fn parts(
     vote: pb::Vote,
     format_max: u32,
 ) -> mpsc::Receiver<pb::SnapshotPart> {
-    let (sender, parts) = mpsc::channel(CHUNKS_AHEAD);
+    let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
     tokio::spawn(async move {
         let read = if format_max == FORMAT_SEQUENTIAL {
             read_file(store, vote, &sender).await
@@ -160,7 +160,7 @@ pub(crate) fn parts(
         if let Err(error) = read {
             tracing::error!(%error, "failed to read the database for a peer snapshot; check the disk");
             // The receiver sees a truncated stream.
-            crate::fatal::stop_if_damaged(&error);
+            crate::fatal::stop_on_storage_error(&error);
         }
     });
     parts
@@ -533,7 +533,7 @@ where
         .map_err(receive_error)?
         .map_err(|error| Status::unavailable(error.to_string()))?;
     // Read from the connection while earlier parts are written, so that network and disk overlap.
-    let (sender, ahead) = mpsc::channel(CHUNKS_AHEAD);
+    let (sender, ahead) = mpsc::channel(CHUNKS_AHEAD_MAX);
     let read = async move {
         loop {
             let part = tokio::select! {

@@ -112,7 +112,7 @@ impl StateMachine {
     /// handles heartbeats and votes.
     async fn wait_for_room(&self) -> io::Result<()> {
         // First release the watchers and reads that wait for entries already applied.
-        self.apply.settle();
+        self.apply.finish_batch();
         self.applied.send_modify(|_| ());
         let store = Arc::clone(&self.store);
         blocking(move || store.wait_for_room()).await
@@ -171,7 +171,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = match next {
                 Ok(next) => next,
                 Err(error) => {
-                    self.apply.settle();
+                    self.apply.finish_batch();
                     return Err(error);
                 }
             };
@@ -212,10 +212,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             unsettled += 1;
             if unsettled == SETTLE_ENTRIES {
                 unsettled = 0;
-                self.apply.settle();
+                self.apply.finish_batch();
             }
         }
-        self.apply.settle();
+        self.apply.finish_batch();
         if let Some(last) = last {
             self.applied.send_replace(last);
         }

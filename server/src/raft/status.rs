@@ -1,4 +1,4 @@
-//! A snapshot of the Raft state, for response headers, Status and metrics.
+//! Defines the current Raft status, as response headers, Status and metrics report it.
 
 /// The Raft state as this member sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

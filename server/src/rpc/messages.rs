@@ -1,4 +1,4 @@
-//! Splits a gRPC body into messages and frames messages, for gzip and the JSON gateway.
+//! Reads and writes length-prefixed gRPC messages, for layers that re-encode a body.
 //!
 //! Other calls bypass this file: tonic decodes them straight from the connection.
 

@@ -77,7 +77,7 @@ fn send_snapshot(
 ) -> Result<(), Status> {
     let failed = |error: StorageError| {
         tracing::error!(error = %error, "failed to create database snapshot");
-        crate::fatal::stop_if_damaged(&error);
+        crate::fatal::stop_on_storage_error(&error);
         Status::unknown(error.to_string())
     };
     let started = Clock::default().now();

@@ -72,7 +72,7 @@ impl Hub {
             Err(ReadError::Mvcc(MvccError::Compacted { .. })) => return true,
             Err(ReadError::Storage(error)) => {
                 tracing::error!(%error, from, "failed to read events for unsynced watchers");
-                crate::fatal::stop_if_damaged(&error);
+                crate::fatal::stop_on_storage_error(&error);
                 return false;
             }
             Err(error @ (ReadError::Mvcc(_) | ReadError::TooLarge { .. })) => {

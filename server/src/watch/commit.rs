@@ -118,7 +118,7 @@ impl Commit {
             Ok(None) => {}
             Err(error) => {
                 tracing::error!(%error, ?prev, "failed to read prev_kv of a watch event");
-                crate::fatal::stop_if_damaged(&error);
+                crate::fatal::stop_on_storage_error(&error);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Data with authentication enabled is served without it only under `--unsafe-ignore-auth`.
+//! Tests that data with auth enabled is refused unless `--unsafe-ignore-auth` is set.
 
 use crate::fixture::Fixture;
 use crate::member::{Member, restore};

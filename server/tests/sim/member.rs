@@ -343,7 +343,7 @@ impl Apply for RecordingApplier {
         self.inner.apply_membership(at, members, stored);
     }
 
-    fn settle(&self) {
-        self.inner.settle();
+    fn finish_batch(&self) {
+        self.inner.finish_batch();
     }
 }

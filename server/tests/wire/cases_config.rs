@@ -1,4 +1,6 @@
-//! Public bug reports about configuration (P27): etcd-io/etcd#10747, #19704, #17443.
+//! Regression tests for reported bugs in configuration.
+//!
+//! Reports: etcd-io/etcd#10747, #19704, #17443.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;

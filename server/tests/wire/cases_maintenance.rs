@@ -1,4 +1,4 @@
-//! Public bug reports about hashes and health.
+//! Regression tests for reported bugs in hashes and health checks.
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;

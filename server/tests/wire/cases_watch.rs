@@ -1,4 +1,4 @@
-//! Public bug reports about watches.
+//! Regression tests for reported bugs in watches.
 //!
 //! Cases that need a member without a leader, or a client that does not read, are in
 //! `rpc::watch::tests` and `e2e/tests/cases.rs`.

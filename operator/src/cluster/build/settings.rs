@@ -20,7 +20,8 @@ const HELPER_RESOURCES: [(&str, i64); 3] = [
     ("ephemeral-storage", (128 << 20) * 1000),
 ];
 
-/// A pod's user, placement and resources. Stored in StoreBackup statuses, so only add fields.
+/// A pod's user, placement and resources. Stored in StoreBackup statuses, so never rename or remove
+/// a field.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PodSettings {

@@ -1,8 +1,8 @@
 //! Plans scheduled backups and prunes expired ones.
 //!
-//! A store runs one backup at a time; a backup that falls due meanwhile waits. Of several missed
-//! backups only the latest is taken. Retention counts only the successful scheduled backups of this
-//! StoreCluster, matched by UID. A backup that is being restored is never pruned.
+//! A scheduled backup waits while another backup runs. Of several missed backups only the latest is
+//! taken. Retention counts only the successful scheduled backups of this StoreCluster, matched by
+//! UID; a few failed ones are kept besides. A backup that is being restored is never pruned.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -19,7 +19,7 @@ use crate::objects::is_terminating;
 const FAILED_KEPT_MAX: usize = 3;
 
 /// Backs up a store immediately when its data claim is being deleted, regardless of the schedule.
-pub(super) fn last(desired: &Desired, observed: &Observed) -> Option<Step> {
+pub(super) fn final_backup(desired: &Desired, observed: &Observed) -> Option<Step> {
     serving(observed).and(desired.backup.as_ref())?;
     observed
         .volume

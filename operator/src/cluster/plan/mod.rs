@@ -49,7 +49,7 @@ const RULES: &[Rule] = &[
     store,
     volume::growth,
     update::delete_check_pod,
-    backup::last,
+    backup::final_backup,
     quota::plan,
     defrag::plan,
     backup::due,

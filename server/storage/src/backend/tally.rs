@@ -1,4 +1,4 @@
-//! A checksum over a whole database that reveals missing, duplicate or changed pairs.
+//! A checksum over a whole database that reveals missing, duplicate or changed key-value pairs.
 //!
 //! The tally adds up a 64-bit hash per pair, so order does not matter and a pair can be subtracted
 //! again. It does not protect against deliberate tampering.

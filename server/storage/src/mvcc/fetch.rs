@@ -42,18 +42,18 @@ impl StoredRecord {
 }
 
 impl Shared {
-    /// Looks up puts by revision in `local`, the cache, the overlay and the engine, in that order.
-    /// With `keep`, values read from the engine are cached.
+    /// Looks up puts by revision in `txn_writes`, the cache, the overlay and the engine, in that
+    /// order. With `keep`, values read from the engine are cached.
     pub(super) fn fetch(
         &self,
-        local: &[PendingRecord],
+        txn_writes: &[PendingRecord],
         revisions: &[Revision],
         keep: bool,
     ) -> Result<Vec<Option<Arc<KeyValue>>>, StorageError> {
         let mut out: Vec<Option<Arc<KeyValue>>> = Vec::with_capacity(revisions.len());
         let mut missed = Vec::new();
         for (i, revision) in revisions.iter().enumerate() {
-            let found = local
+            let found = txn_writes
                 .get(revision.sub as usize)
                 .filter(|record| record.revision == *revision)
                 .map(|record| Arc::clone(&record.kv))
@@ -148,11 +148,11 @@ impl Shared {
     }
 
     /// Calls `each` with the tombstone flag and value length of every record with `main <= to`.
-    /// Polls `wanted` between chunks, and returns false if that cancels the scan.
+    /// Polls `keep_going` between chunks, and returns false if that cancels the scan.
     pub(super) fn visit_lengths(
         &self,
         to: i64,
-        wanted: &dyn Fn() -> bool,
+        keep_going: &dyn Fn() -> bool,
         each: &mut dyn FnMut(bool, usize) -> Result<(), StorageError>,
     ) -> Result<bool, StorageError> {
         let from = Revision::default();
@@ -162,7 +162,7 @@ impl Shared {
         let mut next = Table::Key.key(&from.to_bytes());
         let mut found = true;
         while std::mem::take(&mut found) {
-            if !wanted() {
+            if !keep_going() {
                 return Ok(false);
             }
             let mut result = Ok(());

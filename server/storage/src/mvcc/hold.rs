@@ -1,4 +1,4 @@
-//! Lets readers keep a compaction from deleting records.
+//! Delays a compaction's deletions while a reader needs the records.
 //!
 //!     hold() ... drop(Hold)     shared: HashKV, or a snapshot for as long as it is being read
 //!     step() ... drop(Step)     exclusive: one step of a compaction

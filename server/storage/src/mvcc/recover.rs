@@ -400,13 +400,13 @@ fn load_index_file(
 }
 
 /// Chunks of records read ahead of building the index.
-const READ_AHEAD_CHUNKS: usize = 4;
+const READ_AHEAD_CHUNKS_MAX: usize = 4;
 
 fn rebuild(engine: &Arc<dyn Engine>, path: &Path) -> Result<Rebuilt, StorageError> {
     let mut sums = Sums::default();
     let out = std::thread::scope(|scope| {
         let sums = &mut sums;
-        let (send, chunks) = std::sync::mpsc::sync_channel(READ_AHEAD_CHUNKS);
+        let (send, chunks) = std::sync::mpsc::sync_channel(READ_AHEAD_CHUNKS_MAX);
         scope.spawn(move || read_records(&**engine, sums, &send));
         let mut out = Rebuilt::default();
         for chunk in chunks {

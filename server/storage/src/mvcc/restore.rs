@@ -6,8 +6,10 @@
 //!     members, removed members         replaced by the new cluster's
 //!     index and term of the log        reset: the database is the state before the first entry
 //!
-//! Promises: the whole file is checked first, and every record is decoded before it is written, so
-//! a restored database opens. The database is published only after the last batch.
+//! A snapshot from another member of the same cluster is completed here too, and keeps its members.
+//!
+//! Promises: the file's page structure is checked first, and every record is decoded before it is
+//! written, so a restored database opens. The database is published only after the last batch.
 //!
 //! Not here: the file's SHA-256 and command-line options (`server/src/cli/snapshot.rs`).
 //!

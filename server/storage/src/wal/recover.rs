@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   good records ... | bad | ...   B = offset of the bad record
-//!                                  S = highest synced offset in the sidecar or in any mark,
-//!                                      including marks after B, which verify without the chain
+//!                                  S = highest synced offset in the sidecar or in any sync mark,
+//!                                      including marks after B, which have their own checksums
 //!   B <  S   damage: acknowledged records are unreadable. Fail with file and offset.
 //!   B >= S   torn tail: the group was never acknowledged. Truncate it.
 //! ```
@@ -290,8 +290,8 @@ fn open_segment(
     if metadata.identity != options.identity {
         let (found, wanted) = (metadata.identity, options.identity);
         let why = format!(
-            "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; start with the \
-             --initial-cluster and --initial-cluster-token it was made with, or use an empty data directory",
+            "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; check --data-dir \
+             and --wal-dir, or start with the --initial-cluster and --initial-cluster-token it was made with",
             found.member_id, found.cluster_id, wanted.member_id, wanted.cluster_id
         );
         return Err(StorageError::Refused { path, why });
@@ -364,7 +364,7 @@ fn check_covered(first: &Segment, replay: &Replay) -> Result<(), StorageError> {
     let (begins, marker) = (first.metadata.previous.index, replay.marker);
     if begins > marker {
         let what = format!(
-            "the log begins after index {begins}, but the engine holds only up to {marker}: older segments are missing"
+            "the log begins after index {begins}, but it was purged only up to {marker}: older segments are missing"
         );
         return Err(damaged(&first.path, 0, what));
     }

@@ -10,7 +10,8 @@
 //! as the current segment fills, and the server refuses new requests. Votes and already accepted
 //! entries may then grow the segment beyond its normal size.
 //!
-//! Not here: the queue (`wal.rs`), how recovery uses the marks (`recover.rs`).
+//! Not here: the queue (`wal.rs`), the sidecar file that repeats the last mark (`sidecar.rs`), and
+//! how recovery uses both (`recover.rs`).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! Packs pairs into blocks that fill redb's power-of-two pages.
+//! Packs key-value pairs into blocks that fill redb's power-of-two pages.
 //!
 //!     block   piece | piece | ...     ascending; a value may continue in the next block
 //!     piece   key length u8 | key | position varint | length u16 LE | bytes
