@@ -194,10 +194,11 @@ async fn connection(
     }
 }
 
-/// Replaces the socket that a previous run left at `path`, or an empty file, but no data.
+/// Replaces the socket that a previous run left at `path`, or a link or an empty file, but no data.
 fn listen_unix(path: &Path) -> std::io::Result<UnixListener> {
     if let Ok(existing) = path.symlink_metadata() {
-        if !existing.file_type().is_socket() && existing.len() > 0 {
+        let kind = existing.file_type();
+        if !(kind.is_socket() || kind.is_symlink() || (kind.is_file() && existing.len() == 0)) {
             return Err(std::io::Error::other("the path exists and is not a socket"));
         }
         std::fs::remove_file(path)?;
