@@ -126,7 +126,7 @@ async fn outcome(server: &mut StoreServer, path: &Path, attempts: &[Attempt]) ->
     };
     let message = format!("{error:#}");
     let name = path.file_name().context("no file name")?.to_string_lossy();
-    ensure!(message.contains("ended with exit status: 1"), "{message}");
+    ensure!(message.contains("exited with exit status: 1"), "{message}");
     ensure!(
         message.contains(&*name),
         "the file {name} is not named: {message}"
