@@ -6,7 +6,7 @@ metadata:
   name: restored
   namespace: default
 spec:
-  version: 0.1.0
+  version: 0.2.0
   storage:
     size: 1Gi
   quota: 512Mi

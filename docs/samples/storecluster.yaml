@@ -6,7 +6,7 @@ metadata:
   name: sample
   namespace: default
 spec:
-  version: 0.1.0
+  version: 0.2.0
   replicas: 1
   storage:
     size: 1Gi

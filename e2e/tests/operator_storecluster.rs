@@ -40,7 +40,7 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: life, namespace: default}
 spec:
-  version: 0.1.0
+  version: 0.2.0
   storage: {size: 1Gi}
   quota: 128Mi
   backup:
@@ -62,7 +62,7 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: again, namespace: default}
 spec:
-  version: 0.1.0
+  version: 0.2.0
   storage: {size: 1Gi}
   quota: 128Mi
   bootstrap: {restore: {backupRef: {name: by-hand}, bumpRevision: 1000000000}}
@@ -444,7 +444,7 @@ async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
             "ErrImageNeverPull",
         ),
         (
-            json!({ "version": "v0.1.0", "nodeSelector": { "a": "b" } }),
+            json!({ "version": "v0.2.0", "nodeSelector": { "a": "b" } }),
             "cannot be scheduled",
         ),
         (
@@ -486,7 +486,7 @@ fn a_store_is_scaled_by_the_admin_of_its_namespace(world: &World) -> Result<()> 
     world.kubectl("wait storecluster/life --for=condition=Degraded --timeout=60s")?;
     let table = world.kubectl("--as=owner get storecluster life")?;
     ensure!(
-        ["True", "1/3", "0.1.0"]
+        ["True", "1/3", "0.2.0"]
             .iter()
             .all(|cell| table.contains(cell)),
         "{table}"
