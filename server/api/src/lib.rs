@@ -10,6 +10,7 @@
 pub mod codec;
 #[cfg(feature = "grpc")]
 pub mod error;
+pub mod supervision;
 
 /// The API level reported where etcd reports its version.
 pub const API_VERSION: &str = "3.7.3";

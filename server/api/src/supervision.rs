@@ -1,0 +1,27 @@
+//! What a member reports to a supervisor, such as the operator, beyond etcd's API.
+
+/// Exit statuses under `--detailed-exit-status`. Without that flag a member exits as etcd does.
+pub mod exit {
+    /// A flag, a variable or a file that a flag names is invalid.
+    pub const BAD_CONFIG: u8 = 10;
+    /// The log or the database is damaged. A restart cannot help.
+    pub const DAMAGED: u8 = 11;
+    /// The member ran before, and its data directory is now empty.
+    pub const DATA_LOST: u8 = 12;
+    /// The disk is full.
+    pub const DISK_FULL: u8 = 13;
+    /// The member was removed from its cluster.
+    pub const REMOVED: u8 = 14;
+}
+
+/// Metadata of the response to Maintenance.Status.
+pub mod status {
+    /// The Ballast release, such as `0.2.0`.
+    pub const RELEASE: &str = "ballast-release";
+    /// `true` while a defragmentation runs, otherwise `false`.
+    pub const DEFRAGMENTING: &str = "ballast-defragmenting";
+    /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
+    pub const CERT_SHA256: &str = "ballast-cert-sha256";
+    /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
+    pub const CA_SHA256: &str = "ballast-ca-sha256";
+}
