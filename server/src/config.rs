@@ -29,6 +29,7 @@ use std::time::Duration;
 use ballast_storage::backend::Kind;
 use tracing_subscriber::filter::LevelFilter;
 
+use crate::caller::LimitedNames;
 use crate::config::options::{CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig};
 use crate::logging::{LogFormat, Rotation, Target};
 use crate::net::url::Url;
@@ -76,6 +77,7 @@ pub struct Config {
     pub force_new_cluster: bool,
     pub client_tls: TlsOptions,
     pub peer_tls: TlsOptions,
+    pub limited_names: LimitedNames,
 
     pub heartbeat: Duration,
     pub election: Duration,

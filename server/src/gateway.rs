@@ -27,10 +27,11 @@ use prost_reflect::MethodDescriptor;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::caller::Caller;
 use crate::context::call::within_budget;
 use crate::rpc::deadline::{self, TIMEOUT};
 use crate::rpc::messages::{Part, Reader, recode};
-use crate::rpc::mux::{Mux, Remote, RequestBody};
+use crate::rpc::mux::{Mux, RequestBody};
 use objects::Objects;
 pub use routes::covers;
 
@@ -55,12 +56,16 @@ impl Gateway {
     }
 
     /// Handles a request whose path the gateway [`covers`].
-    pub async fn answer(&self, request: Request<Body>, remote: Remote) -> Response<Body> {
-        let answered = self.call(request, remote).await;
+    pub async fn answer(&self, request: Request<Body>, caller: &Caller) -> Response<Body> {
+        let answered = self.call(request, caller).await;
         answered.unwrap_or_else(|status| refusal(&status))
     }
 
-    async fn call(&self, request: Request<Body>, remote: Remote) -> Result<Response<Body>, Status> {
+    async fn call(
+        &self,
+        request: Request<Body>,
+        caller: &Caller,
+    ) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
         let route = routes::find(head.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
         if head.method != Method::POST {
@@ -74,7 +79,7 @@ impl Gateway {
         *call.uri_mut() = route.grpc_path.clone();
         *call.headers_mut() = metadata;
 
-        let Ok(answer) = self.grpc.answer(call, remote).await;
+        let Ok(answer) = self.grpc.answer(call, caller).await;
         let (head, body) = answer.into_parts();
         let mut responses = JsonResponses {
             reader: Reader::new(body, usize::MAX),

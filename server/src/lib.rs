@@ -5,6 +5,7 @@
 
 pub mod apply;
 pub mod bootstrap;
+pub mod caller;
 pub mod cli;
 pub mod clock;
 pub mod cluster;

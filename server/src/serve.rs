@@ -6,6 +6,7 @@ mod authority;
 mod route;
 mod tcp;
 
+use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +26,6 @@ use crate::net::connection_limit::ConnectionLimit;
 use crate::net::ping_limit::PingLimiter;
 use crate::net::stream::{Security, Socket, Stream};
 use crate::net::url::{Endpoint, Url};
-use crate::rpc::mux::Remote;
 use crate::tasks::Tasks;
 use authority::AnyAuthority;
 use route::Client;
@@ -129,7 +129,7 @@ impl Listener {
 
 async fn connection(
     stream: Stream,
-    remote: Remote,
+    remote: Option<SocketAddr>,
     served: Served,
     settings: ConnectionSettings,
     stop: CancellationToken,
@@ -157,7 +157,7 @@ async fn connection(
         builder.http2().max_header_list_size(METADATA_BYTES_MAX);
     }
     let client = Client {
-        remote,
+        caller: served.caller(remote, stream.common_name()),
         secure: stream.is_secure(),
         upgrade: Arc::default(),
     };

@@ -17,7 +17,7 @@ const LAYERS: &str = "
     apply watch lease cluster
     peer defrag spool data_dir config
     metrics spans loggable command
-    net tls logging
+    caller net tls logging
     fatal version text_file test_seams tasks clock";
 
 const FILE_LINES_MAX: usize = 700;

@@ -163,6 +163,8 @@ flags! {
     UNSAFE_NO_FSYNC = flag("unsafe-no-fsync", "false", Bool, Used);
 
     // Ballast only.
+    MAINTENANCE_CLIENT_CN = flag("maintenance-client-cn", "", Text, Used);
+    BACKUP_CLIENT_CN = flag("backup-client-cn", "", Text, Used);
     UNSAFE_IGNORE_AUTH = flag("unsafe-ignore-auth", "false", Bool, Used);
     LEASE_CHECKPOINT_INTERVAL = flag("lease-checkpoint-interval", "5m", Duration, Used);
     LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);

@@ -7,6 +7,7 @@
 use super::Config;
 use super::flags::{self, Flag};
 use super::values::Values;
+use crate::caller::LimitedNames;
 use crate::net::url::Url;
 use crate::tls::options::{Side, TlsOptions};
 use crate::tls::suites::{self, Versions};
@@ -98,6 +99,7 @@ fn side_from_values(
         client_cert_auth: values.bool(names.client_cert_auth),
         allowed_cns,
         allowed_hostnames,
+        refused_cns: Vec::new(),
         skip_client_san_verification: side == Side::Client
             || values.bool(flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
         auto_validity_years: values.u64(flags::SELF_SIGNED_CERT_VALIDITY),
@@ -137,7 +139,10 @@ pub fn from_values(
         warnings,
     )?;
     let side = |names| side_from_values(names, values, versions.clone());
-    let (client, peer) = (side(&CLIENT)?, side(&PEER)?);
+    let (client, mut peer) = (side(&CLIENT)?, side(&PEER)?);
+    // A peer receives every key, and clients and peers often share a CA.
+    let limited = limited_names(values)?;
+    peer.refused_cns = [limited.maintenance, limited.backup].concat();
     for (options, names) in [(&client, CLIENT), (&peer, PEER)] {
         if values.bool(names.auto_tls) && !options.auto {
             let side = options.side.name();
@@ -145,6 +150,36 @@ pub fn from_values(
         }
     }
     Ok((client, peer))
+}
+
+/// Reads the common names of the maintenance and backup certificates.
+pub fn limited_names(values: &Values) -> Result<LimitedNames, String> {
+    let verifies =
+        values.path(flags::TRUSTED_CA_FILE).is_some() || values.bool(flags::CLIENT_CERT_AUTH);
+    let names = |flag: &Flag| {
+        // A stray space must not leave a certificate unlimited.
+        let names = values.list(flag);
+        let names = names.iter().map(|name| name.trim().to_owned());
+        let names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
+        if names.is_empty() || verifies {
+            return Ok(names);
+        }
+        Err(format!(
+            "--{} needs --trusted-ca-file: without it clients present no certificate",
+            flag.name
+        ))
+    };
+    let maintenance = names(flags::MAINTENANCE_CLIENT_CN)?;
+    let backup = names(flags::BACKUP_CLIENT_CN)?;
+    if let Some(name) = maintenance.iter().find(|name| backup.contains(name)) {
+        return Err(format!(
+            "{name:?} is in both --maintenance-client-cn and --backup-client-cn"
+        ));
+    }
+    Ok(LimitedNames {
+        maintenance,
+        backup,
+    })
 }
 
 /// Checks that every https URL has a certificate. The messages are etcd's.

@@ -64,6 +64,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         force_new_cluster: values.bool(flags::FORCE_NEW_CLUSTER),
         client_tls,
         peer_tls,
+        limited_names: tls::limited_names(values)?,
         heartbeat,
         election,
         lease_reads: values.bool(flags::LEADER_LEASE_READS),

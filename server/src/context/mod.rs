@@ -1,5 +1,6 @@
 //! Defines `Context`, through which services and jobs propose, read and reach the member's state.
 
+mod authorize;
 pub mod budget;
 pub mod call;
 pub mod header;
@@ -26,6 +27,7 @@ use crate::lease::Lessor;
 use crate::raft::RaftNode;
 use crate::replica::Replica;
 use crate::watch::Hub;
+pub use authorize::Access;
 pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
 pub use request_ids::RequestIds;
 

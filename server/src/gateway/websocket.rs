@@ -26,7 +26,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::{Gateway, routes};
-use crate::rpc::mux::Remote;
+use crate::caller::Caller;
 
 /// Stream requests are small, and tungstenite's default is 128 KiB per connection.
 const READ_BUFFER_BYTES: usize = 4096;
@@ -47,7 +47,7 @@ pub fn is_requested<B>(request: &Request<B>) -> bool {
 pub fn accept(
     gateway: Gateway,
     mut request: Request<()>,
-    remote: Remote,
+    caller: Caller,
 ) -> Result<(Response<Body>, Session), Status> {
     let mut response = create_response_with_body(&request, Body::default)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -61,7 +61,7 @@ pub fn accept(
     }
     let session = async move {
         if let Ok(upgraded) = hyper::upgrade::on(&mut request).await
-            && let Err(error) = serve(&gateway, request, remote, upgraded).await
+            && let Err(error) = serve(&gateway, request, &caller, upgraded).await
         {
             tracing::debug!(%error, "websocket closed with an error");
         }
@@ -72,7 +72,7 @@ pub fn accept(
 async fn serve(
     gateway: &Gateway,
     mut request: Request<()>,
-    remote: Remote,
+    caller: &Caller,
     upgraded: Upgraded,
 ) -> Result<(), Error> {
     let config = WebSocketConfig::default()
@@ -91,7 +91,7 @@ async fn serve(
         .take(if streams { usize::MAX } else { 1 })
         .map(|json| Ok::<_, Infallible>(Frame::data(json)));
     *request.method_mut() = Method::POST;
-    let answer = gateway.answer(request.map(|()| Body::new(StreamBody::new(frames))), remote);
+    let answer = gateway.answer(request.map(|()| Body::new(StreamBody::new(frames))), caller);
     tokio::select! {
         received = receive(inbound, &outbound, requests) => received?,
         sent = async { send(answer.await.into_body(), &outbound).await } => sent?,

@@ -90,6 +90,15 @@ impl Stream {
         matches!(self, Stream::Tls(_))
     }
 
+    /// The common name in the remote certificate. A listener asks for a certificate only if it
+    /// verifies it.
+    pub fn common_name(&self) -> Option<String> {
+        let Stream::Tls(stream) = self else {
+            return None;
+        };
+        Names::of(stream.get_ref().1.peer_certificates()?.first()?)?.common_name
+    }
+
     /// Performs the TLS handshake if one is due. On failure, logs the error and returns None.
     pub async fn open(socket: Socket, security: Security) -> Option<Self> {
         let (tls, either) = match security {

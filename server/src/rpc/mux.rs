@@ -3,7 +3,6 @@
 //! It matches on the path instead of using a router, because every request passes through it.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +30,7 @@ use super::limit::LimitedBody;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
 use super::{deadline, gzip};
+use crate::caller::Caller;
 use crate::cluster::Cluster;
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
@@ -51,9 +51,6 @@ const LEARNER_METHODS: [&str; 3] = [
 
 pub(super) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
-
-/// The client's address; `None` on a Unix socket.
-pub type Remote = Option<SocketAddr>;
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
 pub type RequestBody = http_body_util::Either<Incoming, Body>;
@@ -108,21 +105,21 @@ impl Mux {
         self.message_bytes_max
     }
 
-    pub fn answer(&self, mut request: Request<RequestBody>, remote: Remote) -> Handling {
+    pub fn answer(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
         match gzip::take_encoding(request.headers_mut()) {
-            Ok(false) => self.answer_plain(request, remote),
+            Ok(false) => self.answer_plain(request, caller),
             Ok(true) => {
                 let limit = self.message_bytes_max;
                 let request =
                     request.map(|body| RequestBody::Right(gzip::inflate(Body::new(body), limit)));
-                let handler = self.answer_plain(request, remote).map_ok(gzip::compress);
+                let handler = self.answer_plain(request, caller).map_ok(gzip::compress);
                 Handling::new(Box::pin(handler), None)
             }
             Err(status) => Handling::new(refuse(status), None),
         }
     }
 
-    fn answer_plain(&self, request: Request<RequestBody>, remote: Remote) -> Handling {
+    fn answer_plain(&self, request: Request<RequestBody>, caller: &Caller) -> Handling {
         test_seams::print_authority(request.uri());
         let path = request.uri().path();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
@@ -131,10 +128,15 @@ impl Mux {
         };
         let method = metrics::grpc::method(service, method);
         metrics::count_client(request.headers(), method);
-        let call =
-            method.map(|method| Call::begin(method, request.headers(), remote, self.slow_after));
+        let call = method
+            .map(|method| Call::begin(method, request.headers(), caller.address, self.slow_after));
+        if !caller.scope.allows_grpc(path) {
+            return Handling::new(refuse(Error::PermissionDenied.into()), call);
+        }
+        let caller = caller.with_token(request.headers());
         let limit = self.message_bytes_max;
-        let request = request.map(|body| LimitedBody::new(body, limit, method));
+        let mut request = request.map(|body| LimitedBody::new(body, limit, method));
+        request.extensions_mut().insert(caller);
         let timeout = request
             .headers()
             .get(&deadline::TIMEOUT)

@@ -3,8 +3,10 @@
 //! etcd: grpcHandlerFunc and createMux in server/embed/serve.go.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ballast_api::error::Error;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use http::header::{CONTENT_TYPE, ORIGIN};
@@ -15,13 +17,14 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
+use crate::caller::{Caller, LimitedNames};
 use crate::config::Config;
 use crate::context::Context;
 use crate::context::call::Handling;
 use crate::gateway::{self, Gateway, websocket};
 use crate::http::{Endpoints, Http};
 use crate::net::url::Url;
-use crate::rpc::mux::{Mux, Remote, RequestBody};
+use crate::rpc::mux::{Mux, RequestBody};
 use crate::rpc::peer::PeerMux;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -48,12 +51,13 @@ pub struct Routes {
     /// gRPC requires client certificates, so the gateway on a plaintext HTTP URL must not bypass
     /// them. (In etcd it does.)
     gateway_needs_tls: bool,
+    limited: LimitedNames,
 }
 
 /// The other end of one connection.
 #[derive(Clone)]
 pub(super) struct Client {
-    pub(super) remote: Remote,
+    pub(super) caller: Caller,
     pub(super) secure: bool,
     /// Set when the connection is upgraded to a WebSocket.
     pub(super) upgrade: Arc<Mutex<Option<websocket::Session>>>,
@@ -69,6 +73,7 @@ impl Routes {
         Arc::new(Self {
             gateway: config.grpc_gateway.then(|| Gateway::new(Arc::clone(&grpc))),
             gateway_needs_tls: split && requires_certificates,
+            limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
             split,
@@ -81,6 +86,11 @@ impl Routes {
         endpoints: Endpoints,
         client: &Client,
     ) -> ResponseFuture {
+        let path = request.uri().path();
+        if !client.caller.scope.allows_http(path) && !gateway::covers(path) {
+            let refusal = gateway::refusal(&Error::PermissionDenied.into());
+            return std::future::ready(Ok(refusal)).boxed();
+        }
         let (routes, client) = (Arc::clone(self), client.clone());
         Box::pin(async move {
             Ok(match endpoints {
@@ -103,9 +113,9 @@ impl Routes {
             return gateway::refusal(&Status::permission_denied(why));
         }
         if !websocket::is_requested(&request) {
-            return gateway.answer(request.map(Body::new), client.remote).await;
+            return gateway.answer(request.map(Body::new), &client.caller).await;
         }
-        match websocket::accept(gateway.clone(), request.map(drop), client.remote) {
+        match websocket::accept(gateway.clone(), request.map(drop), client.caller.clone()) {
             Ok((response, session)) => {
                 *client.upgrade.lock() = Some(session);
                 response
@@ -129,6 +139,19 @@ impl Routes {
 }
 
 impl Served {
+    pub(super) fn caller(
+        &self,
+        address: Option<SocketAddr>,
+        common_name: Option<String>,
+    ) -> Caller {
+        match self {
+            Served::Grpc(routes) | Served::HttpOnly(routes, _) => {
+                routes.limited.caller(address, common_name)
+            }
+            Served::Peer(_) => Caller::default(),
+        }
+    }
+
     pub(super) fn answer(
         &self,
         request: Request<Incoming>,
@@ -137,7 +160,7 @@ impl Served {
         Either::Right(match self {
             Served::Grpc(routes) if is_grpc(&request) => {
                 let request = request.map(RequestBody::Left);
-                return Either::Left(routes.grpc.answer(request, client.remote));
+                return Either::Left(routes.grpc.answer(request, &client.caller));
             }
             Served::Grpc(routes) if routes.split => {
                 let mut refusal = Response::new(Body::default());

@@ -52,6 +52,8 @@ pub struct TlsOptions {
     /// The common names allowed in the remote certificate. Empty allows any.
     pub allowed_cns: Vec<String>,
     pub allowed_hostnames: Vec<String>,
+    /// The common names refused in the remote certificate, even if they are allowed.
+    pub refused_cns: Vec<String>,
     pub skip_client_san_verification: bool,
     /// Generate a self-signed certificate. False if a certificate file is given.
     pub auto: bool,
@@ -81,6 +83,7 @@ impl TlsOptions {
             client_cert_auth: false,
             allowed_cns: Vec::new(),
             allowed_hostnames: Vec::new(),
+            refused_cns: Vec::new(),
             skip_client_san_verification: true,
             auto: false,
             auto_validity_years: 0,

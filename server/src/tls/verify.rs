@@ -31,6 +31,7 @@ pub(super) struct Verifier {
     accepts_any_server: bool,
     allowed_common_names: Vec<String>,
     allowed_hosts: Vec<String>,
+    refused_common_names: Vec<String>,
 }
 
 impl Verifier {
@@ -44,6 +45,7 @@ impl Verifier {
             accepts_any_server: options.auto,
             allowed_common_names: options.allowed_cns.clone(),
             allowed_hosts: options.allowed_hostnames.clone(),
+            refused_common_names: options.refused_cns.clone(),
         }
     }
 
@@ -65,8 +67,10 @@ impl Verifier {
                 .as_ref()
                 .is_some_and(|name| common_names.contains(name))
             || hosts.iter().any(|host| names.is_valid_for(host));
+        let common_name = names.common_name.as_ref();
+        let is_refused = common_name.is_some_and(|name| self.refused_common_names.contains(name));
         // This error becomes the alert that etcd sends.
-        is_allowed
+        (is_allowed && !is_refused)
             .then_some(())
             .ok_or(CertificateError::NotValidForName)
     }

@@ -1,0 +1,135 @@
+//! Identifies the sender of a request, and limits maintenance and backup certificates.
+//!
+//! `serve.rs` makes a [`Caller`] for each connection. `rpc/mux.rs` adds each call's token and puts
+//! the result into the request's extensions, for gRPC and the JSON gateway alike.
+//!
+//! Promises: a limited certificate reaches only the paths that are listed here.
+//! Not here: users and their permissions (`context/authorize.rs`).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
+use tonic::Request;
+
+/// The sender of a request. The default has no credentials. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// `None` on a Unix socket.
+    pub address: Option<SocketAddr>,
+    /// The common name of the verified client certificate.
+    pub common_name: Option<Arc<str>>,
+    pub scope: Scope,
+    token: Option<HeaderValue>,
+}
+
+impl Caller {
+    /// The caller of a request that a handler received.
+    pub fn of<T>(request: &Request<T>) -> Self {
+        request.extensions().get().cloned().unwrap_or_default()
+    }
+
+    /// Splits a request into its caller and its message.
+    pub fn split<T>(mut request: Request<T>) -> (Self, T) {
+        let caller = request.extensions_mut().remove();
+        (caller.unwrap_or_default(), request.into_inner())
+    }
+
+    /// A request from this caller, for a service that calls another service's handler.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(self.clone());
+        request
+    }
+
+    /// This connection's caller, with the token in one call's metadata.
+    #[must_use]
+    pub fn with_token(&self, metadata: &HeaderMap) -> Self {
+        let token = metadata.get("token");
+        let mut token = token.or_else(|| metadata.get(AUTHORIZATION)).cloned();
+        if let Some(token) = &mut token {
+            // Keeps the token out of `Debug` output.
+            token.set_sensitive(true);
+        }
+        Self {
+            token,
+            ..self.clone()
+        }
+    }
+
+    /// The token as it was sent, not yet verified.
+    pub fn token(&self) -> Option<&[u8]> {
+        let token = self.token.as_ref()?.as_bytes();
+        Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
+    }
+}
+
+/// The part of the API that a certificate may reach.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// Everything, subject to users and roles.
+    #[default]
+    Full,
+    Maintenance,
+    Backup,
+}
+
+impl Scope {
+    pub fn allows_grpc(self, path: &str) -> bool {
+        self == Self::Full
+            || match path {
+                "/etcdserverpb.Maintenance/Status"
+                | "/etcdserverpb.Cluster/MemberList"
+                | "/grpc.health.v1.Health/Check"
+                | "/grpc.health.v1.Health/Watch" => true,
+                "/etcdserverpb.Cluster/MemberAdd"
+                | "/etcdserverpb.Cluster/MemberRemove"
+                | "/etcdserverpb.Cluster/MemberUpdate"
+                | "/etcdserverpb.Cluster/MemberPromote"
+                | "/etcdserverpb.KV/Compact"
+                | "/etcdserverpb.Maintenance/Alarm"
+                | "/etcdserverpb.Maintenance/Defragment"
+                | "/etcdserverpb.Maintenance/Downgrade"
+                | "/etcdserverpb.Maintenance/Hash"
+                | "/etcdserverpb.Maintenance/HashKV"
+                | "/etcdserverpb.Maintenance/MoveLeader" => self == Self::Maintenance,
+                "/etcdserverpb.Maintenance/Snapshot" => self == Self::Backup,
+                _ => false,
+            }
+    }
+
+    /// For HTTP endpoints. Calls through the JSON gateway count as gRPC.
+    pub fn allows_http(self, path: &str) -> bool {
+        self == Self::Full
+            || match path {
+                "/health" | "/livez" | "/readyz" => true,
+                "/version" | "/metrics" => self == Self::Maintenance,
+                _ => path.starts_with("/livez/") || path.starts_with("/readyz/"),
+            }
+    }
+}
+
+/// The common names of `--maintenance-client-cn` and `--backup-client-cn`.
+#[derive(Clone, Debug, Default)]
+pub struct LimitedNames {
+    pub maintenance: Vec<String>,
+    pub backup: Vec<String>,
+}
+
+impl LimitedNames {
+    /// The caller at the other end of a new connection.
+    pub fn caller(&self, address: Option<SocketAddr>, common_name: Option<String>) -> Caller {
+        let scope = match &common_name {
+            Some(name) if self.maintenance.contains(name) => Scope::Maintenance,
+            Some(name) if self.backup.contains(name) => Scope::Backup,
+            _ => Scope::Full,
+        };
+        Caller {
+            address,
+            common_name: common_name.map(Arc::from),
+            scope,
+            token: None,
+        }
+    }
+}
