@@ -4,14 +4,16 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::prost::Message;
 
-const FILES: [&str; 13] = [
+const FILES: &[&str] = &[
     "proto/auth.proto",
     "proto/authpb.proto",
     "proto/cluster.proto",
+    "proto/election.proto",
     "proto/header.proto",
     "proto/kv.proto",
     "proto/lease.proto",
     "proto/leasepb.proto",
+    "proto/lock.proto",
     "proto/maintenance.proto",
     "proto/membership.proto",
     "proto/mvcc.proto",

@@ -44,6 +44,14 @@ generated!(
     etcdserverpb
 );
 generated!(
+    /// The lock service.
+    v3lockpb
+);
+generated!(
+    /// The election service.
+    v3electionpb
+);
+generated!(
     /// Records and events.
     mvccpb
 );
