@@ -96,6 +96,10 @@ fn send(
 }
 
 fn mask_cluster_fields(value: &mut Value) {
+    if let Some(fields) = value.as_object_mut() {
+        // etcd sends it from 3.8 on.
+        fields.remove("leader_id");
+    }
     for (name, value) in value.as_object_mut().into_iter().flatten() {
         match value {
             Value::String(number) if CLUSTER_FIELDS.contains(&name.as_str()) => number.clear(),

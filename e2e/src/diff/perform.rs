@@ -245,6 +245,8 @@ pub fn snapshot_text(last: &pb::SnapshotResponse) -> Answer {
 fn header(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        // etcd sends it from 3.8 on.
+        header.leader_id = 0;
     }
 }
 

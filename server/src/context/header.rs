@@ -1,4 +1,4 @@
-//! Builds response headers: cluster id, member id, revision and Raft term.
+//! Builds response headers: cluster id, member id, revision, Raft term and leader.
 //!
 //! etcd: server/etcdserver/api/v3rpc/header.go.
 
@@ -26,11 +26,13 @@ impl Headers {
     }
 
     pub fn at(&self, revision: i64) -> pb::ResponseHeader {
+        let raft = *self.raft.borrow();
         pb::ResponseHeader {
             cluster_id: self.cluster_id,
             member_id: self.member_id,
             revision,
-            raft_term: self.raft.borrow().term,
+            raft_term: raft.term,
+            leader_id: raft.leader,
         }
     }
 }

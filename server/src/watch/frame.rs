@@ -21,6 +21,7 @@ pub struct HeaderIds {
 pub(crate) struct Head {
     pub(crate) revision: i64,
     pub(crate) term: u64,
+    pub(crate) leader: u64,
     pub(crate) watch_id: i64,
     pub(crate) created: bool,
     pub(crate) canceled: bool,
@@ -75,6 +76,7 @@ fn header_len(ids: HeaderIds, head: &Head) -> usize {
         ids.member_id,
         head.revision as u64,
         head.term,
+        head.leader,
     ]
     .into_iter()
     .filter(|v| *v != 0)
@@ -90,6 +92,7 @@ fn put_head(out: &mut BytesMut, ids: HeaderIds, head: &Head) {
     put_varint(out, 0x10, ids.member_id);
     put_varint(out, 0x18, head.revision as u64);
     put_varint(out, 0x20, head.term);
+    put_varint(out, 0x28, head.leader);
     put_varint(out, 0x10, head.watch_id as u64);
     put_varint(out, 0x18, u64::from(head.created));
     put_varint(out, 0x20, u64::from(head.canceled));
@@ -127,6 +130,7 @@ mod tests {
             Head {
                 revision: 77,
                 term: 3,
+                leader: u64::MAX,
                 watch_id: -1,
                 created: true,
                 canceled: true,
@@ -144,6 +148,7 @@ mod tests {
                     member_id: ids.member_id,
                     revision: head.revision,
                     raft_term: head.term,
+                    leader_id: head.leader,
                 }),
                 watch_id: head.watch_id,
                 created: head.created,

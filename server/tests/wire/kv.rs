@@ -20,6 +20,7 @@ async fn puts_and_deletes_get_etcds_revisions_and_versions() {
         .unwrap();
     assert_eq!(header.revision, 2);
     assert!(header.raft_term > 0 && header.cluster_id != 0 && header.member_id != 0);
+    assert_eq!(header.leader_id, header.member_id);
     kv.put(put("a", "2")).await.unwrap();
     let response = kv.range(get("a")).await.unwrap().into_inner();
     let record = &response.kvs[0];

@@ -54,6 +54,7 @@ struct Link {
 pub(super) struct ResponseSettings {
     pub(super) ids: HeaderIds,
     pub(super) term: u64,
+    pub(super) leader: u64,
     pub(super) fragment_bytes: usize,
 }
 
@@ -195,6 +196,7 @@ impl Batch {
         let mut head = Head {
             revision: self.history.unwrap_or(0).max(last_revision),
             term: settings.term,
+            leader: settings.leader,
             watch_id,
             ..Head::default()
         };

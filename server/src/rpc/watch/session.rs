@@ -485,15 +485,18 @@ impl Session {
         let settings = self.settings();
         let head = Head {
             term: settings.term,
+            leader: settings.leader,
             ..head
         };
         frame::write(out, settings.ids, &head, std::iter::empty());
     }
 
     fn settings(&self) -> ResponseSettings {
+        let raft = *self.shared.leadership.borrow();
         ResponseSettings {
             ids: self.shared.ids,
-            term: self.shared.leadership.borrow().term,
+            term: raft.term,
+            leader: raft.leader,
             fragment_bytes: self.shared.config.fragment_bytes,
         }
     }
