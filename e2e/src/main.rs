@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use ballast_e2e::kubernetes::control_plane::StoreKind;
-use ballast_e2e::kubernetes::{addons, forward, node_init, provisioner};
+use ballast_e2e::kubernetes::{forward, node_init, provisioner};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::up::{self, UpOptions};
 use ballast_e2e::{bench, diff, lossy, nemesis, peers, planted};
@@ -23,7 +23,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a one-node Kubernetes with the operator and a sample cluster on it.
+    /// Start a two-node Kubernetes with the operator and a sample cluster on it.
     Up {
         /// Names the cluster; several can run side by side.
         #[arg(long, default_value = "up")]
@@ -76,12 +76,7 @@ enum Command {
     #[command(hide = true)]
     NodeInit { spec: PathBuf },
     #[command(hide = true)]
-    Provision {
-        #[arg(long)]
-        kubeconfig: PathBuf,
-        #[arg(long)]
-        folder: PathBuf,
-    },
+    Provision(provisioner::Provisioner),
     #[command(hide = true)]
     Forward {
         #[arg(long)]
@@ -155,18 +150,14 @@ fn run(command: Command) -> Result<()> {
         }
         Command::Lossy(arguments) => lossy::run(&arguments),
         Command::NodeInit { spec } => node_init::run(&spec),
-        Command::Provision { kubeconfig, folder } => {
+        Command::Provision(provisioner) => {
             tracing_subscriber::fmt()
                 .with_writer(std::io::stderr)
                 .init();
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
-            runtime.block_on(provisioner::run(
-                &kubeconfig,
-                addons::STORAGE_CLASS_NAME,
-                &folder,
-            ))
+            runtime.block_on(provisioner.run())
         }
         Command::Forward {
             namespace,

@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result};
 use crate::command;
 use crate::progress::Progress;
 
-/// What a one-node cluster needs beyond a bare Debian 12.
-const PACKAGES: [&str; 8] = [
+/// What a node needs beyond a bare Debian 12.
+const PACKAGES: [&str; 9] = [
     "containerd",
     "runc",
     "containernetworking-plugins",
@@ -18,6 +18,7 @@ const PACKAGES: [&str; 8] = [
     "conntrack",
     "iproute2",
     "util-linux",
+    "xfsprogs",
 ];
 
 /// Installs a node's missing packages, which needs root. The harness does not use their services.

@@ -29,7 +29,7 @@ pub fn prepare(progress: &Progress) -> Result<()> {
     std::thread::scope(|scope| {
         let packages = scope.spawn(|| packages::ensure(progress));
         tools::ensure(
-            &["pods", "etcdctl", "coredns", "kubernetes", "helm"],
+            &["pods", "etcdctl", "coredns", "kubernetes", "helm", "s3"],
             progress,
         )?;
         packages.join().expect("installing packages does not panic")
@@ -47,7 +47,7 @@ pub async fn up(options: UpOptions) -> Result<()> {
             name: options.name,
             store: options.store,
             store_members: 1,
-            node: true,
+            nodes: 2,
             api_servers: 1,
             api_flags: Vec::new(),
         };

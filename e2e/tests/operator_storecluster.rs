@@ -227,10 +227,10 @@ async fn a_third_backup_prunes_the_first(world: &World) -> Result<()> {
         Ok(Some(()))
     })
     .await?;
-    let folder = backup_folder(world).await?;
+    let (node, folder) = backup_folder(world).await?;
     let files = world
         .cluster
-        .node()?
+        .node(&node)?
         .run(&["find", &folder, "-type", "f"])?;
     ensure!(
         !files.contains(path),
@@ -243,16 +243,20 @@ async fn a_third_backup_prunes_the_first(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// The directory of the backup volume on the node.
-async fn backup_folder(world: &World) -> Result<String> {
+/// The node and the directory of the backup volume.
+async fn backup_folder(world: &World) -> Result<(String, String)> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(world.client.clone(), "default");
     let claim = claims.get("life-backup").await?;
+    let node = claim.annotations()["volume.kubernetes.io/selected-node"].clone();
     let volume = claim.spec.and_then(|s| s.volume_name);
     let volume = volume.context("the claim is not bound")?;
     let volumes: Api<PersistentVolume> = Api::all(world.client.clone());
     let spec = volumes.get(&volume).await?.spec;
     let local = spec.and_then(|s| s.local);
-    Ok(local.context("the volume is not a local volume")?.path)
+    Ok((
+        node,
+        local.context("the volume is not a local volume")?.path,
+    ))
 }
 
 async fn an_emptied_store_is_defragmented(world: &World) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Holds the add-on manifests (default StorageClass, CoreDNS), and runs kubectl and Helm.
+//! Holds the add-on manifests (StorageClasses, CoreDNS), and runs kubectl and Helm.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,8 +7,6 @@ use anyhow::Result;
 
 use crate::{command, tools};
 
-/// The name of the default StorageClass.
-pub const STORAGE_CLASS_NAME: &str = "node-local";
 pub const STORAGE_CLASS: &str = include_str!("manifests/storage-class.yaml");
 pub const COREDNS: &str = include_str!("manifests/coredns.yaml");
 

@@ -5,26 +5,27 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node as KubeNode, Pod, ServiceAccount};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::cgroups;
 use super::control_plane::{self, ApiServer, StoreKind};
-use super::node::{Node, NodeOptions};
+use super::network::{self, NODES_MAX};
+use super::node::{Node, NodeId, NodeOptions};
 use super::pki::Pki;
 use super::{addons, forward};
 use crate::netns::NetworkNamespace;
-use crate::process::{self, Process, Program};
+use crate::process::{self, Process};
 use crate::progress::Progress;
 use crate::wait::wait_for;
 use crate::{images, packages, paths, tools};
 
-/// The node's address inside its network namespace. It is the same for every cluster.
-pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 250, 0, 1);
+/// The address of the control plane and the first node. It is the same for every cluster.
+pub const ADDRESS: Ipv4Addr = network::address(1);
 const FIRST_API_PORT: u16 = 6443;
 
 /// The shape of a cluster.
@@ -34,18 +35,12 @@ pub struct Options {
     pub name: String,
     pub store: StoreKind,
     /// The number of store members.
-    #[serde(default = "one")]
     pub store_members: u16,
-    /// Whether to start a node, the controllers and the add-ons as well as the API servers.
-    pub node: bool,
+    /// With any nodes, the controllers and the add-ons are started too.
+    pub nodes: u8,
     pub api_servers: u16,
     /// Extra flags for every kube-apiserver.
     pub api_flags: Vec<String>,
-}
-
-/// The member count of a `cluster.json` that does not state one.
-fn one() -> u16 {
-    1
 }
 
 impl Options {
@@ -55,7 +50,7 @@ impl Options {
             name: name.to_owned(),
             store: StoreKind::from_environment()?,
             store_members: 1,
-            node: true,
+            nodes: 2,
             api_servers: 1,
             api_flags: Vec::new(),
         })
@@ -64,7 +59,7 @@ impl Options {
     /// API servers on a store, and nothing else.
     pub fn api_only(name: &str, api_servers: u16) -> Result<Self> {
         Ok(Self {
-            node: false,
+            nodes: 0,
             api_servers,
             ..Self::full(name)?
         })
@@ -77,7 +72,6 @@ pub struct Cluster {
     pub options: Options,
     state: PathBuf,
     namespace: NetworkNamespace,
-    node: Option<Node>,
     pki: Pki,
 }
 
@@ -98,7 +92,7 @@ impl Cluster {
         if options.store == StoreKind::Etcd {
             needed.push("etcd");
         }
-        if options.node {
+        if options.nodes > 0 {
             needed.extend(["pods", "coredns"]);
         }
         tools::ensure(&needed, progress)?;
@@ -106,16 +100,14 @@ impl Cluster {
         fs::create_dir_all(&state)?;
 
         progress.stage("Network namespace and certificates");
-        let namespace = NetworkNamespace::named(&format!("ballast-{}", options.name));
-        namespace.create(&ADDRESS.to_string(), 24)?;
+        let namespace = network::create(&options.name, 1)?;
         let pki = Pki::create(&state.join("pki"))?;
         control_plane::prepare(&pki, ADDRESS)?;
 
-        let mut cluster = Self {
+        let cluster = Self {
             options,
             state,
             namespace,
-            node: None,
             pki,
         };
         cluster.start(progress).await?;
@@ -140,20 +132,15 @@ impl Cluster {
         for process in &processes {
             process.check()?;
         }
-        let init = processes
-            .into_iter()
-            .find(|process| process.name() == "node-init");
-        let node = init.map(|init| Node::attach(&saved.options.node_name(), &state, init));
         Ok(Self {
-            namespace: NetworkNamespace::named(&format!("ballast-{name}")),
+            namespace: network::namespace(name, 1),
             options: saved.options,
             pki: Pki::open(&state.join("pki")),
             state,
-            node,
         })
     }
 
-    async fn start(&mut self, progress: &Progress) -> Result<()> {
+    async fn start(&self, progress: &Progress) -> Result<()> {
         progress.stage("Store");
         let members = self.options.store_members;
         control_plane::start_store(&self.options.store, &self.state, &self.namespace, members)?;
@@ -164,8 +151,8 @@ impl Cluster {
                 self.start_api_server(&name, index, &control_plane::store_urls(members))?;
             self.wait_ready(index, &server).await?;
         }
-        if self.options.node {
-            self.start_node(progress).await
+        if self.options.nodes > 0 {
+            self.start_nodes(progress).await
         } else {
             Ok(())
         }
@@ -222,65 +209,67 @@ impl Cluster {
         .await
     }
 
-    async fn start_node(&mut self, progress: &Progress) -> Result<()> {
+    async fn start_nodes(&self, progress: &Progress) -> Result<()> {
         let api_url = internal_api_url();
         let pki = &self.pki;
         progress.stage("Controllers and scheduler");
         self.start_controllers(&[])?;
         control_plane::start_scheduler(pki, &self.state, &self.namespace, &api_url)?;
-        progress.stage("Node: containerd, kubelet, kube-proxy");
-        let node = Node::start(&NodeOptions {
-            name: &self.options.node_name(),
-            state: &self.state,
-            namespace: &self.namespace,
-            address: ADDRESS,
-            cgroup: &self.options.cgroup(),
-            pki,
-            server: &api_url,
-        })?;
-        progress.stage("Images");
-        for archive in images::base()? {
-            node.import(&archive)?;
+        progress.stage("Nodes: containerd, kubelet, kube-proxy");
+        let nodes = (1..=self.options.nodes).map(|number| self.add_node(number, &[]));
+        for node in nodes.collect::<Result<Vec<_>>>()? {
+            self.wait_node_ready(&node).await?;
         }
-        progress.stage("Node is Ready");
-        let client = self.client(0).await?;
-        let nodes: Api<KubeNode> = Api::all(client.clone());
-        let name = node.name.clone();
-        self.node = Some(node);
-        wait_for("the node is Ready", Duration::from_mins(2), || async {
-            let node = nodes.get_opt(&name).await?;
-            Ok(node
-                .and_then(|node| node.status)
-                .is_some_and(|status| {
-                    status
-                        .conditions
-                        .iter()
-                        .flatten()
-                        .any(|c| c.type_ == "Ready" && c.status == "True")
-                })
-                .then_some(()))
-        })
-        .await?;
-        progress.stage("StorageClass and CoreDNS");
+        progress.stage("StorageClasses and CoreDNS");
         addons::apply(&self.kubeconfig(0), addons::STORAGE_CLASS)?;
-        Program::new("provisioner", paths::harness_binary()?)
-            .argument("provision")
-            .argument(format!("--kubeconfig={}", self.kubeconfig(0).display()))
-            .argument(format!(
-                "--folder={}",
-                self.state.join("node/volumes").display()
-            ))
-            .start(&self.state)?;
         addons::apply(&self.kubeconfig(0), addons::COREDNS)?;
         self.wait_available("kube-system", "coredns", Duration::from_mins(2))
             .await?;
         // The API server rejects pods until their namespace has its ServiceAccount.
-        let accounts: Api<ServiceAccount> = Api::namespaced(client, "default");
+        let accounts: Api<ServiceAccount> = Api::namespaced(self.client(0).await?, "default");
         wait_for(
             "the default ServiceAccount",
             Duration::from_mins(1),
             || async { Ok(accounts.get_opt("default").await?.map(|_| ())) },
         )
+        .await
+    }
+
+    /// Starts a node that has nothing but the base images.
+    pub fn add_node(&self, number: u8, taints: &[Value]) -> Result<Node> {
+        ensure!(
+            (1..=NODES_MAX).contains(&number),
+            "nodes are numbered from 1 to {NODES_MAX}"
+        );
+        if number != 1 {
+            network::create(&self.options.name, number)?;
+        }
+        let node = Node::start(&NodeOptions {
+            id: NodeId {
+                cluster: self.options.name.clone(),
+                number,
+            },
+            state: &self.state,
+            pki: &self.pki,
+            server: &internal_api_url(),
+            taints,
+        })?;
+        for archive in images::base()? {
+            node.import(&archive)?;
+        }
+        Ok(node)
+    }
+
+    pub async fn wait_node_ready(&self, node: &Node) -> Result<()> {
+        let nodes: Api<KubeNode> = Api::all(self.client(0).await?);
+        let what = format!("{} is Ready", node.name);
+        wait_for(&what, Duration::from_mins(2), || async {
+            let status = nodes.get(&node.name).await?.status.unwrap_or_default();
+            let mut conditions = status.conditions.iter().flatten();
+            Ok(conditions
+                .any(|c| c.type_ == "Ready" && c.status == "True")
+                .then_some(()))
+        })
         .await
     }
 
@@ -347,8 +336,20 @@ impl Cluster {
         &self.namespace
     }
 
-    pub fn node(&self) -> Result<&Node> {
-        self.node.as_ref().context("this cluster has no node")
+    pub fn pki(&self) -> &Pki {
+        &self.pki
+    }
+
+    /// The running nodes.
+    pub fn nodes(&self) -> Result<Vec<Node>> {
+        node_ids(&self.options.name)
+            .filter_map(|id| Node::find(id, &self.state).transpose())
+            .collect()
+    }
+
+    pub fn node(&self, name: &str) -> Result<Node> {
+        let found = self.nodes()?.into_iter().find(|node| node.name == name);
+        found.with_context(|| format!("no node named {name} runs"))
     }
 
     /// A program of the control plane by its name: `store`, `kube-apiserver`, `kube-apiserver-2`.
@@ -379,8 +380,7 @@ impl Cluster {
             };
             stopped.with_context(|| format!("stopping {}", process.name()))?;
         }
-        cgroups::remove(&cgroup(name))?;
-        NetworkNamespace::named(&format!("ballast-{name}")).delete()?;
+        node_ids(name).try_for_each(|id| id.clean_up())?;
         match fs::remove_dir_all(&state) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 bail!("{}: {error}", state.display())
@@ -393,23 +393,17 @@ impl Cluster {
     }
 }
 
-impl Options {
-    fn node_name(&self) -> String {
-        format!("{}-node", self.name)
-    }
-
-    fn cgroup(&self) -> String {
-        cgroup(&self.name)
-    }
+/// Every node that the cluster can have.
+fn node_ids(cluster: &str) -> impl Iterator<Item = NodeId> {
+    (1..=NODES_MAX).map(|number| NodeId {
+        cluster: cluster.to_owned(),
+        number,
+    })
 }
 
 /// The first API server's URL inside the namespace.
 fn internal_api_url() -> String {
     format!("https://{ADDRESS}:{FIRST_API_PORT}")
-}
-
-fn cgroup(name: &str) -> String {
-    format!("/ballast-{name}")
 }
 
 /// The process name of API server `index`.

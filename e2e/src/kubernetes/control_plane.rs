@@ -282,7 +282,6 @@ pub fn start_controllers(
     .argument(format!("--cluster-cidr={POD_NETWORK}"))
     .argument(format!("--service-cluster-ip-range={SERVICE_NETWORK}"))
     .arguments([
-        "--allocate-node-cidrs=true",
         "--use-service-account-credentials=true",
         "--bind-address=127.0.0.1",
         "--leader-elect=false",

@@ -1,4 +1,4 @@
-//! Runs a real one-node Kubernetes whose control plane is stored in the server under test.
+//! Runs a real Kubernetes whose control plane is stored in the server under test.
 //!
 //! Tests use [`cluster::Cluster`]. Each cluster has its own network, mount and PID namespaces, so
 //! several can run side by side.
@@ -7,6 +7,7 @@ pub mod addons;
 mod cgroups;
 pub mod cluster;
 pub mod control_plane;
+mod disk;
 pub mod forward;
 mod network;
 pub mod node;
@@ -14,3 +15,4 @@ pub mod node_init;
 pub mod operator;
 pub mod pki;
 pub mod provisioner;
+pub mod s3;

@@ -1,24 +1,22 @@
-//! Configures and starts a Kubernetes node: containerd, the kubelet and kube-proxy.
+//! Starts a Kubernetes node: containerd, the kubelet, kube-proxy and a provisioner.
 //!
 //! The settings suit a machine that has no image registry, no cgroup v2, and no permission to lower
 //! a process's OOM score.
 
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result};
-use serde_json::json;
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
 
 use super::cgroups;
-use super::network::{DNS_ADDRESS, DOMAIN, POD_NETWORK, POD_SUBNET};
+use super::network::{self, DNS_ADDRESS, DOMAIN, POD_NETWORK};
 use super::node_init::{NodeProgram, NodeSpec};
 use super::pki::Pki;
 use crate::images::PAUSE;
-use crate::netns::NetworkNamespace;
-use crate::process::{Process, Program};
+use crate::process::{self, Process, Program};
 use crate::wait::wait_for_blocking;
 use crate::{command, paths, tools};
 
@@ -27,40 +25,71 @@ const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 /// A running node.
 pub struct Node {
     pub name: String,
+    id: NodeId,
     folder: PathBuf,
     init: Process,
 }
 
+/// Derives the names of everything that belongs to one node.
+#[derive(Clone)]
+pub(super) struct NodeId {
+    pub cluster: String,
+    pub number: u8,
+}
+
+impl NodeId {
+    /// Appends the node's number to `name`, except for the first node.
+    fn numbered(&self, name: &str) -> String {
+        match self.number {
+            1 => name.to_owned(),
+            number => format!("{name}-{number}"),
+        }
+    }
+
+    fn name(&self) -> String {
+        self.numbered(&format!("{}-node", self.cluster))
+    }
+
+    fn cgroup(&self) -> String {
+        format!("/{}", network::namespace(&self.cluster, self.number).name())
+    }
+
+    /// Removes the cgroups and the network namespace, once the node's processes are killed.
+    pub(super) fn clean_up(&self) -> Result<()> {
+        cgroups::remove(&self.cgroup())?;
+        network::namespace(&self.cluster, self.number).delete()
+    }
+}
+
 /// What a node needs from its cluster.
-pub struct NodeOptions<'a> {
-    pub name: &'a str,
+pub(super) struct NodeOptions<'a> {
+    pub id: NodeId,
     pub state: &'a Path,
-    pub namespace: &'a NetworkNamespace,
-    pub address: Ipv4Addr,
-    pub cgroup: &'a str,
     pub pki: &'a Pki,
-    /// The API server's URL inside the network namespace.
+    /// The API server's URL inside the cluster's network.
     pub server: &'a str,
+    pub taints: &'a [Value],
 }
 
 impl Node {
     /// Starts the node and returns when containerd answers; the kubelet registers on its own.
-    pub fn start(options: &NodeOptions<'_>) -> Result<Self> {
-        let folder = options.state.join("node");
+    pub(super) fn start(options: &NodeOptions<'_>) -> Result<Self> {
+        let id = &options.id;
+        let folder = options.state.join(id.numbered("node"));
         let logs = options.state.join("log");
         fs::create_dir_all(&folder)?;
         fs::create_dir_all(&logs)?;
-        cgroups::create(options.cgroup)?;
+        cgroups::create(&id.cgroup())?;
         let programs = options.configure(&folder, &logs)?;
         let spec = NodeSpec {
-            host_name: options.name.to_owned(),
+            host_name: id.name(),
             folder: folder.clone(),
-            cgroup: format!("{}/system", options.cgroup),
+            cgroup: format!("{}/system", id.cgroup()),
             programs,
         };
         let spec_path = folder.join("init.json");
         fs::write(&spec_path, serde_json::to_vec_pretty(&spec)?)?;
-        let init = Program::new("node-init", "/usr/bin/unshare".into())
+        let init = Program::new(&id.numbered("node-init"), "/usr/bin/unshare".into())
             .arguments([
                 "--mount",
                 "--pid",
@@ -73,10 +102,11 @@ impl Node {
             .argument(paths::harness_binary()?.to_string_lossy())
             .argument("node-init")
             .argument(spec_path.to_string_lossy())
-            .inside(options.namespace)
+            .inside(&network::namespace(&id.cluster, id.number))
             .start(options.state)?;
         let node = Self {
-            name: options.name.to_owned(),
+            name: id.name(),
+            id: id.clone(),
             folder,
             init,
         };
@@ -87,13 +117,28 @@ impl Node {
         Ok(node)
     }
 
-    /// A node that an earlier run started.
-    pub fn attach(name: &str, state: &Path, init: Process) -> Self {
-        Self {
-            name: name.to_owned(),
-            folder: state.join("node"),
+    /// The node, if it has been started.
+    pub(super) fn find(id: NodeId, state: &Path) -> Result<Option<Self>> {
+        let mut processes = process::recorded(state)?.into_iter();
+        let init = processes.find(|process| process.name() == id.numbered("node-init"));
+        Ok(init.map(|init| Self {
+            name: id.name(),
+            folder: state.join(id.numbered("node")),
+            id,
             init,
-        }
+        }))
+    }
+
+    /// Cuts the node's power and destroys its disks. Its Node object stays.
+    pub fn destroy(self) -> Result<()> {
+        ensure!(
+            self.id.number != 1,
+            "the first node shares the control plane's network"
+        );
+        network::disconnect(&self.id.cluster, self.id.number)?;
+        self.init.kill()?;
+        self.id.clean_up()?;
+        Ok(fs::remove_dir_all(&self.folder)?)
     }
 
     /// Imports an image archive, unless it is unchanged since its last import.
@@ -134,6 +179,7 @@ impl Node {
                     &format!("--target={pid}"),
                     "--mount",
                     "--net",
+                    "--pid",
                     "--uts",
                     "--ipc",
                     "--",
@@ -164,11 +210,13 @@ impl NodeOptions<'_> {
             path,
             arguments,
             needs,
-            log: logs.join(format!("{name}.log")),
+            log: logs.join(format!("{}.log", self.id.numbered(name))),
         };
-        let containerd = Self::containerd(folder)?;
+        let containerd = self.containerd(folder)?;
         let kubelet = self.kubelet(folder)?;
         let proxy = self.proxy(folder)?;
+        let admin = folder.join("admin.kubeconfig");
+        fs::write(&admin, self.pki.kubeconfig("admin", self.server)?)?;
         let flag = |name: &str, value: &Path| format!("--{name}={}", value.display());
         Ok(vec![
             program(
@@ -183,8 +231,8 @@ impl NodeOptions<'_> {
                 vec![
                     flag("config", &kubelet),
                     flag("kubeconfig", &folder.join("kubelet.kubeconfig")),
-                    format!("--hostname-override={}", self.name),
-                    format!("--node-ip={}", self.address),
+                    format!("--hostname-override={}", self.id.name()),
+                    format!("--node-ip={}", network::address(self.id.number)),
                 ],
                 Some(socket.clone()),
             ),
@@ -194,10 +242,21 @@ impl NodeOptions<'_> {
                 vec![flag("config", &proxy)],
                 Some(socket),
             ),
+            program(
+                "provisioner",
+                paths::harness_binary()?,
+                vec![
+                    "provision".to_owned(),
+                    flag("kubeconfig", &admin),
+                    flag("folder", &folder.join("volumes")),
+                    format!("--node={}", self.id.name()),
+                ],
+                None,
+            ),
         ])
     }
 
-    fn containerd(folder: &Path) -> Result<PathBuf> {
+    fn containerd(&self, folder: &Path) -> Result<PathBuf> {
         let cni = folder.join("cni.d");
         fs::create_dir_all(&cni)?;
         let network = json!({
@@ -212,7 +271,7 @@ impl NodeOptions<'_> {
                     "hairpinMode": true,
                     "ipam": {
                         "type": "host-local",
-                        "ranges": [[{ "subnet": POD_SUBNET }]],
+                        "ranges": [[{ "subnet": network::pod_subnet(self.id.number) }]],
                         "routes": [{ "dst": "0.0.0.0/0" }],
                     },
                 },
@@ -249,9 +308,10 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
     }
 
     fn kubelet(&self, folder: &Path) -> Result<PathBuf> {
-        let user = format!("system:node:{}", self.name);
-        self.pki.client("kubelet", &user, &["system:nodes"])?;
-        let config = self.pki.kubeconfig("kubelet", self.server)?;
+        let user = format!("system:node:{}", self.id.name());
+        let identity = self.id.numbered("kubelet");
+        self.pki.client(&identity, &user, &["system:nodes"])?;
+        let config = self.pki.kubeconfig(&identity, self.server)?;
         fs::write(folder.join("kubelet.kubeconfig"), config)?;
         let config = json!({
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -264,8 +324,9 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
             "authorization": { "mode": "Webhook" },
             "containerRuntimeEndpoint": format!("unix://{CONTAINERD_SOCKET}"),
             "cgroupDriver": "cgroupfs",
-            "cgroupRoot": format!("{}/pods", self.cgroup),
+            "cgroupRoot": format!("{}/pods", self.id.cgroup()),
             "failCgroupV1": false,
+            "registerWithTaints": self.taints,
             "failSwapOn": false,
             "localStorageCapacityIsolation": true,
             "oomScoreAdj": 0,
@@ -287,15 +348,16 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
     }
 
     fn proxy(&self, folder: &Path) -> Result<PathBuf> {
-        self.pki.client("kube-proxy", "system:kube-proxy", &[])?;
+        let identity = self.id.numbered("kube-proxy");
+        self.pki.client(&identity, "system:kube-proxy", &[])?;
         let client = folder.join("kube-proxy.kubeconfig");
-        fs::write(&client, self.pki.kubeconfig("kube-proxy", self.server)?)?;
+        fs::write(&client, self.pki.kubeconfig(&identity, self.server)?)?;
         let config = json!({
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
             "kind": "KubeProxyConfiguration",
             "mode": "nftables",
             "clientConnection": { "kubeconfig": client },
-            "hostnameOverride": self.name,
+            "hostnameOverride": self.id.name(),
             "clusterCIDR": POD_NETWORK,
             "oomScoreAdj": 0,
             // kube-proxy is not permitted to raise the host's conntrack limits.

@@ -11,8 +11,9 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Client, ResourceExt as _};
 use serde_json::Value;
 
-use super::addons;
 use super::cluster::{Cluster, api_server_name};
+use super::node::Node;
+use super::{addons, s3};
 use crate::images;
 use crate::progress::Progress;
 use crate::wait::wait_for;
@@ -22,6 +23,8 @@ use crate::{paths, tools};
 pub const SAMPLE_API_SERVER: u16 = 1;
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";
+/// The store's image has this tag too, so that manifests written for that release still run.
+pub const EARLIER_TAG: &str = "0.1.0";
 const CHART: &str = "charts/ballast-operator";
 const SAMPLE: &str = "docs/samples/storecluster.yaml";
 
@@ -60,12 +63,12 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<Sample> {
     Ok(Sample { name, url })
 }
 
-/// Imports the images into the node and installs the chart.
+/// Imports the images into the nodes, starts the S3 server and installs the chart.
 pub fn install_chart(cluster: &Cluster, progress: &Progress) -> Result<()> {
-    tools::ensure(&["helm"], progress)?;
-    for archive in images::products()? {
-        cluster.node()?.import(&archive)?;
-    }
+    tools::ensure(&["helm", "s3"], progress)?;
+    s3::start(cluster)?;
+    s3::create_secret(cluster, "default")?;
+    cluster.nodes()?.iter().try_for_each(import_products)?;
     let chart = paths::repository().join(CHART);
     let tag = format!("image.tag={}", images::RELEASE);
     addons::helm(
@@ -83,6 +86,27 @@ pub fn install_chart(cluster: &Cluster, progress: &Progress) -> Result<()> {
         ],
     )
     .map(|_| ())
+}
+
+/// Imports the images of the store and the operator.
+pub fn import_products(node: &Node) -> Result<()> {
+    for archive in images::products()? {
+        node.import(&archive)?;
+    }
+    tag_store_image(node, EARLIER_TAG)
+}
+
+/// Gives the store's image another tag on this node.
+pub fn tag_store_image(node: &Node, tag: &str) -> Result<()> {
+    let image = |tag| format!("docker.io/library/{}:{tag}", images::STORE_REPOSITORY);
+    node.ctr(&[
+        "images",
+        "tag",
+        "--force",
+        &image(images::RELEASE),
+        &image(tag),
+    ])
+    .map(drop)
 }
 
 /// The API of one of the operator's kinds: `StoreCluster` or `StoreBackup`.

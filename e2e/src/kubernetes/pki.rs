@@ -11,15 +11,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose, date_time_ymd,
+    Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use serde_json::json;
 
 /// A directory of PEM files: `<name>.crt` and `<name>.key` for each certificate.
 pub struct Pki {
     folder: PathBuf,
-    /// `None` after [`Pki::open`]: only the process that created the CA issues certificates.
-    authority: Option<CertifiedIssuer<'static, KeyPair>>,
 }
 
 /// A key and its certificate, in PEM.
@@ -37,7 +35,6 @@ impl Pki {
         fs::write(folder.join("ca.crt"), authority.pem())?;
         Ok(Self {
             folder: folder.to_path_buf(),
-            authority: Some(authority),
         })
     }
 
@@ -49,18 +46,17 @@ impl Pki {
     pub fn open(folder: &Path) -> Self {
         Self {
             folder: folder.to_path_buf(),
-            authority: None,
         }
     }
 
     /// Issues a client certificate for a Kubernetes user and its groups.
     pub fn client(&self, name: &str, user: &str, groups: &[&str]) -> Result<()> {
-        self.write(name, &issue(self.authority()?, user, groups, &[])?)
+        self.write(name, &issue(&self.authority()?, user, groups, &[])?)
     }
 
     /// Issues a server certificate for these host names and addresses.
     pub fn server(&self, name: &str, names: &[&str]) -> Result<()> {
-        self.write(name, &issue(self.authority()?, name, &[], names)?)
+        self.write(name, &issue(&self.authority()?, name, &[], names)?)
     }
 
     /// A kubeconfig that embeds the client certificate `name` and its key.
@@ -79,10 +75,10 @@ impl Pki {
         ))
     }
 
-    fn authority(&self) -> Result<&CertifiedIssuer<'static, KeyPair>> {
-        self.authority
-            .as_ref()
-            .context("cannot issue certificates: an earlier run created this CA")
+    fn authority(&self) -> Result<Issuer<'static, KeyPair>> {
+        let key = KeyPair::from_pem(&fs::read_to_string(self.file("ca.key"))?)?;
+        let certificate = fs::read_to_string(self.file("ca.crt"))?;
+        Issuer::from_ca_cert_pem(&certificate, key).context("reading the CA")
     }
 
     /// Writes the aggregation layer's CA and client certificate, and the key pair that signs
@@ -133,7 +129,7 @@ fn authority(name: &str) -> Result<CertifiedIssuer<'static, KeyPair>> {
 }
 
 fn issue(
-    authority: &CertifiedIssuer<'static, KeyPair>,
+    authority: &Issuer<'static, KeyPair>,
     user: &str,
     groups: &[&str],
     names: &[&str],

@@ -1,129 +1,178 @@
-//! Provisions node-local volumes: the hidden subcommand `provision`.
+//! Provisions, expands and deletes the volumes of one node: the hidden subcommand `provision`.
 //!
-//! Each claim gets a directory on the node as a `local` volume. Kubernetes' own host-path
-//! provisioner would create directories that only root can write to, and volumes without node
-//! affinity.
+//! Each claim gets a file system of its own as a `local` volume. The provisioner runs on its node,
+//! so the mounts end with the node.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, DeleteParams, ListParams, PostParams};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Client, Config, ResourceExt as _};
 use serde_json::json;
 
-/// The `provisioner` field of the StorageClass.
-const PROVISIONER: &str = "ballast.dev/e2e-local";
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+use super::disk;
+use crate::command;
 
-/// Serves claims until it is killed. Volumes go under `folder`, which has the same path on the
-/// node.
-pub async fn run(kubeconfig: &Path, class: &str, folder: &Path) -> Result<()> {
-    let config = Kubeconfig::read_from(kubeconfig)?;
-    let config = Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
-    let client = Client::try_from(config)?;
-    loop {
-        // Polling is simpler than watching and cannot miss a change. Errors are expected, because
-        // tests kill the API server.
-        if let Err(error) = reconcile(&client, class, folder).await {
-            tracing::warn!("failed to reconcile volumes; retrying: {error:#}");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+/// The `provisioner` field of the StorageClasses.
+const PROVISIONER: &str = "ballast.dev/e2e-local";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// The watches restart this often, which retries whatever has failed.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+pub struct Provisioner {
+    #[arg(long)]
+    kubeconfig: PathBuf,
+    #[arg(long)]
+    node: String,
+    /// Holds the volumes.
+    #[arg(long)]
+    folder: PathBuf,
 }
 
-async fn reconcile(client: &Client, class: &str, folder: &Path) -> Result<()> {
-    let claims: Api<PersistentVolumeClaim> = Api::all(client.clone());
-    for claim in claims.list(&ListParams::default()).await? {
-        let spec = claim.spec.clone().unwrap_or_default();
-        let waiting =
-            spec.volume_name.is_none() && spec.storage_class_name.as_deref() == Some(class);
-        if let (true, Some(node)) = (waiting, selected_node(&claim)) {
-            provision(client, class, folder, &claim, &node)
-                .await
-                .context(claim.name_any())?;
+impl Provisioner {
+    /// Serves claims until it is killed.
+    pub async fn run(&self) -> Result<()> {
+        let config = Kubeconfig::read_from(&self.kubeconfig)?;
+        let config = Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
+        let client = Client::try_from(config)?;
+        loop {
+            let all = watcher::Config::default();
+            let own = all
+                .clone()
+                .labels(&format!("{HOSTNAME_LABEL}={}", self.node));
+            let claims = watcher(Api::all(client.clone()), all).default_backoff();
+            let claims = claims
+                .applied_objects()
+                .then(async |claim| self.serve(&client, &claim?).await);
+            let volumes = watcher(Api::all(client.clone()), own).default_backoff();
+            let volumes = volumes
+                .applied_objects()
+                .then(async |volume| self.reclaim(&client, &volume?).await);
+            let work = futures::stream::select(claims, volumes).for_each(async |result| {
+                if let Err(error) = result {
+                    tracing::warn!("failed to reconcile volumes; retrying: {error:#}");
+                }
+            });
+            let _ = tokio::time::timeout(RESYNC_INTERVAL, Box::pin(work)).await;
         }
     }
-    let volumes: Api<PersistentVolume> = Api::all(client.clone());
-    for volume in volumes.list(&ListParams::default()).await? {
-        let spec = volume.spec.clone().unwrap_or_default();
-        let released = volume
+
+    /// Creates or expands the volume of a claim that the scheduler has assigned to this node.
+    async fn serve(&self, client: &Client, claim: &PersistentVolumeClaim) -> Result<()> {
+        let annotated = |name: &str, value: &str| {
+            let found = claim
+                .annotations()
+                .get(&format!("volume.kubernetes.io/{name}"));
+            found.is_some_and(|found| found == value)
+        };
+        if !annotated("selected-node", &self.node) || !annotated("storage-provisioner", PROVISIONER)
+        {
+            return Ok(());
+        }
+        let spec = claim.spec.clone().unwrap_or_default();
+        let size = spec
+            .resources
+            .and_then(|resources| resources.requests?.remove("storage"));
+        let size = size.context("the claim requests no storage size")?;
+        let Some(volume) = spec.volume_name else {
+            return self.provision(client, claim, &size).await;
+        };
+        let capacity = claim
             .status
             .as_ref()
-            .and_then(|status| status.phase.as_deref())
-            == Some("Released");
-        let ours = spec.storage_class_name.as_deref() == Some(class);
-        if ours && released && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
-            let path = spec.local.context("the volume is not local")?.path;
-            match fs::remove_dir_all(&path) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(error.into());
-                }
-                _ => {
-                    volumes
-                        .delete(&volume.name_any(), &DeleteParams::default())
-                        .await?
-                }
-            };
+            .and_then(|status| status.capacity.as_ref()?.get("storage"));
+        if capacity.is_some_and(|capacity| *capacity != size) {
+            disk::grow(&self.folder.join(&volume), bytes(&size)?)?;
+            let params = PatchParams::default();
+            let patch =
+                |part: &str| Patch::Merge(json!({ part: { "capacity": { "storage": size } } }));
+            let volumes: Api<PersistentVolume> = Api::all(client.clone());
+            volumes.patch(&volume, &params, &patch("spec")).await?;
+            let namespace = claim.namespace().unwrap_or_default();
+            let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
+            claims
+                .patch_status(&claim.name_any(), &params, &patch("status"))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn provision(
+        &self,
+        client: &Client,
+        claim: &PersistentVolumeClaim,
+        size: &Quantity,
+    ) -> Result<()> {
+        let uid = claim.uid().context("the claim has no uid")?;
+        let name = format!("pvc-{uid}");
+        let path = self.folder.join(&name);
+        disk::create(&path, bytes(size)?)?;
+        let spec = claim.spec.clone().unwrap_or_default();
+        let volume: PersistentVolume = serde_json::from_value(json!({
+            "metadata": {
+                "name": name,
+                "labels": { HOSTNAME_LABEL: self.node },
+                "annotations": { "pv.kubernetes.io/provisioned-by": PROVISIONER },
+            },
+            "spec": {
+                "capacity": { "storage": size },
+                "accessModes": spec.access_modes,
+                "persistentVolumeReclaimPolicy": "Delete",
+                "storageClassName": spec.storage_class_name,
+                "local": { "path": path },
+                "claimRef": {
+                    "apiVersion": "v1",
+                    "kind": "PersistentVolumeClaim",
+                    "namespace": claim.namespace(),
+                    "name": claim.name_any(),
+                    "uid": uid,
+                },
+                "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [
+                    { "key": HOSTNAME_LABEL, "operator": "In", "values": [self.node] },
+                ] }] } },
+            },
+        }))?;
+        let volumes: Api<PersistentVolume> = Api::all(client.clone());
+        match volumes.create(&PostParams::default(), &volume).await {
+            // An earlier event created the volume, and it is not bound yet.
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+            result => result.map(drop).context("creating the volume"),
         }
     }
-    Ok(())
-}
 
-/// The node the scheduler chose for the first pod that uses the claim.
-fn selected_node(claim: &PersistentVolumeClaim) -> Option<String> {
-    claim
-        .annotations()
-        .get("volume.kubernetes.io/selected-node")
-        .cloned()
-}
-
-async fn provision(
-    client: &Client,
-    class: &str,
-    folder: &Path,
-    claim: &PersistentVolumeClaim,
-    node: &str,
-) -> Result<()> {
-    let uid = claim.uid().context("the claim has no uid")?;
-    let name = format!("pvc-{uid}");
-    let path: PathBuf = folder.join(&name);
-    fs::create_dir_all(&path)?;
-    let spec = claim.spec.clone().unwrap_or_default();
-    let size = spec.resources.and_then(|resources| resources.requests);
-    let size = size
-        .and_then(|requests| requests.get("storage").cloned())
-        .context("the claim requests no storage size")?;
-    let volume: PersistentVolume = serde_json::from_value(json!({
-        "metadata": {
-            "name": name,
-            "annotations": { "pv.kubernetes.io/provisioned-by": PROVISIONER },
-        },
-        "spec": {
-            "capacity": { "storage": size },
-            "accessModes": spec.access_modes.unwrap_or_default(),
-            "persistentVolumeReclaimPolicy": "Delete",
-            "storageClassName": class,
-            "local": { "path": path },
-            "claimRef": {
-                "apiVersion": "v1",
-                "kind": "PersistentVolumeClaim",
-                "namespace": claim.namespace(),
-                "name": claim.name_any(),
-                "uid": uid,
-            },
-            "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [
-                { "key": "kubernetes.io/hostname", "operator": "In", "values": [node] },
-            ] }] } },
-        },
-    }))?;
-    let volumes: Api<PersistentVolume> = Api::all(client.clone());
-    match volumes.create(&PostParams::default(), &volume).await {
-        // An earlier pass created the volume, and it is not bound yet.
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        result => result.map(|_| ()).context("creating the volume"),
+    /// Deletes a volume whose claim is gone.
+    async fn reclaim(&self, client: &Client, volume: &PersistentVolume) -> Result<()> {
+        let phase = volume
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        let policy = volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+        if (phase, policy) == (Some("Released"), Some("Delete"))
+            && volume.metadata.deletion_timestamp.is_none()
+        {
+            let name = volume.name_any();
+            disk::remove(&self.folder.join(&name))?;
+            let volumes: Api<PersistentVolume> = Api::all(client.clone());
+            volumes.delete(&name, &DeleteParams::default()).await?;
+        }
+        Ok(())
     }
+}
+
+/// `numfmt` knows the same suffixes as Kubernetes, except that it writes `k` as `K`.
+fn bytes(size: &Quantity) -> Result<u64> {
+    let size = size.0.replace('k', "K");
+    let number = command::stdout(Command::new("numfmt").args(["--from=auto", &size]))?;
+    Ok(number.trim().parse()?)
 }

@@ -1,8 +1,8 @@
 //! Provides the Go programs that the harness runs: etcd, Kubernetes, Helm and our own checkers.
 //!
-//! A tool is built from its module in `e2e/go/`. Kubernetes and Helm can instead be installed from
-//! conda-forge, which takes seconds. Either way the tool is kept under `<cache>/tools/`, and
-//! `<cache>/bin/` links to its programs.
+//! A tool is built from its module in `e2e/go/`. Kubernetes, Helm and the S3 server can instead be
+//! installed from conda-forge, which takes seconds. Either way the tool is kept under
+//! `<cache>/tools/`, and `<cache>/bin/` links to its programs.
 
 mod conda;
 mod go;
@@ -98,6 +98,11 @@ const TOOLS: &[Tool] = &[
             &[("helm", "helm.sh/helm/v4/cmd/helm")],
         )
     },
+    Tool {
+        conda_packages: &["minio-server=2025.01.20.14.49.07"],
+        ..tool("s3", "s3", &[("minio", ".")])
+    },
+    tool("writer", "writer", &[("writer", ".")]),
     tool("boltcheck", "boltcheck", &[("boltcheck", ".")]),
     tool("linearize", "linearize", &[("linearize", ".")]),
     tool(
