@@ -7,6 +7,7 @@
 //! etcd: server/etcdmain, etcdutl.
 
 mod check;
+mod client;
 mod defrag;
 mod rebuild;
 mod server;
@@ -17,12 +18,13 @@ mod wal;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use ballast_api::API_VERSION;
 use ballast_storage::backend::Kind;
 
 use crate::config::flags::{Effect, FLAGS};
-use crate::config::{Config, Stop};
+use crate::config::{Config, Stop, syntax};
 use crate::logging;
 
 /// The exit status for an invalid command line, as in Go's `flag` package.
@@ -114,6 +116,12 @@ fn storage_engine(name: &str) -> Result<Kind, String> {
             Kind::ALL.map(Kind::extension).join(", ")
         )
     })
+}
+
+/// Parses a tool's flag that holds a positive duration in Go's syntax.
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let parsed = syntax::parse_duration(text).filter(|duration| !duration.is_zero());
+    parsed.ok_or("must be a positive duration, such as 500ms, 30s or 1h")
 }
 
 fn version() -> String {

@@ -15,7 +15,7 @@ pub mod initial_cluster;
 pub mod memory;
 pub mod options;
 mod sources;
-mod syntax;
+pub(crate) mod syntax;
 pub mod tls;
 mod validate;
 pub mod values;

@@ -21,8 +21,8 @@ use ballast_storage::bolt::{self, Trailer};
 use ballast_storage::check::Problems;
 use clap::{Parser, Subcommand};
 
+use super::client::ClientError;
 use crate::logging;
-use crate::tls::TlsError;
 use inspect::{StatusArgs, Verify, run_status, run_verify};
 use restore::{Restore, run_restore};
 use save::{Save, run_save};
@@ -69,9 +69,7 @@ enum Failure {
     #[error("snapshot must be requested to one selected node, not multiple [{0}]")]
     SeveralEndpoints(String),
     #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error("snapshot of {endpoint}: {why}")]
-    Remote { endpoint: String, why: String },
+    Client(#[from] ClientError),
     #[error("sha256 checksum not found [bytes: {0}]")]
     NoChecksum(u64),
     #[error("snapshot missing hash but --skip-hash-check=false")]
@@ -108,7 +106,9 @@ pub(super) fn run(args: &[String]) -> ExitCode {
         Err(error) => {
             super::print_error(&format!("Error: {error}"));
             match error {
-                Failure::BadArgs(_) => ExitCode::from(EXIT_BAD_ARGS),
+                Failure::BadArgs(_) | Failure::Client(ClientError::BadArgs(_)) => {
+                    ExitCode::from(EXIT_BAD_ARGS)
+                }
                 _ => ExitCode::FAILURE,
             }
         }

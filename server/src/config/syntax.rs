@@ -41,7 +41,7 @@ pub(super) fn parse_int(text: &str) -> Option<i64> {
 }
 
 /// Go's notation: `1h30m`, `100ms`, `0`. A negative duration counts as 0.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     match text.strip_prefix('-') {
         Some(rest) => parse_unsigned_duration(rest).map(|_| Duration::ZERO),
         None => parse_unsigned_duration(text.strip_prefix('+').unwrap_or(text)),
