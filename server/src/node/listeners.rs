@@ -37,18 +37,20 @@ impl Node {
             // Peers ping as often as they need to.
             keepalive_min_time: None,
         };
-        for url in &config.listen_peer_urls {
-            let listener = Listeners::bind_one(url, config)?;
-            let serving = listener.serve(
+        let traffic = Traffic::Http(Endpoints::Peer);
+        for bound in Listeners::bind_all(&config.listen_peer_urls, traffic, config)? {
+            let serving = bound.listener.serve(
                 Served::Peer(Box::new(mux.clone())),
-                security.of(std::slice::from_ref(url), Traffic::Http(Endpoints::Peer)),
+                security.of(&bound.urls, traffic),
                 settings,
                 ConnectionLimit::unbounded(),
                 self.peering.tasks.clone(),
                 self.peering.stop.clone(),
             );
             self.peering.tasks.spawn(serving);
-            tracing::info!(address = %url, "serving peer traffic");
+            for url in &bound.urls {
+                traffic.log(url, false);
+            }
         }
         Ok(http)
     }
@@ -129,7 +131,7 @@ impl Traffic {
 
 /// The TLS settings for clients and for peers.
 pub(super) struct TlsSides {
-    client: Arc<Tls>,
+    pub(super) client: Arc<Tls>,
     pub(super) peer: Arc<Tls>,
 }
 
@@ -193,22 +195,28 @@ impl Listeners {
                 Traffic::Http(Endpoints::Metrics),
             ),
         ] {
-            for url in urls {
-                let same = bound
-                    .iter_mut()
-                    .find(|other| other.traffic == traffic && same_address(&other.urls[0], url));
-                if let Some(same) = same {
-                    same.urls.push(url.clone());
-                    continue;
-                }
-                bound.push(Bound {
+            bound.extend(Self::bind_all(urls, traffic, config)?);
+        }
+        Ok(Self(bound))
+    }
+
+    /// Opens one listener for each address in `urls`.
+    fn bind_all(urls: &[Url], traffic: Traffic, config: &Config) -> Result<Vec<Bound>, StartError> {
+        let mut bound: Vec<Bound> = Vec::new();
+        for url in urls {
+            match bound
+                .iter_mut()
+                .find(|other| same_address(&other.urls[0], url))
+            {
+                Some(same) => same.urls.push(url.clone()),
+                None => bound.push(Bound {
                     listener: Self::bind_one(url, config)?,
                     urls: vec![url.clone()],
                     traffic,
-                });
+                }),
             }
         }
-        Ok(Self(bound))
+        Ok(bound)
     }
 
     /// Separates the metrics listeners from the client listeners.

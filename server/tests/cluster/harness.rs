@@ -316,6 +316,11 @@ impl Cluster {
 
     /// Starts a member with `state` as its `--initial-cluster-state`, and does not wait for it.
     pub(crate) fn run(&mut self, index: usize, state: &str) {
+        self.run_with(index, state, &[]);
+    }
+
+    /// Like [`Self::run`], with flags that override the usual ones.
+    pub(crate) fn run_with(&mut self, index: usize, state: &str, flags: &[String]) {
         let all: Vec<String> = self
             .members
             .iter()
@@ -346,7 +351,8 @@ impl Cluster {
             .arg(format!("--initial-cluster={initial_cluster}"))
             .arg(format!("--initial-cluster-state={state}"))
             .arg(format!("--initial-cluster-token={}", self.token))
-            .args(&self.flags);
+            .args(&self.flags)
+            .args(flags);
         member.process = Some(ServerProcess::spawn(&mut command).unwrap());
     }
 

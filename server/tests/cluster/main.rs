@@ -16,3 +16,4 @@ mod no_majority;
 mod replication;
 mod rolling;
 mod tls;
+mod tls_migration;
