@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{DefragmentRequest, PutRequest, RangeRequest};
+use ballast_api::supervision::exit;
 use ballast_e2e::lossy::{Lossy, Names};
 use ballast_e2e::members::{Members, Setup};
 use ballast_e2e::store_server::{Client, Program, StoreServer};
@@ -369,7 +370,7 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
 
 /// P25: etcd-io/etcd#18810, cberner/redb#620, spacejam/sled#1533.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_loses_no_acknowledged_write() -> Result<()> {
+async fn p25_a_full_disk_loses_no_acknowledged_write() -> Result<()> {
     a_full_disk(REDB).await?;
     // sled writes each record several times, which is too slow for the short run.
     if rounds(0, 1) == 1 {
@@ -381,6 +382,7 @@ async fn a_full_disk_loses_no_acknowledged_write() -> Result<()> {
 async fn a_full_disk(engine: &str) -> Result<()> {
     let flags = [
         engine,
+        "--detailed-exit-status",
         "--snapshot-count=200",
         "--snapshot-catchup-entries=10",
         "--max-wals=1",
@@ -424,11 +426,9 @@ async fn a_full_disk(engine: &str) -> Result<()> {
         check(&client, &acknowledged[..1]).await?;
         server.stop().await?;
     } else {
-        wait::wait_for("the member exits", TIMEOUT, || {
-            let ended = server.ended();
-            async move { Ok(ended?.map(|_| ())) }
-        })
-        .await?;
+        let ended = || std::future::ready(server.ended());
+        let status = wait::wait_for("the member exits", TIMEOUT, ended).await?;
+        ensure!(status.code() == Some(exit::DISK_FULL.into()), "{status}");
         ensure_logged(&server, &["No space left on device"])?;
     }
     disk.ask("full max")?;

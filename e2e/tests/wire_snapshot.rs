@@ -409,7 +409,7 @@ async fn a_restore_refuses_an_existing_directory() -> Result<()> {
 
 /// P29, kubernetes/kubernetes#107457: a restore must not reuse revisions that clients have seen.
 #[tokio::test]
-async fn a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
+async fn p29_a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
     const BUMP: i64 = 1_000_000;
     let program = Program::under_test()?;
     let server = StoreServer::start(&program, &[]).await?;

@@ -9,6 +9,7 @@
 mod check;
 mod client;
 mod defrag;
+mod exit_status;
 mod rebuild;
 mod server;
 mod snapshot;
@@ -25,6 +26,7 @@ use ballast_storage::backend::Kind;
 
 use crate::config::flags::{Effect, FLAGS};
 use crate::config::{Config, Stop, syntax};
+use crate::fatal::Exit;
 use crate::logging;
 
 /// The exit status for an invalid command line, as in Go's `flag` package.
@@ -76,7 +78,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some("wal") => wal::run(&args[1..]),
         _ => {
             let env: Vec<_> = std::env::vars_os().collect();
-            Config::load(&args, &env).map_or_else(report, server::run)
+            let config = Config::load(&args, &env);
+            Exit::set_detailed(match &config {
+                Ok(config) => config.detailed_exit_status,
+                Err(_) => exit_status::is_requested(&args, &env),
+            });
+            config.map_or_else(report, server::run)
         }
     }
 }
@@ -97,12 +104,12 @@ fn report(stop: Stop) -> ExitCode {
             print_error(&format!(
                 "{why}\nUsage: ballast [flags]; ballast -h lists them"
             ));
-            return ExitCode::from(EXIT_USAGE);
+            return Exit::Usage.into();
         }
         Stop::BadConfig(why) => {
             logging::start_default();
             tracing::error!(error = %why, "failed to verify flags");
-            return ExitCode::FAILURE;
+            return Exit::BadConfig.into();
         }
     }
     ExitCode::SUCCESS

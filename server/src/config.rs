@@ -144,6 +144,8 @@ pub struct Config {
     pub http_access: HttpAccess,
     /// Serve the API as JSON over HTTP too.
     pub grpc_gateway: bool,
+    /// Exit with a status for each class of failure.
+    pub detailed_exit_status: bool,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
 }

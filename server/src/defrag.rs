@@ -146,7 +146,7 @@ impl Defragmenter {
             .unwrap_or_else(|error| Err(DefragError(error.to_string())))
     }
 
-    fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.run_lock.try_lock().is_err()
     }
 

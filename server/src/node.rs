@@ -125,7 +125,8 @@ impl Node {
             learners_max: config.learners_max,
             clock,
         };
-        let context = Context::new(replica, raft, limits, rules, config.watch_config());
+        let tls = Some(Arc::clone(&security.client));
+        let context = Context::new(replica, raft, limits, rules, config.watch_config(), tls);
         let node = Self {
             context,
             serving: Group::default(),

@@ -14,6 +14,7 @@
 
 pub mod auto;
 mod chain;
+pub mod digests;
 mod keys;
 pub mod names;
 pub mod options;

@@ -9,11 +9,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use rustix::mm::MlockAllFlags;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{print_error, systemd};
+use super::{exit_status, print_error, systemd};
 use crate::config::Config;
+use crate::fatal::Exit;
 use crate::node::{Node, StartError};
 use crate::raft::End;
 use crate::{data_dir, logging};
@@ -54,10 +56,10 @@ pub(super) fn run(mut config: Config) -> ExitCode {
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     match outcome {
         Ok(Some(received)) => exit_by_signal(received),
-        Ok(None) => ExitCode::SUCCESS,
+        Ok(None) => Exit::Removed.into(),
         Err(error) => {
             tracing::error!(error = %format!("{error:#}"), "failed to run");
-            ExitCode::FAILURE
+            exit_status::of(&error).into()
         }
     }
 }
@@ -68,7 +70,7 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         Ok(outputs) => outputs,
         Err(error) => {
             print_error(&format!("cannot open --log-outputs: {error}"));
-            return Err(ExitCode::FAILURE);
+            return Err(Exit::BadConfig.into());
         }
     };
     logging::start(config.log_level, config.log_format, outputs);
@@ -81,7 +83,7 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         if let Err(error) = rustix::mm::mlockall(flags) {
             tracing::error!(error = %error, "--memory-mlock: cannot lock memory; raise this process's limit (ulimit -l)");
-            return Err(ExitCode::FAILURE);
+            return Err(Exit::BadConfig.into());
         }
     }
     for warning in &config.warnings {
@@ -92,7 +94,7 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         && let Err(why) = config.initial_cluster.members()
     {
         tracing::error!(error = %why, "failed to verify flags");
-        return Err(ExitCode::FAILURE);
+        return Err(Exit::BadConfig.into());
     }
     Ok(())
 }
@@ -120,8 +122,7 @@ async fn serve(config: Config) -> anyhow::Result<Option<SignalKind>> {
         _ = terminate.recv() => SignalKind::terminate(),
         // After a failure the node is not stopped, because that would write to failed storage.
         end = node.failed() => match end {
-            End::Failed(why) => anyhow::bail!("this member cannot continue: {why}"),
-            // Like etcd, a removed member exits with success.
+            End::Failed { .. } => return Err(end).context("this member cannot continue"),
             End::Removed => {
                 tracing::error!("{end}; its data may be deleted");
                 node.stop().await?;

@@ -67,6 +67,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         limited_names: tls::limited_names(values)?,
         heartbeat,
         election,
+        detailed_exit_status: values.bool(flags::DETAILED_EXIT_STATUS),
         lease_reads: values.bool(flags::LEADER_LEASE_READS),
         snapshot_count: values.positive_u64(flags::SNAPSHOT_COUNT),
         snapshot_catchup_entries: values.positive_u64(flags::SNAPSHOT_CATCHUP_ENTRIES),

@@ -26,6 +26,7 @@ use crate::defrag::Defragmenter;
 use crate::lease::Lessor;
 use crate::raft::RaftNode;
 use crate::replica::Replica;
+use crate::tls::Tls;
 use crate::watch::Hub;
 pub use authorize::Access;
 pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
@@ -49,6 +50,8 @@ pub struct Context {
     pub large_ranges: LargeRangeLimit,
     pub defragmenter: Arc<Defragmenter>,
     pub full_scans: FullScanLimit,
+    /// None in the simulation.
+    pub client_tls: Option<Arc<Tls>>,
 }
 
 impl Context {
@@ -58,6 +61,7 @@ impl Context {
         limits: Limits,
         rules: MemberRules,
         watch: WatchConfig,
+        client_tls: Option<Arc<Tls>>,
     ) -> Arc<Self> {
         let Replica {
             store,
@@ -84,6 +88,7 @@ impl Context {
             limits,
             rules,
             watch,
+            client_tls,
         })
     }
 

@@ -20,6 +20,7 @@ use openraft::EntryPayload;
 use tonic::Status;
 
 use crate::cluster;
+use crate::fatal::Exit;
 use crate::peer::Purpose;
 use crate::raft::node::RaftNode;
 
@@ -61,7 +62,7 @@ impl RaftNode {
              its data directory, and add it again",
             self.member_id
         );
-        self.failure.set(&why);
+        self.failure.set_as(Exit::DataLost, &why);
         Err(Status::failed_precondition(why))
     }
 

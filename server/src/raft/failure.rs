@@ -5,6 +5,7 @@ use std::fmt::Display;
 use ballast_storage::StorageError;
 use tokio::sync::watch;
 
+use crate::fatal::Exit;
 use crate::raft::state_machine::StateError;
 
 /// This member cannot serve the request now. Never the result of applying a command.
@@ -53,8 +54,8 @@ pub(super) fn raft_error(error: impl Display) -> StartError {
 /// Why a member must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum End {
-    #[error("{0}")]
-    Failed(String),
+    #[error("{why}")]
+    Failed { why: String, exit: Exit },
     /// The cluster removed this member, which is not a fault.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
@@ -78,7 +79,17 @@ impl Failure {
     }
 
     pub(crate) fn set(&self, error: &impl Display) {
-        self.end(End::Failed(error.to_string()));
+        self.set_as(Exit::Failure, error);
+    }
+
+    /// Records a failure of this member's own log or database.
+    pub(crate) fn set_storage(&self, error: &StorageError) {
+        self.set_as(error.cause().into(), error);
+    }
+
+    pub(crate) fn set_as(&self, exit: Exit, error: &impl Display) {
+        let why = error.to_string();
+        self.end(End::Failed { why, exit });
     }
 
     /// Records that this member was removed from the cluster.

@@ -149,7 +149,7 @@ impl LogStore {
             return Ok(found);
         }
         let entries = self.wal.read(first, last, bytes_max).map_err(|error| {
-            self.failure.set(&error);
+            self.failure.set_storage(&error);
             io::Error::other(error)
         })?;
         entries
@@ -176,7 +176,7 @@ impl LogStore {
         Box::new(move |result| {
             writes.completed.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = &result {
-                failure.set(error);
+                failure.set_storage(error);
             }
             then(result);
         })

@@ -57,9 +57,9 @@ pub(crate) async fn open_parts(
     }
     let failure = Failure::new();
     let on_failure = failure.clone();
-    store.on_failure(Box::new(move |error| on_failure.set(&error)));
+    store.on_failure(Box::new(move |error| on_failure.set_storage(&error)));
     let on_failure = failure.clone();
-    wal.on_failure(Box::new(move |error| on_failure.set(&error)));
+    wal.on_failure(Box::new(move |error| on_failure.set_storage(&error)));
     let log = LogStore::new(Arc::clone(&wal), Arc::clone(store), failure.clone());
     let observer = Arc::clone(&options.apply_observer);
     let forwarded = Arc::default();

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::LogPosition;
+use ballast_storage::error::Cause;
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use futures::{Stream, StreamExt};
@@ -220,7 +221,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.applied.send_replace(last);
         }
         if let Some(error) = self.store.failure() {
-            self.failure.set(&error);
+            self.failure.set_storage(&error);
             return Err(io::Error::other(error));
         }
         Ok(())
@@ -262,7 +263,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed = blocking(move || store.install(received, &options)).await;
         crate::metrics::SNAPSHOTS_APPLYING.dec();
         installed?.map_err(|error| {
-            self.failure.set(&error);
+            match error.cause() {
+                // The damage may be in the received file, and not in this member's data.
+                Cause::Damage => self.failure.set(&error),
+                _ => self.failure.set_storage(&error),
+            }
             io::Error::other(error)
         })?;
         self.superseded = true;
@@ -302,7 +307,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         }));
         let flushed = flushed.await.map_err(io::Error::other)?;
         let durable = flushed.map_err(|error| {
-            self.failure.set(&error);
+            self.failure.set_storage(&error);
             io::Error::other(error)
         })?;
         // The log is purged up to the marker, so the marker must not be ahead of the database.

@@ -13,7 +13,7 @@ use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
 
-use super::snapshot;
+use super::{snapshot, supervision};
 use crate::clock::Clock;
 use crate::context::{Context, status};
 use crate::defrag::Cause;
@@ -58,6 +58,8 @@ impl Maintenance for MaintenanceService {
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let context = &self.0;
+        // Before the sizes, so that they are final if no defragmentation is reported.
+        let metadata = supervision::status_metadata(context).await;
         let raft = context.raft.status();
         let sizes = context.store.sizes();
         let mut errors = Vec::new();
@@ -71,7 +73,7 @@ impl Maintenance for MaintenanceService {
                 .iter()
                 .map(alarm_text),
         );
-        Ok(Response::new(pb::StatusResponse {
+        let mut response = Response::new(pb::StatusResponse {
             header: Some(context.headers.at(context.store.view().revision())),
             version: API_VERSION.to_owned(),
             db_size: sizes.allocated as i64,
@@ -91,7 +93,9 @@ impl Maintenance for MaintenanceService {
                 },
                 None => pb::DowngradeInfo::default(),
             }),
-        }))
+        });
+        *response.metadata_mut() = metadata;
+        Ok(response)
     }
 
     async fn defragment(

@@ -28,6 +28,7 @@ mod quota;
 mod range_stream;
 mod require_leader;
 mod snapshot;
+mod supervision;
 pub mod watch;
 
 use ballast_api::error::Error;

@@ -19,7 +19,7 @@ use prost::Message;
 use crate::LogPosition;
 use crate::backend::{Engine, Tally, contents, current};
 use crate::committer::decode_position;
-use crate::error::StorageError;
+use crate::error::{Cause, StorageError};
 use crate::mvcc::history::History;
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::wal::Identity;
@@ -72,6 +72,18 @@ pub struct DatabaseFacts {
     pub records: u64,
     pub keys: u64,
     pub leases: u64,
+}
+
+/// An engine may panic on a damaged page, but also because of a bug. Returns the damage that the
+/// checksums of the closed database in `dir` prove, or else `error`.
+pub(crate) fn diagnose(dir: &Path, error: StorageError) -> StorageError {
+    if !matches!(error, StorageError::Engine { .. }) || error.cause() != Cause::Other {
+        return error;
+    }
+    match current::find(dir).and_then(|(kind, path)| kind.open_unchanged(&path, CACHE_BYTES)) {
+        Err(found) if found.cause() == Cause::Damage => found,
+        _ => error,
+    }
 }
 
 /// Checks the whole database in `dir` (`member/db`).

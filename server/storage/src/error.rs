@@ -2,6 +2,8 @@
 //!
 //! Not here: unavailability, which belongs to the Raft layer.
 
+use std::fmt::Display;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// A deterministic error: part of the applied result, and the same on all replicas.
@@ -27,6 +29,7 @@ pub enum StorageError {
         op: &'static str,
         path: PathBuf,
         detail: String,
+        cause: Cause,
     },
     #[error("{path} is damaged at byte {offset}: {what}")]
     Damaged {
@@ -56,7 +59,50 @@ pub enum StorageError {
     Refused { path: PathBuf, why: String },
 }
 
+/// What is known about the cause of a [`StorageError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The data was read, and is invalid.
+    Damage,
+    DiskFull,
+    /// The data may be intact.
+    Other,
+}
+
+impl Cause {
+    pub fn of_io(error: &std::io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::DiskFull,
+            _ => Self::Other,
+        }
+    }
+}
+
 impl StorageError {
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Io { source, .. } => Cause::of_io(source),
+            Self::Engine { cause, .. } => *cause,
+            Self::Damaged { .. } | Self::DamagedRecord { .. } => Cause::Damage,
+            Self::NoRoom { .. } => Cause::DiskFull,
+            Self::Stopped { .. } | Self::Refused { .. } => Cause::Other,
+        }
+    }
+
+    pub(crate) fn engine(
+        op: &'static str,
+        path: &Path,
+        cause: Cause,
+        detail: &dyn Display,
+    ) -> Self {
+        Self::Engine {
+            op,
+            path: path.to_owned(),
+            detail: detail.to_string(),
+            cause,
+        }
+    }
+
     /// The error for a file that contains `what`, which only a newer release writes.
     pub(crate) fn newer(path: &Path, what: &str) -> Self {
         Self::Refused {

@@ -2,6 +2,7 @@
 //!
 //! `BALLAST_ROUNDS=50` repeats the restarts, each round in the next order.
 
+use ballast_api::supervision::exit;
 use std::process::Command;
 
 use crate::harness::{Cluster, Member};
@@ -17,8 +18,9 @@ const ORDERS: [[usize; 3]; 6] = [
     [LAGS, COMPLETE, WIPED],
     [COMPLETE, LAGS, WIPED],
 ];
-const BOOTSTRAPPED: &str = "has already been bootstrapped";
-const CONFLICT: &str = "conflict with committed entry";
+const BOOTSTRAPPED: (&str, u8) = ("has already been bootstrapped", exit::DATA_LOST);
+/// Not reported as damage: this member may hold the only good copy.
+const CONFLICT: (&str, u8) = ("conflict with committed entry", 1);
 
 /// Leaves all members down, with `LAGS` missing writes that the other two acknowledged.
 async fn write_while_one_is_down(cluster: &mut Cluster) {
@@ -33,16 +35,16 @@ async fn write_while_one_is_down(cluster: &mut Cluster) {
 
 /// Three members, each of which knows that the others have run.
 async fn bootstrapped_cluster() -> Cluster {
-    let cluster = Cluster::start(3, &[]).await;
+    let cluster = Cluster::start(3, &["--detailed-exit-status"]).await;
     for _ in 0..2 {
         cluster.members[LAGS].put_eventually("k", "first").await;
     }
     cluster
 }
 
-async fn assert_fails_with(member: &mut Member, text: &str) {
+async fn assert_fails_with(member: &mut Member, (text, status): (&str, u8)) {
     member.wait_for_log(text).await;
-    assert!(!member.wait_exit().await.success());
+    assert_eq!(member.wait_exit().await.code(), Some(status.into()));
 }
 
 async fn assert_nothing_is_lost(cluster: &Cluster) {
@@ -89,7 +91,7 @@ async fn no_order_of_restarts_beside_an_empty_disk_loses_a_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_initial_member_whose_first_start_is_late_completes_a_quorum() {
-    let mut cluster = Cluster::prepare(3, &[]);
+    let mut cluster = Cluster::prepare(3, &["--detailed-exit-status"]);
     cluster.run(0, "new");
     cluster.run(1, "new");
     cluster.members[0].put_eventually("k", "v").await;

@@ -15,5 +15,6 @@ mod membership;
 mod no_majority;
 mod replication;
 mod rolling;
+mod supervision;
 mod tls;
 mod tls_migration;

@@ -315,7 +315,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
         fragment_bytes: 1 << 20,
         election_timeout: ELECTION,
     };
-    Context::new(replica, Arc::clone(raft), limits, rules, watch)
+    Context::new(replica, Arc::clone(raft), limits, rules, watch, None)
 }
 
 /// Wraps the applier and reports every entry to [`Findings`].

@@ -314,7 +314,7 @@ impl World {
                     self.removed(number);
                     self.end_process(number, false);
                 }
-                Some(End::Failed(why)) => {
+                Some(End::Failed { why, .. }) => {
                     self.findings
                         .violated(format!("{} failed: {why}", machine.name));
                 }

@@ -57,7 +57,7 @@ use super::{
     Batch, Engine, EngineSize, LongRead, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
     catch_panic,
 };
-use crate::error::StorageError;
+use crate::error::{Cause, StorageError};
 use crate::schema::{self, Table};
 
 /// One redb table holds all of the store's tables, distinguished by their prefix byte.
@@ -179,12 +179,8 @@ impl Redb {
     ) -> Result<Self, StorageError> {
         let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
         let database = catch_panic(|| open(Database::builder().set_cache_size(cache_bytes)))
-            .and_then(|opened| opened.map_err(|e| e.to_string()))
-            .map_err(|detail| StorageError::Engine {
-                op,
-                path: path.to_owned(),
-                detail,
-            })?;
+            .map_err(|panic| StorageError::engine(op, path, Cause::Other, &panic))?
+            .map_err(|error| engine_error(op, path, &error.into()))?;
         Ok(Self {
             path: path.to_owned(),
             // A second descriptor, used only for the size. It stays valid after a rename.
@@ -262,11 +258,7 @@ impl Redb {
     }
 
     fn error(&self, op: &'static str, detail: &dyn Display) -> StorageError {
-        StorageError::Engine {
-            op,
-            path: self.path.clone(),
-            detail: detail.to_string(),
-        }
+        StorageError::engine(op, &self.path, Cause::Other, detail)
     }
 
     /// Runs `work` unless the engine is broken; a panic breaks it.
@@ -280,7 +272,7 @@ impl Redb {
         }
         match catch_panic(work) {
             Ok(Ok(done)) => Ok(done),
-            Ok(Err(Fault::Engine(error))) => Err(self.error(op, &error)),
+            Ok(Err(Fault::Engine(error))) => Err(engine_error(op, &self.path, &error)),
             Ok(Err(Fault::Damaged { key, what })) => Err(StorageError::DamagedRecord {
                 path: self.path.clone(),
                 record: schema::name_of(&key),
@@ -352,7 +344,7 @@ impl Redb {
         let committed = self.run("write", || {
             Ok(self.prepare(batch, commit, &mut after)?.commit())
         })?;
-        committed.map_err(|e| self.error("commit", &e))?;
+        committed.map_err(|e| engine_error("commit", &self.path, &e.into()))?;
         *tally = after.tally;
         self.saved.store(after.saved, Ordering::Relaxed);
         Ok(())
@@ -521,6 +513,18 @@ impl Engine for Redb {
     }
 }
 
+fn engine_error(op: &'static str, path: &Path, error: &redb::Error) -> StorageError {
+    let cause = match error {
+        // redb also calls a file of a newer redb corrupted.
+        redb::Error::Corrupted(why) if !why.contains("file format version") => Cause::Damage,
+        // A wrong magic number. The operating system never reports this kind.
+        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => Cause::Damage,
+        redb::Error::Io(error) => Cause::of_io(error),
+        _ => Cause::Other,
+    };
+    StorageError::engine(op, path, cause, error)
+}
+
 fn is_store_key(key: &[u8]) -> bool {
     key.first().is_some_and(|first| *first != RESERVED_PREFIX)
 }
@@ -528,8 +532,8 @@ fn is_store_key(key: &[u8]) -> bool {
 fn overlay_of(op: &'static str, path: &Path) -> Result<Overlay, StorageError> {
     let overlay = Overlay::open(path).map_err(|e| StorageError::io("open", path, e))?;
     if overlay.bytes() == 0 {
-        let (path, detail) = (path.to_owned(), "the file is empty".to_owned());
-        return Err(StorageError::Engine { op, path, detail });
+        let detail = "the file is empty";
+        return Err(StorageError::engine(op, path, Cause::Damage, &detail));
     }
     Ok(overlay)
 }

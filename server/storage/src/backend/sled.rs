@@ -49,7 +49,7 @@ use super::{
     Batch, Engine, EngineSize, Pairs, RESERVED_PREFIX, SIZE_MIN, STAT_BLOCK_BYTES, Tally,
     catch_panic,
 };
-use crate::error::StorageError;
+use crate::error::{Cause, StorageError};
 
 /// The segment size of sled's log: the largest it allows. Fixed when the database is created.
 const SEGMENT_BYTES: usize = 16 << 20;
@@ -118,13 +118,18 @@ impl std::fmt::Debug for Sled {
     }
 }
 
+fn engine_error(op: &'static str, path: &Path, error: &sled::Error) -> StorageError {
+    let cause = match error {
+        sled::Error::Corruption { .. } => Cause::Damage,
+        sled::Error::Io(error) => Cause::of_io(error),
+        _ => Cause::Other,
+    };
+    StorageError::engine(op, path, cause, error)
+}
+
 impl Sled {
     pub(super) fn open(path: &Path, cache_bytes: u64) -> Result<Self, StorageError> {
-        let fail = |detail: String| StorageError::Engine {
-            op: "open",
-            path: path.to_owned(),
-            detail,
-        };
+        let fail = |detail: String| StorageError::engine("open", path, Cause::Other, &detail);
         let is_new = !path.exists();
         if !is_new {
             check_files(path)?;
@@ -140,7 +145,7 @@ impl Sled {
         });
         let db = opened
             .map_err(fail)?
-            .map_err(|error| fail(error.to_string()))?;
+            .map_err(|error| engine_error("open", path, &error))?;
         if !is_new && !db.was_recovered() {
             return Err(fail("none of its data can be read".to_owned()));
         }
@@ -196,11 +201,7 @@ impl Sled {
     }
 
     fn error(&self, op: &'static str, detail: impl Into<String>) -> StorageError {
-        StorageError::Engine {
-            op,
-            path: self.path.clone(),
-            detail: detail.into(),
-        }
+        StorageError::engine(op, &self.path, Cause::Other, &detail.into())
     }
 
     /// Runs `work` unless the engine is broken; a panic breaks it.
@@ -213,7 +214,7 @@ impl Sled {
             return Err(self.error(op, format!("stopped after: {first}")));
         }
         match catch_panic(work) {
-            Ok(result) => result.map_err(|error| self.error(op, error.to_string())),
+            Ok(result) => result.map_err(|error| engine_error(op, &self.path, &error)),
             Err(reason) => {
                 let reason = self.broken.get_or_init(|| reason).clone();
                 Err(self.error(op, reason))
@@ -295,10 +296,8 @@ impl Sled {
     }
 
     fn damaged(&self, op: &'static str, key: &[u8], what: &str) -> StorageError {
-        self.error(
-            op,
-            format!("record {} is damaged: {what}", key.escape_ascii()),
-        )
+        let detail = format!("record {} is damaged: {what}", key.escape_ascii());
+        StorageError::engine(op, &self.path, Cause::Damage, &detail)
     }
 
     /// Adds a put or delete of `key` to the batch and updates the totals.

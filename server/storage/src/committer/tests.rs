@@ -39,6 +39,7 @@ impl Engine for Memory {
                 op: "commit",
                 path: "memory".into(),
                 detail: "no space left".to_owned(),
+                cause: crate::error::Cause::Other,
             });
         }
         self.batches.lock().push(batch.clone());

@@ -21,6 +21,7 @@ use crate::LogPosition;
 use crate::backend::current::{self, Name};
 use crate::backend::{Batch, Engine, Pairs, Tally, contents};
 use crate::background::{self, Priority, Throttle};
+use crate::check::diagnose;
 use crate::committer::{Committer, Limits, decode_position};
 use crate::error::StorageError;
 use crate::files;
@@ -52,7 +53,7 @@ impl Store {
     /// Like [`Self::open`], with `runner` driving the committer.
     pub fn open_on(options: StoreOptions, runner: &dyn Runner) -> Result<Arc<Self>, StorageError> {
         let started = crate::clock::now();
-        let peeked = Loaded::peek(&options.dir)?;
+        let peeked = Loaded::peek(&options.dir).map_err(|error| diagnose(&options.dir, error))?;
         let (database, engine) = open_engine(&options)?;
         let path = database.path(&options.dir);
         let Loaded {

@@ -26,7 +26,7 @@ use crate::backend::LongRead;
 use crate::background::{self, Priority};
 use crate::bolt::{Plan, Planner, WriteError, Writer, etcd};
 use crate::committer::PendingRecord;
-use crate::error::StorageError;
+use crate::error::{Cause, StorageError};
 use crate::mvcc::completeness::CompletenessCheck;
 use crate::mvcc::fetch::RecordScan;
 use crate::mvcc::hold::Hold;
@@ -202,11 +202,7 @@ impl Pinned {
 }
 
 fn failed(shared: &Shared, error: &WriteError) -> StorageError {
-    StorageError::Engine {
-        op: "snapshot",
-        path: shared.options.dir.clone(),
-        detail: error.to_string(),
-    }
+    StorageError::engine("snapshot", &shared.options.dir, Cause::Other, error)
 }
 
 /// Feeds the file's buckets and entries to a writer, one at a time.

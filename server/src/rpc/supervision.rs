@@ -1,0 +1,26 @@
+//! Builds the metadata of a Status response, which tells a supervisor what etcd's fields do not.
+
+use ballast_api::supervision::status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use crate::context::Context;
+
+pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    let mut set = |name, value: &str| {
+        let value = MetadataValue::try_from(value).expect("the values are ASCII");
+        metadata.insert(name, value);
+    };
+    set(status::RELEASE, env!("CARGO_PKG_VERSION"));
+    let defragmenting = context.defragmenter.is_running();
+    set(status::DEFRAGMENTING, &defragmenting.to_string());
+    if let Some(tls) = &context.client_tls
+        && let Some(digests) = tls.digests().await
+    {
+        set(status::CERT_SHA256, &digests.cert_file);
+        if let Some(digest) = &digests.trusted_ca_file {
+            set(status::CA_SHA256, digest);
+        }
+    }
+    metadata
+}
