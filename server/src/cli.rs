@@ -9,6 +9,7 @@
 mod check;
 mod client;
 mod defrag;
+mod etcdutl;
 mod exit_status;
 mod rebuild;
 mod server;
@@ -68,6 +69,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(args) => args,
         Err(stop) => return report(stop),
     };
+    if etcdutl::is_program_name() {
+        return etcdutl::run(&args);
+    }
     match args.first().map(String::as_str) {
         Some("help") => report(Stop::Help),
         Some("version") => report(Stop::Version),

@@ -146,6 +146,8 @@ pub struct Config {
     pub grpc_gateway: bool,
     /// Exit with a status for each class of failure.
     pub detailed_exit_status: bool,
+    /// Create an empty `member/snap/db`.
+    pub snap_db_placeholder: bool,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
 }

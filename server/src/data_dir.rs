@@ -99,6 +99,17 @@ impl DataDir {
             _lock: lock,
         })
     }
+
+    /// Creates an empty file where etcd has its database. Some start scripts remove a member from
+    /// its cluster if that file is missing.
+    pub fn create_snap_db_placeholder(&self) -> Result<(), DataDirError> {
+        let snap = self.db.with_file_name("snap");
+        dirs::make(&snap, DIR_MODE)?;
+        let path = snap.join("db");
+        let created = File::options().create(true).append(true).open(&path);
+        created.map_err(io("create", &path))?;
+        Ok(dirs::sync(&snap)?)
+    }
 }
 
 fn io(op: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> DataDirError {

@@ -99,6 +99,9 @@ impl Node {
         let store = open_store(&config, &data_dir).await?;
         unenforced_auth::check(&store, config.unsafe_ignore_auth)?;
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
+        if config.snap_db_placeholder {
+            data_dir.create_snap_db_placeholder()?;
+        }
         let clock = Clock::default();
         let lessor = Lessor::new(clock, config.lease_checkpoint_interval());
         let replica = Replica::load(&identity, Arc::clone(&store), lessor)?;

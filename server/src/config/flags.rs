@@ -169,6 +169,7 @@ flags! {
     LEASE_CHECKPOINT_INTERVAL = flag("lease-checkpoint-interval", "5m", Duration, Used);
     LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);
     DETAILED_EXIT_STATUS = flag("detailed-exit-status", "false", Bool, Used);
+    SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
     VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used);
     RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used);
     AUTO_DEFRAG = flag("auto-defrag", "size=100MiB,free=45%,interval=10m", AutoDefrag, Used);

@@ -68,6 +68,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         heartbeat,
         election,
         detailed_exit_status: values.bool(flags::DETAILED_EXIT_STATUS),
+        snap_db_placeholder: values.bool(flags::SNAP_DB_PLACEHOLDER),
         lease_reads: values.bool(flags::LEADER_LEASE_READS),
         snapshot_count: values.positive_u64(flags::SNAPSHOT_COUNT),
         snapshot_catchup_entries: values.positive_u64(flags::SNAPSHOT_CATCHUP_ENTRIES),
