@@ -13,48 +13,79 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::command;
+
 /// The default user and group.
 const NONROOT_ID: u64 = 65532;
 
 /// An image to write.
+#[derive(Debug)]
 pub struct Image {
     /// The full reference pods use, such as `ballast.dev/e2e/web:1`.
     pub reference: String,
     pub entrypoint: Vec<String>,
+    pub command: Vec<String>,
+    pub environment: Vec<&'static str>,
+    pub working_dir: &'static str,
     /// The user and group it runs as, such as `65532:65532`.
     pub user: String,
     files: BTreeMap<PathBuf, PathBuf>,
+    links: BTreeMap<PathBuf, PathBuf>,
     data_dir: Option<PathBuf>,
 }
 
 impl Image {
-    /// An image that runs one program, with the shared libraries the program needs. A static
-    /// program brings none.
-    pub fn of_program(reference: &str, program: &Path, entrypoint: &[&str]) -> Result<Self> {
+    /// An empty image.
+    pub fn new(reference: &str) -> Self {
+        Self {
+            reference: reference.to_owned(),
+            entrypoint: Vec::new(),
+            command: Vec::new(),
+            environment: vec!["PATH=/usr/local/bin"],
+            working_dir: "/",
+            user: format!("{NONROOT_ID}:{NONROOT_ID}"),
+            files: BTreeMap::new(),
+            links: BTreeMap::new(),
+            data_dir: None,
+        }
+    }
+
+    /// An image that runs one program with these arguments.
+    pub fn of_program(reference: &str, program: &Path, arguments: &[&str]) -> Result<Self> {
         let name = program
             .file_name()
             .context("the program's path has no file name")?;
-        let inside = Path::new("/usr/local/bin").join(name);
-        let mut files = BTreeMap::new();
+        let inside = format!("/usr/local/bin/{}", name.display());
+        let mut image = Self::new(reference);
+        image.add_program(&inside, program)?;
+        image.entrypoint.push(inside);
+        image
+            .entrypoint
+            .extend(arguments.iter().map(|&argument| argument.to_owned()));
+        Ok(image)
+    }
+
+    /// Adds a program at the path `inside`, with the shared libraries that it needs.
+    pub fn add_program(&mut self, inside: impl Into<PathBuf>, program: &Path) -> Result<()> {
+        let resolve = |path: &Path| {
+            path.canonicalize()
+                .with_context(|| path.display().to_string())
+        };
         for library in shared_libraries(program)? {
-            let source = library
-                .canonicalize()
-                .with_context(|| library.display().to_string())?;
-            files.insert(library, source);
+            let source = resolve(&library)?;
+            self.files.insert(library, source);
         }
-        let source = program
-            .canonicalize()
-            .with_context(|| program.display().to_string())?;
-        files.insert(inside.clone(), source);
-        let mut entry = vec![inside.to_string_lossy().into_owned()];
-        entry.extend(entrypoint.iter().map(|&argument| argument.to_owned()));
-        Ok(Self {
-            reference: reference.to_owned(),
-            entrypoint: entry,
-            user: format!("{NONROOT_ID}:{NONROOT_ID}"),
-            files,
-            data_dir: None,
-        })
+        self.files.insert(inside.into(), resolve(program)?);
+        Ok(())
+    }
+
+    pub fn add_link(&mut self, inside: &str, target: &str) {
+        self.links.insert(inside.into(), target.into());
+    }
+
+    /// The files that are copied into the image.
+    pub fn sources(&self) -> impl Iterator<Item = &PathBuf> {
+        self.files.values()
     }
 
     #[must_use]
@@ -78,9 +109,10 @@ impl Image {
             "os": "linux",
             "config": {
                 "Entrypoint": self.entrypoint,
+                "Cmd": self.command,
                 "User": self.user,
-                "Env": ["PATH=/usr/local/bin"],
-                "WorkingDir": "/",
+                "Env": self.environment,
+                "WorkingDir": self.working_dir,
             },
             "rootfs": { "type": "layers", "diff_ids": [digest(&layer)] },
         }))?;
@@ -107,7 +139,7 @@ impl Image {
             "Layers": [blob_path(&layer)],
         }]))?;
 
-        let partial = path.with_extension("partial");
+        let partial = path.with_extension(format!("partial-{}", std::process::id()));
         let mut archive = tar::Builder::new(fs::File::create(&partial)?);
         append(
             &mut archive,
@@ -154,6 +186,11 @@ impl Image {
                 0o755,
             )?;
         }
+        for (inside, target) in &self.links {
+            let mut header = header(0, 0o777);
+            header.set_entry_type(tar::EntryType::Symlink);
+            archive.append_link(&mut header, inside.strip_prefix("/")?, target)?;
+        }
         Ok(archive.into_inner()?)
     }
 }
@@ -169,6 +206,24 @@ fn shared_libraries(program: &Path) -> Result<Vec<PathBuf>> {
             return Ok(Vec::new());
         }
         bail!("ldd {}: {errors}", program.display());
+    }
+    // A position-independent Go program has no libraries, but needs the loader that ldd omits.
+    if text.contains("statically linked") {
+        let headers = command::stdout(
+            Command::new("readelf")
+                .arg("-l")
+                .arg(program)
+                .env("LC_ALL", "C"),
+        )?;
+        let loader = |line: &str| {
+            Some(
+                line.split_once("interpreter: ")?
+                    .1
+                    .strip_suffix(']')?
+                    .into(),
+            )
+        };
+        return Ok(headers.lines().filter_map(loader).collect());
     }
     // A line is `name => /path (address)` or `/path (address)`. The vDSO has no path.
     let path = |line: &str| {

@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result};
 use sha2::{Digest as _, Sha256};
 
 use crate::image::Image;
-use crate::{command, paths, tools};
+use crate::progress::Progress;
+use crate::{command, etcd_image, paths, tools};
 
 /// Holds a pod's namespaces.
 pub const PAUSE: &str = "ballast.dev/e2e/pause:1";
@@ -26,19 +27,19 @@ pub fn base() -> Result<Vec<PathBuf>> {
     let pods = tools::path("pods")?;
     let coredns = tools::path("coredns")?;
     Ok(vec![
-        cached(
-            "pause",
-            &Image::of_program(PAUSE, &pods, &["pause"])?,
-            &pods,
-        )?,
-        cached("web", &Image::of_program(WEB, &pods, &["web"])?, &pods)?,
+        pause()?,
+        cached(&Image::of_program(WEB, &pods, &["web"])?)?,
         // CoreDNS binds port 53, which needs root.
-        cached(
-            "coredns",
-            &Image::of_program(COREDNS, &coredns, &[])?.user("0:0"),
-            &coredns,
-        )?,
+        cached(&Image::of_program(COREDNS, &coredns, &[])?.user("0:0"))?,
     ])
+}
+
+pub fn pause() -> Result<PathBuf> {
+    cached(&Image::of_program(
+        PAUSE,
+        &tools::path("pods")?,
+        &["pause"],
+    )?)
 }
 
 /// Writes the images of the store and of the operator, and returns their archives in that order.
@@ -51,7 +52,7 @@ pub fn products() -> Result<Vec<PathBuf>> {
         if repository == STORE_REPOSITORY {
             image = image.data_dir("/var/lib/ballast");
         }
-        cached(repository, &image, &program)
+        cached(&image)
     };
     Ok(vec![
         product(STORE_REPOSITORY, paths::server_binary())?,
@@ -59,14 +60,34 @@ pub fn products() -> Result<Vec<PathBuf>> {
     ])
 }
 
-/// Copies the archives of [`products`] to `<dir>/<name>-<version>.tar`, and returns those paths.
+/// Writes the image that stands in for etcd's, and returns its archive.
+pub fn etcd() -> Result<PathBuf> {
+    cached(&etcd_image::plain(&stripped(
+        &paths::server_binary(),
+        STORE_REPOSITORY,
+    )?)?)
+}
+
+pub fn etcd_with_shell() -> Result<PathBuf> {
+    cached(&etcd_image::with_shell(&stripped(
+        &paths::server_binary(),
+        STORE_REPOSITORY,
+    )?)?)
+}
+
+/// Copies all of Ballast's images to `<dir>/<name>-<version>.tar`, and returns those paths.
 pub fn export(dir: &Path) -> Result<Vec<PathBuf>> {
     fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+    tools::ensure(&["etcdctl"], &Progress::new())?;
+    let archives = products()?.into_iter().chain([etcd()?, etcd_with_shell()?]);
+    let names = [
+        STORE_REPOSITORY,
+        OPERATOR_REPOSITORY,
+        "ballast-etcd",
+        "ballast-etcd-shell",
+    ];
     let mut exported = Vec::new();
-    for (archive, name) in products()?
-        .iter()
-        .zip([STORE_REPOSITORY, OPERATOR_REPOSITORY])
-    {
+    for (archive, name) in archives.zip(names) {
         let path = dir.join(format!("{name}-{RELEASE}.tar"));
         fs::copy(archive, &path).with_context(|| path.display().to_string())?;
         exported.push(path);
@@ -76,7 +97,7 @@ pub fn export(dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// Returns a copy of the program without debug information.
 fn stripped(program: &Path, name: &str) -> Result<PathBuf> {
-    let folder = cache_dir(program)?;
+    let folder = cache_dir(program.as_os_str().as_encoded_bytes())?;
     let copy = folder.join(name);
     if newer(&copy, program)? {
         return Ok(copy);
@@ -93,21 +114,22 @@ fn stripped(program: &Path, name: &str) -> Result<PathBuf> {
     Ok(copy)
 }
 
-/// Returns the image's cached archive, after rewriting it if the program is newer.
-fn cached(name: &str, image: &Image, program: &Path) -> Result<PathBuf> {
-    let folder = cache_dir(program)?;
-    let tag = image.reference.replace(['/', ':'], "_");
-    let archive = folder.join(format!("{name}-{tag}.tar"));
-    if newer(&archive, program)? {
-        return Ok(archive);
+/// Returns the image's cached archive, after rewriting it if one of its files is newer.
+pub fn cached(image: &Image) -> Result<PathBuf> {
+    let name = format!("{}.tar", image.reference.replace(['/', ':'], "_"));
+    let archive = cache_dir(format!("{image:?}").as_bytes())?.join(name);
+    for source in image.sources() {
+        if !newer(&archive, source)? {
+            image.write(&archive)?;
+            break;
+        }
     }
-    image.write(&archive)?;
     Ok(archive)
 }
 
-/// Each program path has its own directory, so that one profile's image never passes for another's.
-fn cache_dir(program: &Path) -> Result<PathBuf> {
-    let hash = Sha256::digest(program.as_os_str().as_encoded_bytes());
+/// Each key has its own directory, so that one profile's image never passes for another's.
+fn cache_dir(key: &[u8]) -> Result<PathBuf> {
+    let hash = Sha256::digest(key);
     let dir = paths::cache()?.join("images").join(hex::encode(&hash[..8]));
     fs::create_dir_all(&dir)?;
     Ok(dir)

@@ -8,6 +8,7 @@ pub mod bench;
 pub mod command;
 pub mod debian;
 pub mod diff;
+pub mod etcd_image;
 pub mod image;
 pub mod images;
 pub mod kill_history;

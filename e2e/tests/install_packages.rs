@@ -1,11 +1,13 @@
 //! Tests the Debian package under systemd, and the image archives with skopeo.
 
+use std::fs::File;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
 use ballast_e2e::command::stdout;
 use ballast_e2e::debian::Debian;
-use ballast_e2e::{images, paths};
+use ballast_e2e::{etcd_image, images, paths};
 use serde_json::Value;
 
 #[test]
@@ -45,12 +47,24 @@ fn the_debian_package_runs_the_store_and_keeps_its_data_through_upgrade_and_purg
 }
 
 #[test]
-fn an_image_archive_is_valid_for_docker_and_as_an_oci_layout() -> Result<()> {
+fn an_image_archive_is_valid_for_docker_and_as_an_oci_layout_and_runs() -> Result<()> {
     let output = tempfile::tempdir()?;
     let archives = images::export(output.path())?;
-    assert_eq!(archives.len(), 2);
-    for (archive, name) in archives.iter().zip(["ballast", "ballast-operator"]) {
-        let (archive, tag) = (archive.display(), images::RELEASE);
+    let (etcd, etcd_tag) = (format!("{}/etcd", etcd_image::REGISTRY), etcd_image::tag());
+    let expected = [
+        ("ballast", images::RELEASE, "Entrypoint", "ballast"),
+        (
+            "ballast-operator",
+            images::RELEASE,
+            "Entrypoint",
+            "ballast-operator",
+        ),
+        (&etcd, &etcd_tag, "Cmd", "etcd"),
+        (&etcd, &format!("{etcd_tag}-shell"), "Cmd", "etcd"),
+    ];
+    assert_eq!(archives.len(), expected.len());
+    for (archive, (name, tag, field, program)) in archives.iter().zip(expected) {
+        let archive = archive.display();
         for source in [
             format!("docker-archive:{archive}:{name}:{tag}"),
             format!("oci-archive:{archive}:{tag}"),
@@ -63,10 +77,42 @@ fn an_image_archive_is_valid_for_docker_and_as_an_oci_layout() -> Result<()> {
                 stdout(Command::new("skopeo").args(["inspect", "--config", &destination]))?;
             let config: Value = serde_json::from_str(&config)?;
             assert_eq!(
-                config["config"]["Entrypoint"][0],
-                format!("/usr/local/bin/{name}")
+                config["config"][field][0],
+                format!("/usr/local/bin/{program}")
             );
         }
     }
-    Ok(())
+    a_script_for_etcd_runs_in(&archives[3])
+}
+
+/// Runs `etcd_script.sh` in the image's file system, with its own network and processes.
+fn a_script_for_etcd_runs_in(archive: &Path) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    tar::Archive::new(File::open(archive)?).unpack(&dir)?;
+    let open = |name: &Value| File::open(dir.path().join(name.as_str().unwrap_or_default()));
+    let manifest: Value = serde_json::from_reader(open(&"manifest.json".into())?)?;
+    let mut config: Value = serde_json::from_reader(open(&manifest[0]["Config"])?)?;
+    let environment: Vec<String> = serde_json::from_value(config["config"]["Env"].take())?;
+    let root = dir.path().join("root");
+    tar::Archive::new(open(&manifest[0]["Layers"][0])?).unpack(&root)?;
+    // A container runtime would provide these.
+    let enter = "ip link set lo up && mount --mkdir -t proc proc proc && \
+                 mkdir dev etc && : >dev/null && echo 127.0.0.1 localhost >etc/hosts && \
+                 exec chroot . env -i \"$@\"";
+    let mut container = Command::new("unshare");
+    container
+        .current_dir(root)
+        .args([
+            "--mount",
+            "--net",
+            "--pid",
+            "--kill-child",
+            "sh",
+            "-c",
+            enter,
+            "sh",
+        ])
+        .args(environment)
+        .args(["/bin/bash", "-c", include_str!("etcd_script.sh")]);
+    stdout(&mut container).map(drop)
 }

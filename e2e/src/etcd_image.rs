@@ -1,0 +1,52 @@
+//! Builds the images that stand in for etcd's, with `etcd`, `etcdctl` and `etcdutl` on the PATH.
+//!
+//! Like etcd's image, they have no entrypoint and run as root, because kubeadm's keys and data
+//! directory belong to root.
+
+use std::path::Path;
+
+use anyhow::Result;
+use ballast_api::API_VERSION;
+
+use crate::image::Image;
+use crate::tools;
+
+/// kubeadm's `imageRepository`, to which it appends `/etcd`.
+pub const REGISTRY: &str = "ballast.dev";
+
+/// The programs that start and backup scripts commonly use. Every Debian system has them.
+const SHELL_PROGRAMS: &str = "\
+    awk basename bash cat chmod chown cp cut date df dirname du echo env find getent grep gzip \
+    head hostname id ln ls mkdir mktemp mv rm sed seq sh sha256sum sleep sort stat tail tar tee \
+    test timeout touch tr wc xargs";
+
+/// Begins with the API version, because kubeadm chooses etcd's flags by the tag.
+pub fn tag() -> String {
+    format!("{API_VERSION}-ballast.{}", env!("CARGO_PKG_VERSION"))
+}
+
+pub fn plain(server: &Path) -> Result<Image> {
+    let mut image = Image::new(&format!("{REGISTRY}/etcd:{}", tag())).user("0:0");
+    image.add_program("/usr/local/bin/ballast", server)?;
+    image.add_program("/usr/local/bin/etcdctl", &tools::path("etcdctl")?)?;
+    image.add_link("/usr/local/bin/etcd", "ballast");
+    image.add_link("/usr/local/bin/etcdutl", "ballast");
+    image.command = vec!["/usr/local/bin/etcd".to_owned()];
+    image.working_dir = "/var/lib/etcd";
+    Ok(image.data_dir("/var/lib/etcd"))
+}
+
+pub fn with_shell(server: &Path) -> Result<Image> {
+    let mut image = plain(server)?;
+    image.reference.push_str("-shell");
+    for name in SHELL_PROGRAMS.split(' ') {
+        let path = Path::new("/usr/bin").join(name);
+        image.add_program(&path, &path)?;
+    }
+    image.add_link("/bin", "usr/bin");
+    image.environment = vec![
+        "PATH=/usr/local/bin:/usr/bin",
+        "ETCD_SNAP_DB_PLACEHOLDER=true",
+    ];
+    Ok(image)
+}
