@@ -182,6 +182,7 @@ const SUITES: &[Suite] = &[
     test("install_packages", Group::Install, 240),
     full_only(test("install_cargo", Group::Install, 1_800)),
     // Starting a cluster takes half a minute when the machine is idle, and three when it is not.
+    full_only(test("kube_kubeadm", Group::Kube, 900)),
     test("kube_objects", Group::Kube, 300),
     test("kube_compaction", Group::Kube, 400),
     test("kube_leader_kill", Group::Kube, 400),

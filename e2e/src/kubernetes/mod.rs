@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod control_plane;
 mod disk;
 pub mod forward;
+pub mod kubeadm;
 mod network;
 pub mod node;
 pub mod node_init;

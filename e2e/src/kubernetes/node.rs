@@ -74,13 +74,22 @@ pub(super) struct NodeOptions<'a> {
 impl Node {
     /// Starts the node and returns when containerd answers; the kubelet registers on its own.
     pub(super) fn start(options: &NodeOptions<'_>) -> Result<Self> {
+        Self::start_with(options, |_| Ok(()))
+    }
+
+    /// Like [`Self::start`], after `adjust` has changed the programs that the node runs.
+    pub(super) fn start_with(
+        options: &NodeOptions<'_>,
+        adjust: impl FnOnce(&mut Vec<NodeProgram>) -> Result<()>,
+    ) -> Result<Self> {
         let id = &options.id;
         let folder = options.state.join(id.numbered("node"));
         let logs = options.state.join("log");
         fs::create_dir_all(&folder)?;
         fs::create_dir_all(&logs)?;
         cgroups::create(&id.cgroup())?;
-        let programs = options.configure(&folder, &logs)?;
+        let mut programs = options.configure(&folder, &logs)?;
+        adjust(&mut programs)?;
         let spec = NodeSpec {
             host_name: id.name(),
             folder: folder.clone(),

@@ -6,6 +6,7 @@
 
 mod conda;
 mod go;
+pub mod prebuilt;
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
