@@ -32,6 +32,10 @@ spec:
       name: Leader
       priority: 1
       type: string
+    - jsonPath: .status.conditions[?(@.type=='Encrypted')].status
+      name: TLS
+      priority: 1
+      type: string
     - jsonPath: .status.columns.release
       name: Version
       type: string
@@ -554,7 +558,7 @@ spec:
                 - storage
                 type: object
               bootstrap:
-                description: Initial data of the store. Immutable.
+                description: Initial data of the store. It cannot change, and may be removed once the store has started.
                 properties:
                   restore:
                     description: Restores the store from a backup.
@@ -588,6 +592,29 @@ spec:
                 x-kubernetes-validations:
                 - message: must not change after creation
                   rule: self == oldSelf
+              clients:
+                description: Further clients, each with its own certificate in the Secret `<store>-client-<name>`.
+                items:
+                  description: A client with its own certificate.
+                  properties:
+                    commonName:
+                      description: Common name of the certificate, which is the user once auth is enabled. Defaults to `name`.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    name:
+                      description: Suffix of the client's Secret.
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                      type: string
+                  required:
+                  - name
+                  type: object
+                maxItems: 32
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               compaction:
                 description: Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
                 properties:
@@ -616,6 +643,11 @@ spec:
                   mode: Automatic
                 description: Thresholds for automatic defragmentation.
                 properties:
+                  compactOnNoSpace:
+                    description: |-
+                      Whether the operator compacts all history if nothing else can end NOSPACE. Defaults to true
+                      in mode Automatic.
+                    type: boolean
                   minFreeRatioPercent:
                     default: 45
                     description: Minimum reclaimable share of the database for a defragmentation, in percent.
@@ -625,7 +657,7 @@ spec:
                     type: integer
                   minIntervalSeconds:
                     default: 600
-                    description: Minimum seconds between the end of one defragmentation and the start of the next.
+                    description: Minimum seconds between the end of a member's defragmentation and the start of its next.
                     format: int32
                     maximum: 604800
                     minimum: 10
@@ -645,7 +677,36 @@ spec:
                     - Automatic
                     - Disabled
                     type: string
+                  window:
+                    description: Times at which a defragmentation may start. A store in NOSPACE does not wait for them.
+                    properties:
+                      durationSeconds:
+                        description: How long the window stays open.
+                        format: int32
+                        maximum: 604800
+                        minimum: 60
+                        type: integer
+                      schedule:
+                        description: When the window opens, in the syntax of `backup.schedule`.
+                        maxLength: 128
+                        minLength: 1
+                        type: string
+                      timeZone:
+                        description: IANA name of the schedule's time zone. Defaults to UTC.
+                        maxLength: 64
+                        minLength: 1
+                        type: string
+                    required:
+                    - durationSeconds
+                    - schedule
+                    type: object
                 type: object
+              fenced:
+                description: Members, such as `sample-1`, that are kept stopped with their data.
+                items:
+                  type: string
+                maxItems: 9
+                type: array
               image:
                 description: Image of the store. Overrides `version` and the operator's default repository.
                 maxLength: 512
@@ -669,10 +730,30 @@ spec:
                   - name
                   type: object
                 type: array
+              metadata:
+                description: Labels and annotations for every object that the operator creates for this store.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations to add.
+                    type: object
+                  labels:
+                    additionalProperties:
+                      type: string
+                    description: Labels to add.
+                    type: object
+                type: object
               nodeSelector:
                 additionalProperties:
                   type: string
                 description: Labels a node must have to run any pod of this store.
+                type: object
+              options:
+                additionalProperties:
+                  type: string
+                description: 'Further flags of the server, without dashes, such as `log-level: debug`.'
+                maxProperties: 64
                 type: object
               paused:
                 default: false
@@ -685,25 +766,47 @@ spec:
               quota:
                 default: 2Gi
                 description: |-
-                  Database size at which the store refuses writes (NOSPACE). Must be smaller than the volume.
-                  If the volume is too small for the default, 60% of the volume is used.
+                  Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
+                  share of the volume such as `60%`. If the volume is too small for the default, 60% is used.
                 maxLength: 32
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:
-                - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
-                  rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space, or a share of the volume such as 60%
+                  rule: string(self).matches('^[1-9][0-9]?%$') || (isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0)
+              repair:
+                description: When members are replaced.
+                properties:
+                  learnerDeadlineSeconds:
+                    description: |-
+                      Seconds without progress after which a learner is removed and added again. Must cover the
+                      transfer of the database. Defaults to 900.
+                    format: int32
+                    minimum: 10
+                    type: integer
+                  mode:
+                    description: Automatic (the default) replaces a member whose data is lost. Manual only reports it.
+                    enum:
+                    - Automatic
+                    - Manual
+                    - null
+                    type: string
+                  replacementDelaySeconds:
+                    description: |-
+                      Seconds to wait before replacing a member whose volume is on a deleted node. Defaults to
+                      300.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                type: object
               replicas:
                 default: 1
                 description: |-
-                  Number of voting members. Only 1 is supported: a higher number sets the Degraded condition
-                  with reason ReplicasNotSupported, and a running store keeps its one member.
+                  Number of voting members. An even number adds no fault tolerance. 0 hibernates the store:
+                  its pods stop and its volumes stay.
                 format: int32
-                maximum: 7
-                minimum: 1
+                maximum: 9
+                minimum: 0
                 type: integer
-                x-kubernetes-validations:
-                - message: must be odd, since an even number of members adds no fault tolerance
-                  rule: self % 2 == 1
               resources:
                 description: CPU and memory of the store's container.
                 properties:
@@ -755,22 +858,21 @@ spec:
                 description: Data volume of each member.
                 properties:
                   size:
-                    description: Size of the volume. Can be increased if the StorageClass allows expansion, never decreased.
+                    description: |-
+                      Size of each volume. A larger size expands the volumes, if the StorageClass allows that. A
+                      smaller size replaces the members one by one.
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
                       rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
-                    - message: must not shrink
-                      rule: '!isQuantity(string(self)) || quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0'
                   storageClassName:
-                    description: StorageClass of the volume. Defaults to the cluster's default class. Immutable.
+                    description: |-
+                      StorageClass of the volumes. Defaults to the cluster's default class. Another class replaces
+                      the members one by one.
                     maxLength: 253
                     minLength: 1
                     type: string
-                    x-kubernetes-validations:
-                    - message: must not change after creation
-                      rule: self == oldSelf
                   whenDeleted:
                     default: Delete
                     description: Whether the volume is deleted or retained when the StoreCluster is deleted.
@@ -778,12 +880,113 @@ spec:
                     - Delete
                     - Retain
                     type: string
+                  whenScaled:
+                    description: |-
+                      Whether the volume of a removed or replaced member is deleted (the default) or retained. A
+                      retained volume is never used again.
+                    enum:
+                    - Delete
+                    - Retain
+                    - null
+                    type: string
                 required:
                 - size
                 type: object
+              tls:
+                description: Mutual TLS. If omitted, a new store gets it and an existing store stays as it is.
+                properties:
+                  authorityGeneration:
+                    description: Change this number to replace the operator's certificate authority for this store.
+                    format: int32
+                    type: integer
+                  extraNames:
+                    description: Further DNS names and IP addresses for the members' certificates.
+                    items:
+                      maxLength: 253
+                      pattern: ^[-*.:A-Za-z0-9]+$
+                      type: string
+                    maxItems: 32
+                    type: array
+                  issuerRef:
+                    description: The cert-manager issuer of all certificates. It must fill in `ca.crt`.
+                    properties:
+                      group:
+                        description: API group of an external issuer.
+                        type: string
+                      kind:
+                        description: Issuer (the default) or ClusterIssuer.
+                        type: string
+                      name:
+                        description: Name of the issuer.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  mode:
+                    description: Enabled (the default) or Disabled. A running store is converted member by member.
+                    enum:
+                    - Enabled
+                    - Disabled
+                    - null
+                    type: string
+                  overlapSeconds:
+                    description: |-
+                      Seconds that clients get to load a new authority before it is used, and again to load their
+                      new certificate before the old authority is distrusted. Defaults to one day.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                  plaintext:
+                    description: |-
+                      Whether members also accept connections without TLS, and so without a certificate. If
+                      omitted, a store that accepts them now keeps doing so, and any other refuses them.
+                    enum:
+                    - Allowed
+                    - Refused
+                    - null
+                    type: string
+                  secrets:
+                    description: Existing Secrets to take the certificates from.
+                    properties:
+                      backup:
+                        description: 'For backup pods: common name `ballast-backup`.'
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                        type: string
+                      client:
+                        description: For the Secret `<store>-client`. If omitted, that Secret has no certificate.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                        type: string
+                      member:
+                        description: |-
+                          For all members: common name `ballast-member`, valid for `*.<store>.<namespace>.svc` and
+                          `<store>-client.<namespace>.svc`, for server and client authentication.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                        type: string
+                      operator:
+                        description: 'For the operator: common name `ballast-operator`.'
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                        type: string
+                    required:
+                    - backup
+                    - member
+                    - operator
+                    type: object
+                  validitySeconds:
+                    description: Lifetime of a certificate, which is renewed after two thirds of it. Defaults to 365 days.
+                    format: int32
+                    maximum: 94608000
+                    minimum: 120
+                    type: integer
+                type: object
                 x-kubernetes-validations:
-                - message: storageClassName must not be added or removed after creation
-                  rule: has(self.storageClassName) == has(oldSelf.storageClassName)
+                - message: must set at most one of issuerRef and secrets
+                  rule: '!(has(self.issuerRef) && has(self.secrets))'
               tolerations:
                 description: Taints that all pods of this store tolerate, as in a pod's spec.
                 items:
@@ -852,6 +1055,37 @@ spec:
                   - whenUnsatisfiable
                   type: object
                 type: array
+              update:
+                description: How changes are rolled out.
+                properties:
+                  allowAnyVersion:
+                    description: Allows a release that is older, or more than one minor release newer, than the running one.
+                    type: boolean
+                  backupMaxAgeSeconds:
+                    description: |-
+                      If `backup` is set, a new image waits for a backup that is at most this old. Defaults to
+                      3600; 0 needs no backup.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                  soakSeconds:
+                    description: |-
+                      Seconds for which all other members must have been ready before a member is restarted.
+                      Defaults to 10.
+                    format: int32
+                    maximum: 86400
+                    minimum: 0
+                    type: integer
+                  strategy:
+                    description: |-
+                      Rolling (the default) restarts one member at a time, which interrupts a store of one member.
+                      Surge grows that store to three members for the update.
+                    enum:
+                    - Rolling
+                    - Surge
+                    - null
+                    type: string
+                type: object
               version:
                 description: Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
                 maxLength: 64
@@ -865,8 +1099,8 @@ spec:
             x-kubernetes-validations:
             - message: must set version or image
               rule: has(self.version) || has(self.image)
-            - message: bootstrap must not be added or removed after creation
-              rule: has(self.bootstrap) == has(oldSelf.bootstrap)
+            - message: bootstrap must not be added after creation
+              rule: '!has(self.bootstrap) || has(oldSelf.bootstrap)'
           status:
             description: Observed state of the store, and the history of its backups, defragmentations and restore.
             properties:
@@ -876,6 +1110,25 @@ spec:
                   type: string
                 type: array
                 x-kubernetes-list-type: set
+              certificates:
+                description: The Secrets that the operator maintains for this store.
+                items:
+                  description: A Secret that the operator maintains.
+                  properties:
+                    name:
+                      description: Name of the Secret.
+                      type: string
+                    notAfter:
+                      description: Expiry of its certificate, if it has one.
+                      format: date-time
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+              clientSecretName:
+                description: The Secret with the endpoints and a client certificate.
+                type: string
               clusterID:
                 description: The store's cluster ID, hexadecimal. Once it is set, no member starts on an empty volume.
                 type: string
@@ -895,9 +1148,15 @@ spec:
                     description: Tag of the running image.
                     type: string
                 type: object
+              compactedRevision:
+                description: The revision to which the operator last compacted the store, to end NOSPACE.
+                format: int64
+                type: integer
               conditions:
                 default: []
-                description: Ready, Progressing, BackupReady, NoSpace, Degraded.
+                description: |-
+                  Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; Reconciling and Stalled
+                  while they are true.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -939,8 +1198,13 @@ spec:
               endpoint:
                 description: Client URL inside the Kubernetes cluster.
                 type: string
+              endpoints:
+                description: Client URLs for a client that balances by itself, such as kube-apiserver.
+                items:
+                  type: string
+                type: array
               image:
-                description: Image the member runs.
+                description: Image the leader runs.
                 type: string
               lastBackup:
                 description: The newest backup that succeeded.
@@ -976,6 +1240,9 @@ spec:
                     description: Bytes of live data at that time. The rest of `afterBytes` cannot be reclaimed.
                     format: int64
                     type: integer
+                  member:
+                    description: Name of the member.
+                    type: string
                   time:
                     description: Completion time.
                     format: date-time
@@ -997,8 +1264,76 @@ spec:
                 description: Name of the leader.
                 type: string
               memberID:
-                description: The member's ID, hexadecimal.
+                description: The leader's ID, hexadecimal.
                 type: string
+              members:
+                description: The members, by ordinal.
+                items:
+                  description: One member.
+                  properties:
+                    alarms:
+                      description: Alarms that name this member.
+                      items:
+                        type: string
+                      type: array
+                    endpoint:
+                      description: Client URL of this member.
+                      type: string
+                    id:
+                      description: Member ID, hexadecimal.
+                      type: string
+                    lastDefragmentationTime:
+                      description: End of the member's last defragmentation by the operator.
+                      format: date-time
+                      type: string
+                    name:
+                      description: Name of the member and of its pod.
+                      type: string
+                    node:
+                      description: Node of the member's pod.
+                      type: string
+                    ready:
+                      description: Whether the member votes, has caught up with the leader and serves clients.
+                      type: boolean
+                    release:
+                      description: The Ballast release that the member reports.
+                      type: string
+                    role:
+                      description: Leader, Follower or Learner. Absent without a quorum.
+                      type: string
+                    sizes:
+                      description: Sizes of the member's database, refreshed after significant changes.
+                      properties:
+                        dbSize:
+                          description: Bytes the database occupies; the quota is measured against it.
+                          format: int64
+                          type: integer
+                        dbSizeInUse:
+                          description: Bytes of the database that hold live data.
+                          format: int64
+                          type: integer
+                        quota:
+                          description: Quota the store reports.
+                          format: int64
+                          type: integer
+                      required:
+                      - dbSize
+                      - dbSizeInUse
+                      - quota
+                      type: object
+                    upToDate:
+                      description: Whether the member's pod matches the spec.
+                      type: boolean
+                    volume:
+                      description: Name of the member's claim.
+                      type: string
+                  required:
+                  - endpoint
+                  - name
+                  - ready
+                  - upToDate
+                  type: object
+                type: array
               message:
                 description: Human-readable summary. Programs should read the conditions.
                 type: string
@@ -1010,6 +1345,26 @@ spec:
                 description: Generation of the spec that this status describes.
                 format: int64
                 type: integer
+              operations:
+                description: What the operator is doing or waiting for, in order.
+                items:
+                  description: A pending step, or a wait.
+                  properties:
+                    message:
+                      description: What is being done or waited for.
+                      type: string
+                    reason:
+                      description: The step or wait, as in the conditions.
+                      type: string
+                    since:
+                      description: Time at which this reason first appeared.
+                      format: date-time
+                      type: string
+                  required:
+                  - message
+                  - reason
+                  type: object
+                type: array
               readyReplicas:
                 default: 0
                 description: Number of voting members that are ready.
@@ -1042,7 +1397,7 @@ spec:
                 description: Label selector of the members' pods.
                 type: string
               sizes:
-                description: Database sizes, refreshed after significant changes. The metrics have exact values.
+                description: Sizes of the largest database, refreshed after significant changes.
                 properties:
                   dbSize:
                     description: Bytes the database occupies; the quota is measured against it.
@@ -1061,6 +1416,12 @@ spec:
                 - dbSizeInUse
                 - quota
                 type: object
+              stableInputs:
+                description: |-
+                  The pod settings that all members last ran. A member that an update has not reached is
+                  restarted with these.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               version:
                 description: API version the store reports.
                 type: string
@@ -1075,7 +1436,9 @@ spec:
         - message: metadata.name must be a DNS label that begins with a letter, since Services are named after it
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: spec.security.runAsUser and spec.security.user must not change, since the store's files belong to that user
-          rule: (has(oldSelf.status) && oldSelf.status.readyReplicas == 0) || (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && (has(self.spec.security.user) && self.spec.security.user == 'Platform') == (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))
+          rule: (has(oldSelf.status) && oldSelf.status.readyReplicas == 0 && oldSelf.spec.replicas > 0) || (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && (has(self.spec.security.user) && self.spec.security.user == 'Platform') == (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))
+        - message: spec.bootstrap must not be removed before the store has started
+          rule: has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.clusterID))
         - message: spec.compaction.retention must be a number in mode Revision, and a duration such as 30m or 1h30m in mode Periodic
           rule: '!has(self.spec.compaction) || has(self.status) || (self.spec.compaction.mode == ''Revision'' ? self.spec.compaction.retention.matches(''^[0-9]+$'') : self.spec.compaction.retention.matches(''^([0-9]{1,3}|([0-9]+([.][0-9]+)?[smh])+)$''))'
         - message: spec.compaction.retention must be a number in mode Revision, and a duration such as 30m or 1h30m in mode Periodic

@@ -10,7 +10,7 @@ use crate::cluster::validate::Settings;
 use crate::events::Events;
 use crate::memory::Memory;
 use crate::metrics::Metrics;
-use crate::store_client::StoreClient;
+use crate::store::StoreClient;
 
 /// The context of both controllers.
 pub struct Context {

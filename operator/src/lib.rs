@@ -28,4 +28,5 @@ pub mod reconcile;
 pub mod release;
 pub mod run;
 pub mod schedule;
-pub mod store_client;
+pub mod store;
+pub mod tls;

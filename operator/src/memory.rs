@@ -20,6 +20,8 @@ const BACKOFF_SECS: u64 = 5;
 const STEP_BACKOFF_SECS_MAX: u64 = 300;
 /// Longest backoff after a failed pass, and for a step without which the store is down.
 const URGENT_BACKOFF_SECS_MAX: u64 = 30;
+/// How often a change of members or leader is retried after only a second.
+pub const QUICK_RETRIES: u32 = 15;
 /// How often a step may succeed without effect before it also backs off.
 const REPEATS_WITHOUT_BACKOFF: u32 = 2;
 /// Each store has a pass every 30 seconds. After this long without any, the controller is stalled.
@@ -106,7 +108,10 @@ impl StoreMemory {
         let before = before.map(|at| self.attempts.swap_remove(at));
         let count = before.as_ref().map_or(1, |a| a.count.saturating_add(1));
         let longest = match step {
-            Step::CreatePod(_) | Step::ApplyService(_) => URGENT_BACKOFF_SECS_MAX,
+            // The store refuses these for seconds after any change, and then accepts them.
+            _ if step.changes_group() && count <= QUICK_RETRIES => 1,
+            _ if step.changes_group() => URGENT_BACKOFF_SECS_MAX,
+            Step::CreatePod { .. } | Step::LabelPod(..) | Step::Apply(_) => URGENT_BACKOFF_SECS_MAX,
             _ => STEP_BACKOFF_SECS_MAX,
         };
         let free = if failed { 0 } else { REPEATS_WITHOUT_BACKOFF };
@@ -141,7 +146,7 @@ mod tests {
     fn the_backoff_doubles_up_to_its_limit() {
         let mut store = StoreMemory::default();
         for least in [5, 10, 20, 40, 80, 160, 300, 300] {
-            store.record_attempt(&Step::UpdateVolume, true, None, 0);
+            store.record_attempt(&Step::UpdateVolume(0), true, None, 0);
             let backoff = store.attempts[0].not_before;
             assert!((least..=least + least / 4).contains(&backoff), "{backoff}");
         }

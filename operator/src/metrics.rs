@@ -7,7 +7,10 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-use crate::store_client::StoreReport;
+use crate::cluster::plan::Reason;
+use crate::crd::conditions::{self, DEGRADED, READY};
+use crate::crd::{StoreClusterStatus, role};
+use crate::store::MemberReport;
 
 /// Every metric of the operator.
 pub struct Metrics {
@@ -22,6 +25,10 @@ pub struct Metrics {
     quota: IntGaugeVec,
     no_space: IntGaugeVec,
     last_backup: IntGaugeVec,
+    voters: IntGaugeVec,
+    ready_voters: IntGaugeVec,
+    degraded: IntGaugeVec,
+    certificate_expiry: IntGaugeVec,
 }
 
 const CLUSTER: [&str; 2] = ["namespace", "name"];
@@ -83,6 +90,22 @@ impl Metrics {
                 "ballast_operator_cluster_last_backup_timestamp_seconds",
                 "Completion time of the newest successful backup.",
             ),
+            voters: gauge(
+                "ballast_operator_cluster_voters",
+                "Voting members; 0 while hibernated.",
+            ),
+            ready_voters: gauge(
+                "ballast_operator_cluster_ready_voters",
+                "Voting members that are ready.",
+            ),
+            degraded: gauge(
+                "ballast_operator_cluster_degraded",
+                "1 while the store is Degraded.",
+            ),
+            certificate_expiry: gauge(
+                "ballast_operator_cluster_certificate_expiry_timestamp_seconds",
+                "Earliest expiry among the store's certificates.",
+            ),
             registry,
         }
     }
@@ -100,29 +123,48 @@ impl Metrics {
         self.steps.with_label_values(&[name]).inc();
     }
 
-    /// Updates the gauges of one store.
+    /// Updates the gauges of one store. `largest` is the member with the largest database.
     pub fn observed(
         &self,
-        namespace: &str,
-        name: &str,
-        ready: bool,
-        report: Option<&StoreReport>,
-        last_backup: Option<i64>,
+        labels: [&str; 2],
+        status: &StoreClusterStatus,
+        largest: Option<&MemberReport>,
     ) {
-        let labels = [namespace, name];
-        self.ready.with_label_values(&labels).set(i64::from(ready));
-        if let Some(report) = report {
-            self.db_size.with_label_values(&labels).set(report.db_size);
-            self.db_in_use
-                .with_label_values(&labels)
-                .set(report.db_size_in_use);
-            self.quota.with_label_values(&labels).set(report.quota);
-            self.no_space
-                .with_label_values(&labels)
-                .set(i64::from(report.no_space()));
+        let set = |gauge: &IntGaugeVec, value: i64| gauge.with_label_values(&labels).set(value);
+        let is = |type_| i64::from(conditions::is_true(&status.conditions, type_));
+        set(&self.ready, is(READY));
+        set(&self.degraded, is(DEGRADED));
+        let voters = status
+            .members
+            .iter()
+            .filter(|member| member.id.is_some() && member.role.as_deref() != Some(role::LEARNER));
+        let hibernated = conditions::get(&status.conditions, READY)
+            .is_some_and(|ready| ready.reason == Reason::Hibernated.name());
+        set(
+            &self.voters,
+            if hibernated { 0 } else { voters.count() as i64 },
+        );
+        set(&self.ready_voters, status.ready_replicas.into());
+        if let Some(report) = largest {
+            set(&self.db_size, report.db_size);
+            set(&self.db_in_use, report.db_size_in_use);
+            set(&self.quota, report.quota);
+            set(
+                &self.no_space,
+                status.alarms.iter().any(|alarm| alarm == "NOSPACE").into(),
+            );
         }
-        if let Some(time) = last_backup {
-            self.last_backup.with_label_values(&labels).set(time);
+        if let Some(backup) = &status.last_backup {
+            set(&self.last_backup, backup.time.0.as_second());
+        }
+        match status
+            .certificates
+            .iter()
+            .filter_map(|c| c.not_after.as_ref())
+            .min()
+        {
+            Some(expiry) => set(&self.certificate_expiry, expiry.0.as_second()),
+            None => drop(self.certificate_expiry.remove_label_values(&labels)),
         }
     }
 
@@ -135,6 +177,10 @@ impl Metrics {
             &self.quota,
             &self.no_space,
             &self.last_backup,
+            &self.voters,
+            &self.ready_voters,
+            &self.degraded,
+            &self.certificate_expiry,
         ];
         for gauge in gauges {
             // Fails only if the series does not exist.
@@ -174,7 +220,11 @@ mod tests {
     #[test]
     fn series_of_a_deleted_cluster_are_gone() {
         let metrics = Metrics::new();
-        metrics.observed("ns", "a", true, Some(&StoreReport::default()), Some(7));
+        metrics.observed(
+            ["ns", "a"],
+            &StoreClusterStatus::default(),
+            Some(&MemberReport::default()),
+        );
         assert!(metrics.render().contains("ballast_operator_cluster_ready"));
         metrics.forget("ns", "a");
         assert!(!metrics.render().contains("name=\"a\""));

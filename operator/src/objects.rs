@@ -7,9 +7,10 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Pod;
 use kube::api::{
-    ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams,
-    PostParams, Preconditions,
+    ApiResource, DeleteParams, DynamicObject, ListParams, LogParams, ObjectMeta, Patch,
+    PatchParams, PostParams, Preconditions,
 };
 use kube::core::{DeserializeGuard, Status};
 use kube::{Api, Client, Resource, ResourceExt};
@@ -57,6 +58,11 @@ impl RequestError {
         matches!(self.code(), 404 | 409)
     }
 
+    /// Whether the object was changed since it was read.
+    pub fn is_conflict(&self) -> bool {
+        self.code() == 409
+    }
+
     /// Whether the namespace is being deleted and accepts no new objects.
     pub fn is_namespace_terminating(&self) -> bool {
         let details = self.status.as_ref().and_then(|s| s.details.as_ref());
@@ -81,6 +87,17 @@ pub fn is_owned_by<K: Resource>(object: &K, uid: &str) -> bool {
 /// Whether the object has that label with that value.
 pub fn has_label<K: Resource>(object: &K, key: &str, value: &str) -> bool {
     object.labels().get(key).is_some_and(|found| found == value)
+}
+
+/// Whether `live` has every value of `built`. The API server and other controllers may add more.
+pub fn contains(live: &Value, built: &Value) -> bool {
+    match (live, built) {
+        (_, Value::Object(built)) => built.iter().all(|(key, value)| contains(&live[key], value)),
+        (Value::Array(live), Value::Array(built)) => built
+            .iter()
+            .all(|item| live.iter().any(|l| contains(l, item))),
+        _ => live == built,
+    }
 }
 
 /// A client for the objects of one namespace.
@@ -109,6 +126,17 @@ impl Objects<'_> {
         name: &str,
     ) -> Result<Option<DynamicObject>, RequestError> {
         request::<K, _>("read", name, self.untyped::<K>().get_opt(name)).await
+    }
+
+    /// Reads the first kilobytes of a container's log.
+    pub async fn log(&self, pod: &str, container: &str) -> Result<String, RequestError> {
+        let params = LogParams {
+            container: Some(container.to_owned()),
+            limit_bytes: Some(4096),
+            ..LogParams::default()
+        };
+        let api = self.api::<Pod>();
+        request::<Pod, _>("read the log of", pod, api.logs(pod, &params)).await
     }
 
     /// Lists by label selector, skipping objects that cannot be parsed.
@@ -162,7 +190,21 @@ impl Objects<'_> {
         if is_terminating(object) {
             return Ok(());
         }
-        let params = DeleteParams::default().preconditions(Preconditions {
+        self.delete_with(object, DeleteParams::default()).await
+    }
+
+    /// Deletes a pod without waiting for its node to confirm that it has stopped.
+    pub async fn force_delete(&self, pod: &Pod) -> Result<(), RequestError> {
+        self.delete_with(pod, DeleteParams::default().grace_period(0))
+            .await
+    }
+
+    async fn delete_with<K: Kind>(
+        &self,
+        object: &K,
+        params: DeleteParams,
+    ) -> Result<(), RequestError> {
+        let params = params.preconditions(Preconditions {
             uid: object.uid(),
             resource_version: None,
         });
@@ -265,7 +307,7 @@ fn difference(old: &Value, new: &Value) -> Value {
 }
 
 /// Adds a timeout and error context. Boxed because kube's futures are large and a pass holds many.
-fn request<K: Kind, T>(
+pub fn request<K: Resource<DynamicType = ()>, T>(
     verb: &str,
     name: &str,
     call: impl Future<Output = kube::Result<T>>,

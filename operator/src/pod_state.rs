@@ -25,6 +25,28 @@ pub fn is_ready(pod: &Pod) -> bool {
     conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
+/// When the pod last became ready or not ready.
+pub fn ready_transition(pod: &Pod) -> Option<i64> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let time = conditions
+        .find(|c| c.type_ == "Ready")?
+        .last_transition_time
+        .as_ref()?;
+    Some(time.0.as_second())
+}
+
+/// The claim behind the pod's volume of that name.
+pub fn claim<'a>(pod: &'a Pod, volume: &str) -> Option<&'a str> {
+    let volume = pod
+        .spec
+        .as_ref()?
+        .volumes
+        .iter()
+        .flatten()
+        .find(|v| v.name == volume)?;
+    Some(&volume.persistent_volume_claim.as_ref()?.claim_name)
+}
+
 /// The container of that name.
 pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     pod.spec
@@ -93,20 +115,36 @@ fn container_failure(status: &ContainerStatus) -> Option<String> {
         if matches!(reason, "PodInitializing" | "ContainerCreating") {
             return None;
         }
-        let message = crash
-            .map(termination_message)
-            .or_else(|| waiting.message.clone());
+        let message = crash.map(crash_message).or_else(|| waiting.message.clone());
         (reason, message.unwrap_or_else(|| "no message".to_owned()))
     } else {
         // A crash loop still counts as a failure while the next attempt is starting.
         let looping = status.restart_count > 1 && status.started != Some(true);
         let crash = crash.filter(|_| state.terminated.is_some() || looping)?;
-        ("failed", termination_message(crash))
+        ("failed", crash_message(crash))
     };
     let (name, restarts) = (&status.name, status.restart_count);
     Some(format!(
         "container {name}: {reason} after {restarts} restarts: {message}"
     ))
+}
+
+/// The termination message is often the end of a JSON log, of which only the last line matters.
+fn crash_message(exit: &ContainerStateTerminated) -> String {
+    if exit.reason.as_deref() == Some("OOMKilled") {
+        return "OOMKilled: raise the memory limit".to_owned();
+    }
+    let log = termination_message(exit);
+    let last = log.lines().last().unwrap_or_default();
+    match serde_json::from_str::<serde_json::Value>(last) {
+        Ok(entry) if entry["msg"].is_string() => {
+            let parts = ["msg", "error"]
+                .iter()
+                .filter_map(|key| entry[key].as_str());
+            parts.collect::<Vec<_>>().join(": ")
+        }
+        _ => log,
+    }
 }
 
 fn last_exit(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {

@@ -28,7 +28,7 @@ use crate::memory::Memory;
 use crate::metrics::Metrics;
 use crate::objects::Kind;
 use crate::reconcile::{error_policy, reconcile};
-use crate::store_client::GrpcStoreClient;
+use crate::store::GrpcStoreClient;
 use crate::{cluster, http};
 
 /// Number of objects that a controller reconciles concurrently.
@@ -158,7 +158,7 @@ async fn lead(ctx: &Arc<Context>, args: &RunArgs, stop: &CancellationToken) -> a
 fn context(client: Client, args: &RunArgs) -> Context {
     let pull_secrets = names(&args.store_pull_secrets);
     Context {
-        store: Arc::new(GrpcStoreClient),
+        store: Arc::new(GrpcStoreClient::default()),
         settings: Settings {
             store_repository: args.store_repository.clone(),
             pull_secrets: pull_secrets.into_iter().map(str::to_owned).collect(),

@@ -55,7 +55,7 @@ pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired
             "agent".to_owned(),
             "backup".to_owned(),
             format!("--ballast={STORE_BINARY}"),
-            format!("--endpoint={}", desired.endpoint()),
+            format!("--endpoint={}", desired.endpoint(false)),
             format!("--file={BACKUP_MOUNT}/{}", location.path),
         ]),
         volume_mounts: Some(vec![

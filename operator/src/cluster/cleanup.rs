@@ -6,7 +6,6 @@ use kube::api::DynamicObject;
 use serde_json::json;
 
 use super::build::CLUSTER_UID_LABEL;
-use super::validate::data_claim;
 use crate::objects::{Objects, RequestError, is_owned_by};
 
 /// Timeout for pods to terminate, which a pod on a lost node never does. Kubernetes keeps the claim
@@ -25,14 +24,17 @@ pub(super) async fn cleanup(
         return Ok(true);
     }
     let uid = cluster.uid().unwrap_or_default();
-    let pods: Vec<Pod> = objects.list(&format!("{CLUSTER_UID_LABEL}={uid}")).await?;
+    let mut pods: Vec<Pod> = objects.list(&format!("{CLUSTER_UID_LABEL}={uid}")).await?;
+    // `--cascade=orphan` sets this finalizer, and removes it after the owner references.
+    let orphaning = cluster.finalizers().iter().any(|name| name == "orphan");
+    pods.retain(|pod| !orphaning && !pod.owner_references().is_empty());
     for pod in &pods {
         objects.delete(pod).await?;
     }
     Ok(pods.is_empty())
 }
 
-/// Removes the owner reference from a claim that must be retained. The planner does this too, but
+/// Removes the owner reference from claims that must be retained. The planner does this too, but
 /// the deletion may directly follow the change of policy. An unknown policy counts as `Retain`.
 pub async fn retain_volume(
     objects: &Objects<'_>,
@@ -42,19 +44,18 @@ pub async fn retain_volume(
         return Ok(());
     }
     let uid = cluster.uid().unwrap_or_default();
-    let claim = objects
-        .get::<PersistentVolumeClaim>(&data_claim(&cluster.name_any()))
-        .await?;
-    let Some(claim) = claim.filter(|claim| is_owned_by(claim, &uid)) else {
-        return Ok(());
-    };
-    let others: Vec<_> = claim
-        .owner_references()
-        .iter()
-        .filter(|o| o.uid != uid)
-        .collect();
-    let change = json!({ "metadata": { "ownerReferences": others } });
-    objects
-        .patch::<PersistentVolumeClaim>(&claim.metadata, change)
-        .await
+    // Not by label: a claim that has lost its labels would still be garbage-collected.
+    let claims: Vec<PersistentVolumeClaim> = objects.list("").await?;
+    for claim in claims.iter().filter(|claim| is_owned_by(*claim, &uid)) {
+        let others: Vec<_> = claim
+            .owner_references()
+            .iter()
+            .filter(|o| o.uid != uid)
+            .collect();
+        let change = json!({ "metadata": { "ownerReferences": others } });
+        objects
+            .patch::<PersistentVolumeClaim>(&claim.metadata, change)
+            .await?;
+    }
+    Ok(())
 }

@@ -1,13 +1,16 @@
-//! Computes the quota and compaction settings that a member actually runs with. Pure.
+//! Computes the volume size, quota and compaction settings that are actually applied. Pure.
 //!
 //! A value in the spec that would harm the store is not applied. The member keeps its current
 //! value, and a finding reports the difference.
 
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use super::build::inputs::PodInputs;
 use super::build::pod::STORE_CONTAINER;
-use super::build::volume::{capacity_bytes, requested_bytes};
-use super::observe::Observed;
-use super::plan::Wait;
+use super::plan::Reason;
 use super::validate::Desired;
+use super::view::{Presence, View};
 use crate::crd::{CompactionMode, CompactionSpec};
 use crate::pod_state;
 use crate::quantity::{self, human};
@@ -18,31 +21,86 @@ const QUOTA_MIN_BYTES: i64 = 1 << 20;
 /// defragmentation.
 const QUOTA_SHARE_PERCENT: i64 = 60;
 
-/// Returns `desired` with a quota and compaction settings that are safe to apply now.
-pub fn resolve(mut desired: Desired, observed: &Observed) -> Desired {
-    quota(&mut desired, observed);
-    compaction(&mut desired, observed);
+/// The desired state with values that are safe to apply now. `running` is any member's pod.
+pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
+    let mut desired = Desired::clone(&view.desired);
+    let running = Running {
+        pod: running,
+        stable: PodInputs::stable(&view.last_status),
+    };
+    storage(&mut desired, view);
+    quota(&mut desired, view, &running);
+    compaction(&mut desired, &running);
     desired
 }
 
-/// A full disk stops the store, so the quota stays below the volume's current capacity.
-fn quota(desired: &mut Desired, observed: &Observed) {
-    let claim = observed.volume.as_ref();
-    let requested = claim
-        .and_then(requested_bytes)
+/// Where the current values are found. A store of release 0.1 has them only in its pod.
+struct Running<'a> {
+    stable: Option<PodInputs>,
+    pod: Option<&'a Pod>,
+}
+
+impl Running<'_> {
+    fn flag(&self, flag: &str) -> Option<&str> {
+        pod_state::argument(self.pod?, STORE_CONTAINER, flag)
+    }
+}
+
+/// Volumes are replaced by smaller ones only if the data fits.
+fn storage(desired: &mut Desired, view: &View) {
+    let Some(current) = view.volumes().filter_map(|volume| volume.marks.size).max() else {
+        return;
+    };
+    let data = view
+        .last_status
+        .sizes
+        .as_ref()
+        .map_or(0, |sizes| sizes.db_size);
+    let share = desired
+        .quota_percent
+        .map_or(QUOTA_SHARE_PERCENT, |n| n.min(QUOTA_SHARE_PERCENT));
+    if desired.storage_bytes >= current || data < desired.storage_bytes / 100 * share {
+        return;
+    }
+    desired.findings.push(Reason::InvalidSpec.because(format!(
+        "storage.size {} is too small for a database of {}; keeping {}",
+        human(desired.storage_bytes),
+        human(data),
+        human(current)
+    )));
+    desired.storage_bytes = current;
+    desired.storage.size = Quantity(current.to_string());
+}
+
+/// A full disk stops a member, so the quota stays below the capacity of the smallest volume.
+fn quota(desired: &mut Desired, view: &View, running: &Running<'_>) {
+    let claims = || {
+        view.volumes()
+            .filter(|volume| volume.presence != Presence::Foreign)
+    };
+    let requested = claims()
+        .map(|v| v.requested)
+        .min()
         .unwrap_or(desired.storage_bytes);
-    let volume = claim
-        .and_then(capacity_bytes)
-        .map_or(requested, |bytes| bytes.min(requested));
+    let volume = claims()
+        .filter_map(|v| v.capacity)
+        .fold(requested, i64::min);
+    if let Some(percent) = desired.quota_percent {
+        desired.quota_bytes = (volume / 100 * percent).max(QUOTA_MIN_BYTES);
+        return;
+    }
     let fits = |quota: &i64| (QUOTA_MIN_BYTES..volume).contains(quota);
     let wanted = desired.quota_bytes;
     if fits(&wanted) {
         return;
     }
     let share = (volume / 100 * QUOTA_SHARE_PERCENT).max(QUOTA_MIN_BYTES);
-    let kept = running_flag(observed, "--quota-backend-bytes")
-        .and_then(|bytes| bytes.parse().ok())
-        .or(observed.last_status.sizes.as_ref().map(|sizes| sizes.quota))
+    let kept = running
+        .stable
+        .as_ref()
+        .map(|stable| stable.quota_bytes)
+        .or_else(|| running.flag("--quota-backend-bytes")?.parse().ok())
+        .or(view.last_status.sizes.as_ref().map(|sizes| sizes.quota))
         .filter(fits)
         .unwrap_or(share);
     let grown = requested.max(desired.storage_bytes);
@@ -53,29 +111,35 @@ fn quota(desired: &mut Desired, observed: &Observed) {
     desired.quota_bytes = kept;
     let message = |why: &str| format!("quota {} {why}; using {}", human(wanted), human(kept));
     desired.findings.push(if wanted < QUOTA_MIN_BYTES {
-        Wait::InvalidSpec(message("must be at least 1 MiB"))
+        Reason::InvalidSpec.because(message("must be at least 1 MiB"))
     } else if wanted >= grown {
-        Wait::InvalidSpec(message(&format!(
+        Reason::InvalidSpec.because(message(&format!(
             "must be smaller than the volume of {}",
             human(grown)
         )))
     } else {
-        Wait::VolumeResizing(message("does not fit until the volume is resized"))
+        Reason::VolumeResizing.because(message("does not fit until the volume is resized"))
     });
 }
 
-fn compaction(desired: &mut Desired, observed: &Observed) {
+fn compaction(desired: &mut Desired, running: &Running<'_>) {
     let Some(wanted) = desired.compaction.take_if(|wanted| !is_valid(wanted)) else {
         return;
     };
-    desired.findings.push(Wait::InvalidSpec(format!(
+    desired.findings.push(Reason::InvalidSpec.because(format!(
         "compaction.retention {:?} is invalid in mode {:?} and is ignored",
         wanted.retention, wanted.mode
     )));
+    if let Some(stable) = &running.stable {
+        desired.compaction.clone_from(&stable.compaction);
+        return;
+    }
     let mode = [CompactionMode::Periodic, CompactionMode::Revision]
         .into_iter()
-        .find(|mode| running_flag(observed, "--auto-compaction-mode") == Some(mode.as_flag()));
-    let retention = running_flag(observed, "--auto-compaction-retention").map(str::to_owned);
+        .find(|mode| running.flag("--auto-compaction-mode") == Some(mode.as_flag()));
+    let retention = running
+        .flag("--auto-compaction-retention")
+        .map(str::to_owned);
     desired.compaction = mode
         .zip(retention)
         .map(|(mode, retention)| CompactionSpec { mode, retention })
@@ -86,8 +150,4 @@ fn is_valid(compaction: &CompactionSpec) -> bool {
     let retention = &compaction.retention;
     retention.parse::<u64>().is_ok()
         || (compaction.mode == CompactionMode::Periodic && quantity::seconds(retention).is_some())
-}
-
-fn running_flag<'a>(observed: &'a Observed, flag: &str) -> Option<&'a str> {
-    pod_state::argument(observed.pod.as_ref()?, STORE_CONTAINER, flag)
 }

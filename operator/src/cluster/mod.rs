@@ -1,7 +1,7 @@
 //! Reconciles a StoreCluster, one step per pass.
 //!
 //! ```text
-//! validate -> observe -> effective -> plan -> build + apply -> status
+//! validate -> observe -> view -> plan -> build + apply -> status
 //! ```
 //!
 //! Each pass reads all of its input again. Only the status and the backoffs in `memory.rs` outlive
@@ -11,10 +11,15 @@ pub mod apply;
 pub mod build;
 pub mod cleanup;
 pub mod effective;
+pub mod names;
 pub mod observe;
+pub mod ownership;
 pub mod plan;
+pub mod quorum;
 pub mod status;
 pub mod validate;
+pub mod version;
+pub mod view;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::DynamicObject;
@@ -22,17 +27,18 @@ use kube::runtime::controller::Action;
 use serde_json::json;
 
 use self::apply::{Applier, ApplyError};
-use self::observe::Defragmentation;
 use self::plan::{IDLE_SECS, Step};
 use self::validate::Desired;
+use self::view::Defragmentation;
 use crate::clock;
 use crate::context::Context;
 use crate::crd::conditions::{self, DEGRADED, NO_SPACE, READY};
 use crate::crd::{StoreCluster, StoreClusterStatus};
-use crate::memory::StoreMemory;
+use crate::memory::{QUICK_RETRIES, StoreMemory};
 use crate::objects::{Objects, is_terminating};
 use crate::quantity::human;
 use crate::reconcile::{Reconcile, ReconcileError, in_stage};
+use crate::store::StoreError;
 
 /// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
 pub const FINALIZER: &str = "ballast.dev/cluster";
@@ -91,8 +97,11 @@ async fn dispatch(
     match parse(&live, ctx) {
         Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
         Err(error) => {
-            ctx.metrics
-                .observed(objects.namespace, name, false, None, None);
+            ctx.metrics.observed(
+                [objects.namespace, name],
+                &StoreClusterStatus::default(),
+                None,
+            );
             let old = live.data["status"].clone();
             let new = status::unreadable(&old, live.metadata.generation, &error.to_string(), now);
             objects
@@ -118,12 +127,12 @@ async fn pass(
     ctx: &Context,
 ) -> Result<Action, ReconcileError> {
     let (store, now) = (&ctx.store, clock::now().0.as_second());
-    let observing = observe::observe(objects, store.as_ref(), cluster, &desired, &memory, now);
-    let observed = &Box::pin(observing).await.map_err(in_stage("observe"))?;
-    let desired = &effective::resolve(desired, observed);
+    let observing = observe::observe(objects, store.as_ref(), cluster, desired, &memory, now);
+    let (view, live) = &Box::pin(observing).await.map_err(in_stage("observe"))?;
+    let desired = &view.desired;
     let (namespace, name) = (&desired.namespace, &desired.name);
 
-    let decision = plan::plan(desired, observed);
+    let decision = plan::plan(view);
     ctx.metrics.step(decision.step.name());
     memory
         .attempts
@@ -131,25 +140,23 @@ async fn pass(
     let applier = Applier {
         objects,
         store,
-        desired,
-        observed,
+        view,
+        live,
     };
     let done =
         decision.step.is_action() && apply_step(&applier, &decision.step, &mut memory, ctx).await;
     ctx.memory.save(namespace, name, memory.clone());
 
-    let new = status::compute(desired, observed, &decision, done, &memory.attempts);
-    let ready = conditions::is_true(&new.conditions, READY);
-    let last = new.last_backup.as_ref().map(|b| b.time.0.as_second());
+    let new = status::compute(view, &decision, done, &memory.attempts);
     ctx.metrics
-        .observed(namespace, name, ready, observed.store.report(), last);
+        .observed([namespace, name], &new, view.largest());
     objects
         .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
         .await
         .map_err(in_stage("status"))?;
-    publish_condition_changes(&desired.reference, &observed.last_status, &new, ctx).await;
+    publish_condition_changes(&desired.reference, &view.last_status, &new, ctx).await;
     // Drop the defragmentation's result only after the status has recorded it.
-    if let Some(run) = observed
+    if let Some(run) = view
         .defragmentation
         .as_ref()
         .filter(|run| **run != Defragmentation::Running)
@@ -158,7 +165,7 @@ async fn pass(
         memory.defragmentation = None;
         ctx.memory.save(namespace, name, memory);
     }
-    Ok(ctx.requeue(decision.requeue_secs))
+    Ok(ctx.requeue(if done { 0 } else { decision.requeue_secs }))
 }
 
 /// Applies the step, records the attempt and publishes an event. Returns whether it succeeded.
@@ -173,16 +180,35 @@ async fn apply_step(
         namespace,
         reference,
         ..
-    } = applier.desired;
+    } = &*applier.view.desired;
     let result = Box::pin(applier.apply(step, memory)).await;
-    let refusal = match &result {
-        Err(ApplyError::Request(error)) if error.is_refusal() => Some(error.to_string()),
-        _ => None,
-    };
-    memory.record_attempt(step, result.is_err(), refusal, applier.observed.now);
-    let step = step.name();
+    // The kubelet and the volume controllers write to the same objects; the next pass rereads them.
+    if matches!(&result, Err(ApplyError::Request(error)) if error.is_conflict()) {
+        return false;
+    }
+    let is_fresh = memory
+        .attempts
+        .iter()
+        .all(|a| a.step != *step || a.count < QUICK_RETRIES);
+    let refusal = result.as_ref().err().filter(|error| error.is_refusal());
+    memory.record_attempt(
+        step,
+        result.is_err(),
+        refusal.map(ToString::to_string),
+        applier.view.now,
+    );
+    let (note, step) = (&step.message(&applier.view.desired), step.name());
     match &result {
-        Ok(note) => {
+        Err(ApplyError::Store(StoreError::NotYet(why))) if is_fresh => {
+            tracing::debug!(
+                cluster,
+                namespace,
+                step,
+                why,
+                "the store is not ready for the step"
+            );
+        }
+        Ok(()) => {
             tracing::info!(cluster, namespace, step, note, "applied step");
             ctx.events.normal(reference, step, step, note).await;
         }
@@ -207,7 +233,8 @@ async fn publish_defragmentation(about: &ObjectReference, run: &Defragmentation,
         Defragmentation::Running => {}
         Defragmentation::Ended(run) => {
             let (before, after) = (human(run.before_bytes), human(run.after_bytes));
-            let note = format!("database shrank from {before} to {after}");
+            let member = run.member.as_deref().unwrap_or_default();
+            let note = format!("{member}: database shrank from {before} to {after}");
             ctx.events
                 .normal(about, "Defragment", "Defragmented", &note)
                 .await;

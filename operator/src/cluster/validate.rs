@@ -1,18 +1,26 @@
-//! Validates a StoreCluster's spec and turns it into `Desired`, with defaults and derived names.
+//! Validates a StoreCluster's spec and turns it into `Desired`, with all defaults applied.
 //!
 //! The CRD's CEL rules are not repeated. Sizes, schedules and time zones are checked here, section
 //! by section. An invalid section becomes a finding in the conditions and the rest of the spec
 //! still applies, so a typo never stops the operator from managing a running store.
 
-use k8s_openapi::api::core::v1::{LocalObjectReference, ObjectReference, ResourceRequirements};
+mod pods;
+pub mod tls;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ObjectReference, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
+use self::tls::DesiredTls;
 use super::build::settings::PodSettings;
-use super::plan::Wait;
+use super::plan::{Reason, Wait};
 use crate::crd::{
-    BackupSpec, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, PvcTarget, Resources,
-    RestoreSpec, StorageSpec, StoreCluster, StoreClusterSpec,
+    BackupSpec, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,
+    ExtraMetadata, PvcTarget, RepairMode, Resources, RestoreSpec, StorageSpec, StoreCluster,
+    StoreClusterSpec, UpdateStrategy,
 };
 use crate::quantity;
 use crate::schedule::Schedule;
@@ -46,7 +54,7 @@ pub struct Desired {
     pub created: i64,
     pub owner: OwnerReference,
     pub reference: ObjectReference,
-    pub replicas: i32,
+    pub replicas: u32,
     pub image: String,
     pub pull_policy: &'static str,
     pub storage: StorageSpec,
@@ -54,7 +62,16 @@ pub struct Desired {
     pub quota_bytes: i64,
     /// The quota equals the schema's default, so a volume too small for it is not a user error.
     pub quota_is_default: bool,
+    /// The quota in percent of the volume, if the spec gives it so.
+    pub quota_percent: Option<i64>,
     pub pod: PodSettings,
+    pub options: BTreeMap<String, String>,
+    pub metadata: ExtraMetadata,
+    pub tls: DesiredTls,
+    pub update: DesiredUpdate,
+    pub repair: DesiredRepair,
+    /// Ordinals of the members that are kept stopped.
+    pub fenced: Vec<u32>,
     pub compaction: Option<CompactionSpec>,
     pub backup: Option<DesiredBackup>,
     pub defragmentation: DesiredDefragmentation,
@@ -82,53 +99,39 @@ pub struct DesiredBackup {
 }
 
 /// The validated `spec.defragmentation`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct DesiredDefragmentation {
     pub automatic: bool,
     pub min_bytes: i64,
     pub min_free_percent: i64,
     pub min_interval_secs: i64,
+    /// When the window opens, and for how many seconds.
+    pub window: Option<(Schedule, i64)>,
+    pub compact_on_no_space: bool,
+}
+
+/// `spec.update` with its defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DesiredUpdate {
+    pub surge: bool,
+    pub soak_secs: i64,
+    pub backup_max_age_secs: i64,
+    pub allow_any_version: bool,
+}
+
+/// `spec.repair` with its defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DesiredRepair {
+    pub automatic: bool,
+    pub replacement_delay_secs: i64,
+    pub learner_deadline_secs: i64,
 }
 
 impl Desired {
-    /// Name of the single member and of its pod.
-    pub fn member_name(&self) -> String {
-        format!("{}-0", self.name)
-    }
-
-    /// Name of the member's data claim.
-    pub fn volume_name(&self) -> String {
-        data_claim(&self.name)
-    }
-
     /// The settings of the pods that write and remove backups.
     pub fn backup_pod(&self) -> PodSettings {
         let resources = self.backup.as_ref().and_then(|b| b.resources.clone());
         self.pod.for_helper(resources)
-    }
-
-    /// Name of the Service that routes clients to ready members.
-    pub fn client_service(&self) -> String {
-        format!("{}-client", self.name)
-    }
-
-    /// Name of the headless Service that gives members their DNS names.
-    pub fn peer_service(&self) -> String {
-        self.name.clone()
-    }
-
-    /// Never reused, so that a member of an older cluster of that name cannot join this one.
-    pub fn cluster_token(&self) -> String {
-        format!("{}-{}-{}", self.namespace, self.name, self.uid)
-    }
-
-    /// URL for clients inside the Kubernetes cluster.
-    pub fn endpoint(&self) -> String {
-        format!(
-            "http://{}.{}.svc:2379",
-            self.client_service(),
-            self.namespace
-        )
     }
 }
 
@@ -149,12 +152,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
     });
     let backup = spec.backup.as_ref().map(|b| backup(b, &name));
     let mut invalid = Vec::from_iter(backup.as_ref().and_then(|b| b.schedule_error.clone()));
-    let mut size = |field: &str, size| {
-        quantity::bytes(size)
-            .map_err(|error| invalid.push(format!("{field}: {error}")))
-            .ok()
-    };
-    let defrag = &spec.defragmentation;
+    let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
         uid: cluster.uid().ok_or(Incomplete("uid"))?,
@@ -166,33 +164,84 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
             .as_second(),
         owner: cluster.controller_owner_ref(&()).ok_or(Incomplete("uid"))?,
         reference: cluster.object_ref(&()),
+        fenced: pods::fenced(spec, &name, &mut invalid),
         name,
-        replicas: spec.replicas,
+        replicas: spec.replicas.unsigned_abs(),
         image,
         pull_policy: spec.image_pull_policy.as_str(),
         storage: spec.storage.clone(),
-        storage_bytes: size("storage.size", &spec.storage.size).unwrap_or(0),
-        quota_bytes: size("quota", &spec.quota).unwrap_or(0),
+        storage_bytes: size("storage.size", &spec.storage.size, &mut invalid).unwrap_or(0),
+        quota_bytes: match quota_percent {
+            Some(_) => 0,
+            None => size("quota", &spec.quota, &mut invalid).unwrap_or(0),
+        },
         quota_is_default: spec.quota.0 == DEFAULT_QUOTA,
-        pod: pod_settings(spec, settings),
+        quota_percent,
+        pod: pods::settings(spec, settings),
+        options: pods::options(spec, &mut invalid),
+        metadata: pods::metadata(spec, &mut invalid),
+        tls: tls::validate(spec, &mut invalid),
+        update: update(spec),
+        repair: repair(spec),
         compaction: spec.compaction.clone(),
         backup,
-        defragmentation: DesiredDefragmentation {
-            automatic: defrag.mode == DefragmentationMode::Automatic,
-            min_bytes: size("defragmentation.minSize", &defrag.min_size).unwrap_or(i64::MAX),
-            min_free_percent: i64::from(defrag.min_free_ratio_percent),
-            min_interval_secs: i64::from(defrag.min_interval_seconds),
-        },
+        defragmentation: defragmentation(&spec.defragmentation, &mut invalid),
         restore: spec.bootstrap.as_ref().map(|b| b.restore.clone()),
         paused: spec.paused,
         settings: settings.clone(),
-        findings: invalid.into_iter().map(Wait::InvalidSpec).collect(),
+        findings: invalid
+            .into_iter()
+            .map(|why| Reason::InvalidSpec.because(why))
+            .collect(),
     })
 }
 
-/// Name of a store's data claim.
-pub fn data_claim(cluster_name: &str) -> String {
-    format!("data-{cluster_name}-0")
+fn size(field: &str, size: &Quantity, invalid: &mut Vec<String>) -> Option<i64> {
+    quantity::bytes(size)
+        .map_err(|error| invalid.push(format!("{field}: {error}")))
+        .ok()
+}
+
+fn update(spec: &StoreClusterSpec) -> DesiredUpdate {
+    let update = spec.update.clone().unwrap_or_default();
+    DesiredUpdate {
+        surge: update.strategy == Some(UpdateStrategy::Surge),
+        soak_secs: update.soak_seconds.map_or(10, i64::from),
+        backup_max_age_secs: update.backup_max_age_seconds.map_or(3600, i64::from),
+        allow_any_version: update.allow_any_version == Some(true),
+    }
+}
+
+fn repair(spec: &StoreClusterSpec) -> DesiredRepair {
+    let repair = spec.repair.clone().unwrap_or_default();
+    DesiredRepair {
+        automatic: repair.mode != Some(RepairMode::Manual),
+        replacement_delay_secs: repair.replacement_delay_seconds.map_or(300, i64::from),
+        learner_deadline_secs: repair.learner_deadline_seconds.map_or(900, i64::from),
+    }
+}
+
+fn defragmentation(
+    spec: &DefragmentationSpec,
+    invalid: &mut Vec<String>,
+) -> DesiredDefragmentation {
+    let window = spec.window.as_ref().and_then(|window| {
+        let opens = Schedule::parse(&window.schedule, window.time_zone.as_deref())
+            .map_err(|error| invalid.push(format!("defragmentation.window: {error}")));
+        Some((opens.ok()?, i64::from(window.duration_seconds)))
+    });
+    let automatic = spec.mode == DefragmentationMode::Automatic;
+    DesiredDefragmentation {
+        automatic,
+        // An invalid size or window leaves only the runs that end NOSPACE.
+        min_bytes: size("defragmentation.minSize", &spec.min_size, invalid)
+            .filter(|_| window.is_some() == spec.window.is_some())
+            .unwrap_or(i64::MAX),
+        min_free_percent: i64::from(spec.min_free_ratio_percent),
+        min_interval_secs: i64::from(spec.min_interval_seconds),
+        window,
+        compact_on_no_space: spec.compact_on_no_space.unwrap_or(automatic),
+    }
 }
 
 /// Name of a store's backup claim.
@@ -201,28 +250,6 @@ pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
         .claim_name
         .clone()
         .unwrap_or_else(|| format!("{cluster_name}-backup"))
-}
-
-/// Treats an empty list like an absent one, so that the difference never replaces a pod.
-fn pod_settings(spec: &StoreClusterSpec, settings: &Settings) -> PodSettings {
-    let by_default = settings
-        .pull_secrets
-        .iter()
-        .cloned()
-        .map(|name| LocalObjectReference { name });
-    PodSettings {
-        security: spec.security.clone(),
-        resources: spec.resources.as_ref().map(requirements),
-        image_pull_secrets: spec
-            .image_pull_secrets
-            .clone()
-            .unwrap_or_else(|| by_default.collect()),
-        node_selector: spec.node_selector.clone().unwrap_or_default(),
-        tolerations: spec.tolerations.clone().unwrap_or_default(),
-        affinity: spec.affinity.clone().unwrap_or_default(),
-        topology_spread_constraints: spec.topology_spread_constraints.clone().unwrap_or_default(),
-        priority_class_name: spec.priority_class_name.clone().unwrap_or_default(),
-    }
 }
 
 fn backup(spec: &BackupSpec, name: &str) -> DesiredBackup {
@@ -245,7 +272,7 @@ fn backup(spec: &BackupSpec, name: &str) -> DesiredBackup {
 }
 
 fn requirements(resources: &Resources) -> ResourceRequirements {
-    let some = |map: &std::collections::BTreeMap<_, _>| (!map.is_empty()).then(|| map.clone());
+    let some = |map: &BTreeMap<_, _>| (!map.is_empty()).then(|| map.clone());
     ResourceRequirements {
         requests: some(&resources.requests),
         limits: some(&resources.limits),

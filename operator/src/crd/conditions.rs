@@ -14,6 +14,12 @@ pub const BACKUP_READY: &str = "BackupReady";
 pub const NO_SPACE: &str = "NoSpace";
 /// A problem needs manual intervention.
 pub const DEGRADED: &str = "Degraded";
+/// Every member requires TLS.
+pub const ENCRYPTED: &str = "Encrypted";
+/// Progressing under the name that Flux and kstatus read. Present only while true.
+pub const RECONCILING: &str = "Reconciling";
+/// Degraded under the name that Flux and kstatus read. Present only while true.
+pub const STALLED: &str = "Stalled";
 /// The only condition of a StoreBackup.
 pub const SUCCEEDED: &str = "Succeeded";
 
@@ -21,6 +27,9 @@ pub const SUCCEEDED: &str = "Succeeded";
 pub mod reason {
     pub const STORE_READY: &str = "StoreReady";
     pub const STORE_UNREACHABLE: &str = "StoreUnreachable";
+    pub const MUTUAL_TLS: &str = "MutualTLS";
+    pub const PLAINTEXT_ALLOWED: &str = "PlaintextAllowed";
+    pub const PLAINTEXT: &str = "Plaintext";
     pub const UP_TO_DATE: &str = "UpToDate";
     pub const AS_EXPECTED: &str = "AsExpected";
     pub const INVALID_SPEC: &str = "InvalidSpec";

@@ -3,23 +3,32 @@
 //! Types only: nothing here talks to a cluster. The CRDs in `crds/` and in the chart are generated
 //! from these types (`crdgen.rs`), and a test fails when they are stale.
 
+mod backup_spec;
 pub mod conditions;
+mod lifecycle_spec;
+pub mod requests;
 mod store_backup;
 mod store_cluster;
 mod store_cluster_status;
+mod tls_spec;
 
+pub use backup_spec::{
+    BackupRef, BackupSpec, BackupStorage, BootstrapSpec, PvcTarget, RestoreSpec, RetentionSpec,
+};
+pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
 pub use store_backup::{
     BackupLocation, ClusterRef, StoreBackup, StoreBackupSpec, StoreBackupStatus,
 };
 pub use store_cluster::{
-    BackupRef, BackupSpec, BackupStorage, BootstrapSpec, CompactionMode, CompactionSpec,
-    DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, ImagePullPolicy, PodSecurity, PodUser,
-    PvcTarget, Resources, RestoreSpec, RetentionSpec, StorageSpec, StoreCluster, StoreClusterSpec,
-    WhenDeleted,
+    CompactionMode, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,
+    ExtraMetadata, ImagePullPolicy, PodSecurity, PodUser, Resources, StorageSpec, StoreCluster,
+    StoreClusterSpec, WhenDeleted, WhenScaled, WindowSpec,
 };
 pub use store_cluster_status::{
-    Columns, LastBackup, LastDefragmentation, RestoreStatus, StoreClusterStatus, StoreSizes,
+    CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus, Operation,
+    RestoreStatus, StoreClusterStatus, StoreSizes, role,
 };
+pub use tls_spec::{ClientSpec, IssuerRef, Plaintext, TlsMode, TlsSecrets, TlsSpec};
 
 #[expect(
     clippy::trivially_copy_pass_by_ref,

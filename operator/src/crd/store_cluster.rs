@@ -1,8 +1,7 @@
 //! Defines the spec of a StoreCluster, with its defaults and CEL validation rules.
 //!
-//! Promises: the API server rejects every mistake that CEL can detect; every default is in the
-//! schema, where `kubectl explain` and a dry run show it; fields describe state, never actions. Not
-//! here: the values that the operator derives from a spec (`cluster/validate.rs`).
+//! The API server applies a schema default to stored objects too, so a new field has none: its
+//! description states what its absence means. `cluster/validate.rs` checks what CEL cannot.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"
@@ -18,14 +17,18 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{StoreClusterStatus, quantities_schema, size_rule, size_schema};
+use super::{
+    BackupSpec, BootstrapSpec, ClientSpec, RepairSpec, StoreClusterStatus, TlsSpec, UpdateSpec,
+    quantities_schema, size_rule, size_schema,
+};
 
 /// The default of `spec.quota`.
 pub const DEFAULT_QUOTA: &str = "2Gi";
 
 /// Forbids changing the user, which owns the data files. A store that is not ready may change it,
 /// so that a wrong user can be corrected.
-const USER_RULE: &str = "(has(oldSelf.status) && oldSelf.status.readyReplicas == 0) || \
+const USER_RULE: &str = "(has(oldSelf.status) && oldSelf.status.readyReplicas == 0 && \
+    oldSelf.spec.replicas > 0) || \
     (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && \
     (has(self.spec.security.user) && self.spec.security.user == 'Platform') == \
     (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))";
@@ -41,6 +44,17 @@ fn retention_rule(exempt: &str) -> kube::core::Rule {
     .message(
         "spec.compaction.retention must be a number in mode Revision, \
          and a duration such as 30m or 1h30m in mode Periodic",
+    )
+}
+
+fn quota_rule() -> kube::core::Rule {
+    let size = size_rule(">").rule;
+    kube::core::Rule::new(format!(
+        "string(self).matches('^[1-9][0-9]?%$') || ({size})"
+    ))
+    .message(
+        "must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space, \
+         or a share of the volume such as 60%",
     )
 }
 
@@ -61,6 +75,7 @@ fn retention_rule(exempt: &str) -> kube::core::Rule {
     validation = Rule::new("self.metadata.name.size() <= 40").message("metadata.name must be no longer than 40 characters, since the names of pods and backups are made from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')").message("metadata.name must be a DNS label that begins with a letter, since Services are named after it"),
     validation = Rule::new(USER_RULE).message("spec.security.runAsUser and spec.security.user must not change, since the store's files belong to that user"),
+    validation = Rule::new("has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.clusterID))").message("spec.bootstrap must not be removed before the store has started"),
     validation = retention_rule("has(self.status)"),
     validation = retention_rule("(has(oldSelf.spec.compaction) && oldSelf.spec.compaction == self.spec.compaction)"),
     scale(spec_replicas_path = ".spec.replicas", status_replicas_path = ".status.replicas", label_selector_path = ".status.selector"),
@@ -69,6 +84,7 @@ fn retention_rule(exempt: &str) -> kube::core::Rule {
     printcolumn(name = "Members", type_ = "string", json_path = ".status.columns.members"),
     printcolumn(name = "Desired", type_ = "integer", json_path = ".spec.replicas", priority = 1),
     printcolumn(name = "Leader", type_ = "string", json_path = ".status.leader", priority = 1),
+    printcolumn(name = "TLS", type_ = "string", json_path = ".status.conditions[?(@.type=='Encrypted')].status", priority = 1),
     printcolumn(name = "Version", type_ = "string", json_path = ".status.columns.release"),
     printcolumn(name = "Last-Backup", type_ = "date", json_path = ".status.lastBackup.time"),
     printcolumn(name = "Next-Backup", type_ = "string", json_path = ".status.nextBackupTime", priority = 1),
@@ -80,14 +96,13 @@ fn retention_rule(exempt: &str) -> kube::core::Rule {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.version) || has(self.image)").message("must set version or image"),
-    validation = Rule::new("has(self.bootstrap) == has(oldSelf.bootstrap)").message("bootstrap must not be added or removed after creation")
+    validation = Rule::new("!has(self.bootstrap) || has(oldSelf.bootstrap)").message("bootstrap must not be added after creation")
 )]
 pub struct StoreClusterSpec {
-    /// Number of voting members. Only 1 is supported: a higher number sets the Degraded condition
-    /// with reason ReplicasNotSupported, and a running store keeps its one member.
+    /// Number of voting members. An even number adds no fault tolerance. 0 hibernates the store:
+    /// its pods stop and its volumes stay.
     #[serde(default = "default_replicas")]
-    #[schemars(range(min = 1, max = 7))]
-    #[x_kube(validation = Rule::new("self % 2 == 1").message("must be odd, since an even number of members adds no fault tolerance"))]
+    #[schemars(range(min = 0, max = 9))]
     pub replicas: i32,
 
     /// Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
@@ -112,11 +127,11 @@ pub struct StoreClusterSpec {
     /// Data volume of each member.
     pub storage: StorageSpec,
 
-    /// Database size at which the store refuses writes (NOSPACE). Must be smaller than the volume.
-    /// If the volume is too small for the default, 60% of the volume is used.
+    /// Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
+    /// share of the volume such as `60%`. If the volume is too small for the default, 60% is used.
     #[serde(default = "default_quota")]
     #[schemars(schema_with = "size_schema")]
-    #[x_kube(validation = size_rule(">"))]
+    #[x_kube(validation = quota_rule())]
     pub quota: Quantity,
 
     /// CPU and memory of the store's container.
@@ -156,7 +171,7 @@ pub struct StoreClusterSpec {
     #[serde(default)]
     pub defragmentation: DefragmentationSpec,
 
-    /// Initial data of the store. Immutable.
+    /// Initial data of the store. It cannot change, and may be removed once the store has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("must not change after creation"))]
     pub bootstrap: Option<BootstrapSpec>,
@@ -164,6 +179,37 @@ pub struct StoreClusterSpec {
     /// User and group the pods run as.
     #[serde(default)]
     pub security: PodSecurity,
+
+    /// Mutual TLS. If omitted, a new store gets it and an existing store stays as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsSpec>,
+
+    /// Further clients, each with its own certificate in the Secret `<store>-client-<name>`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
+    pub clients: Option<Vec<ClientSpec>>,
+
+    /// Further flags of the server, without dashes, such as `log-level: debug`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("maxProperties" = 64))]
+    pub options: Option<BTreeMap<String, String>>,
+
+    /// Labels and annotations for every object that the operator creates for this store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<ExtraMetadata>,
+
+    /// How changes are rolled out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<UpdateSpec>,
+
+    /// When members are replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<RepairSpec>,
+
+    /// Members, such as `sample-1`, that are kept stopped with their data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 9))]
+    pub fenced: Option<Vec<String>>,
 
     /// While true the operator observes and reports but changes nothing.
     #[serde(default)]
@@ -176,6 +222,18 @@ fn default_replicas() -> i32 {
 
 fn default_quota() -> Quantity {
     Quantity(DEFAULT_QUOTA.to_owned())
+}
+
+/// Labels and annotations.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ExtraMetadata {
+    /// Labels to add.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Annotations to add.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// Image pull policy, as in a pod's spec.
@@ -200,20 +258,23 @@ impl ImagePullPolicy {
 /// The volume of a member.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("has(self.storageClassName) == has(oldSelf.storageClassName)").message("storageClassName must not be added or removed after creation")
-)]
 pub struct StorageSpec {
-    /// Size of the volume. Can be increased if the StorageClass allows expansion, never decreased.
+    /// Size of each volume. A larger size expands the volumes, if the StorageClass allows that. A
+    /// smaller size replaces the members one by one.
     #[schemars(schema_with = "size_schema")]
-    #[x_kube(validation = size_rule(">"), validation = Rule::new("!isQuantity(string(self)) || quantity(string(self)).compareTo(quantity(string(oldSelf))) >= 0").message("must not shrink"))]
+    #[x_kube(validation = size_rule(">"))]
     pub size: Quantity,
 
-    /// StorageClass of the volume. Defaults to the cluster's default class. Immutable.
+    /// StorageClass of the volumes. Defaults to the cluster's default class. Another class replaces
+    /// the members one by one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
-    #[x_kube(validation = Rule::new("self == oldSelf").message("must not change after creation"))]
     pub storage_class_name: Option<String>,
+
+    /// Whether the volume of a removed or replaced member is deleted (the default) or retained. A
+    /// retained volume is never used again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when_scaled: Option<WhenScaled>,
 
     /// Whether the volume is deleted or retained when the StoreCluster is deleted.
     #[serde(default)]
@@ -227,6 +288,13 @@ pub enum WhenDeleted {
     #[default]
     Delete,
     /// The volume is kept, and a later StoreCluster of the same name adopts it.
+    Retain,
+}
+
+/// Policy for the volume of a former member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum WhenScaled {
+    Delete,
     Retain,
 }
 
@@ -272,105 +340,6 @@ impl CompactionMode {
     }
 }
 
-/// Backups of a StoreCluster.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupSpec {
-    /// Backup schedule: five cron fields, a macro such as `@hourly`, or `@every 30m`. If omitted,
-    /// backups are taken only on demand, by creating a StoreBackup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 128))]
-    #[x_kube(validation = Rule::new("self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')").message("must have five cron fields or begin with @; a time zone belongs in timeZone"))]
-    pub schedule: Option<String>,
-
-    /// IANA name of the schedule's time zone. Defaults to UTC.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 64))]
-    pub time_zone: Option<String>,
-
-    /// While true, no scheduled backup starts.
-    #[serde(default)]
-    pub suspend: bool,
-
-    /// Retention of scheduled backups.
-    #[serde(default)]
-    pub retention: RetentionSpec,
-
-    /// Destination of backups.
-    pub storage: BackupStorage,
-
-    /// CPU and memory of the pods that write and remove backups. Defaults to the store's limits,
-    /// and its requests capped at 100m and 128Mi.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resources: Option<Resources>,
-
-    /// Seconds that a backup may wait to start, and then to finish, before it fails.
-    #[serde(default = "default_backup_deadline")]
-    #[schemars(range(min = 10, max = 86400))]
-    pub deadline_seconds: i32,
-}
-
-fn default_backup_deadline() -> i32 {
-    3600
-}
-
-/// Retention of scheduled backups.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct RetentionSpec {
-    /// Number of successful scheduled backups to keep. Failed backups are not counted, and the
-    /// newest successful one is always kept.
-    #[serde(default = "default_retention_count")]
-    #[schemars(range(min = 1, max = 1000))]
-    pub count: i32,
-}
-
-fn default_retention_count() -> i32 {
-    7
-}
-
-impl Default for RetentionSpec {
-    fn default() -> Self {
-        Self {
-            count: default_retention_count(),
-        }
-    }
-}
-
-/// Destination of backups.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupStorage {
-    /// A PersistentVolumeClaim.
-    pub pvc: PvcTarget,
-}
-
-/// The claim for backups: an existing one, or one that the operator creates.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("has(self.claimName) != has(self.size)").message("must set exactly one of claimName (an existing claim) and size (a new claim)"),
-    validation = Rule::new("!has(self.storageClassName) || has(self.size)").message("storageClassName must come with size")
-)]
-pub struct PvcTarget {
-    /// Name of an existing claim in the same namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 253))]
-    pub claim_name: Option<String>,
-
-    /// Size of the claim that the operator creates. The claim can grow, never shrinks, and outlives
-    /// the StoreCluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "size_schema")]
-    #[x_kube(validation = size_rule(">"))]
-    pub size: Option<Quantity>,
-
-    /// StorageClass of the claim that the operator creates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 253))]
-    pub storage_class_name: Option<String>,
-}
-
 /// The operator defragments when the database is at least `minSize` and at least
 /// `minFreeRatioPercent` of it is free.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -391,10 +360,35 @@ pub struct DefragmentationSpec {
     #[schemars(range(min = 1, max = 99))]
     pub min_free_ratio_percent: i32,
 
-    /// Minimum seconds between the end of one defragmentation and the start of the next.
+    /// Minimum seconds between the end of a member's defragmentation and the start of its next.
     #[serde(default = "default_defrag_interval")]
     #[schemars(range(min = 10, max = 604_800))]
     pub min_interval_seconds: i32,
+
+    /// Times at which a defragmentation may start. A store in NOSPACE does not wait for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<WindowSpec>,
+
+    /// Whether the operator compacts all history if nothing else can end NOSPACE. Defaults to true
+    /// in mode Automatic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact_on_no_space: Option<bool>,
+}
+
+/// A recurring period of time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WindowSpec {
+    /// When the window opens, in the syntax of `backup.schedule`.
+    #[schemars(length(min = 1, max = 128))]
+    pub schedule: String,
+    /// How long the window stays open.
+    #[schemars(range(min = 60, max = 604_800))]
+    pub duration_seconds: i32,
+    /// IANA name of the schedule's time zone. Defaults to UTC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub time_zone: Option<String>,
 }
 
 fn default_min_size() -> Quantity {
@@ -416,6 +410,8 @@ impl Default for DefragmentationSpec {
             min_size: default_min_size(),
             min_free_ratio_percent: default_min_free(),
             min_interval_seconds: default_defrag_interval(),
+            window: None,
+            compact_on_no_space: None,
         }
     }
 }
@@ -426,41 +422,6 @@ pub enum DefragmentationMode {
     #[default]
     Automatic,
     Disabled,
-}
-
-/// Initial data of a store.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct BootstrapSpec {
-    /// Restores the store from a backup.
-    pub restore: RestoreSpec,
-}
-
-/// A restore into a new StoreCluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct RestoreSpec {
-    /// The backup, in the same namespace.
-    pub backup_ref: BackupRef,
-
-    /// Amount added to the backup's revision, so that clients of the old store cannot mistake an
-    /// old revision for a new one. All earlier revisions are marked compacted.
-    #[serde(default = "default_bump")]
-    #[schemars(range(min = 1, max = 1_000_000_000_000_i64))]
-    pub bump_revision: i64,
-}
-
-fn default_bump() -> i64 {
-    1_000_000_000
-}
-
-/// A StoreBackup in the same namespace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupRef {
-    /// Name of the StoreBackup.
-    #[schemars(length(min = 1, max = 253))]
-    pub name: String,
 }
 
 /// User and group of the pods.

@@ -15,7 +15,8 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Ready, Progressing, BackupReady, NoSpace, Degraded.
+    /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; Reconciling and Stalled
+    /// while they are true.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -48,7 +49,7 @@ pub struct StoreClusterStatus {
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
 
-    /// The member's ID, hexadecimal.
+    /// The leader's ID, hexadecimal.
     #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,
 
@@ -60,7 +61,7 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
 
-    /// Image the member runs.
+    /// Image the leader runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 
@@ -69,7 +70,7 @@ pub struct StoreClusterStatus {
     #[schemars(extend("x-kubernetes-list-type" = "set"))]
     pub alarms: Vec<String>,
 
-    /// Database sizes, refreshed after significant changes. The metrics have exact values.
+    /// Sizes of the largest database, refreshed after significant changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<StoreSizes>,
 
@@ -100,6 +101,105 @@ pub struct StoreClusterStatus {
     /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
+
+    /// Client URLs for a client that balances by itself, such as kube-apiserver.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<String>,
+
+    /// The Secret with the endpoints and a client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_secret_name: Option<String>,
+
+    /// The members, by ordinal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberStatus>,
+
+    /// The Secrets that the operator maintains for this store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateStatus>,
+
+    /// What the operator is doing or waiting for, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<Operation>,
+
+    /// The revision to which the operator last compacted the store, to end NOSPACE.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compacted_revision: Option<i64>,
+
+    /// The pod settings that all members last ran. A member that an update has not reached is
+    /// restarted with these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "super::record_schema")]
+    pub stable_inputs: Option<serde_json::Value>,
+}
+
+/// Values of [`MemberStatus::role`].
+pub mod role {
+    pub const LEADER: &str = "Leader";
+    pub const FOLLOWER: &str = "Follower";
+    pub const LEARNER: &str = "Learner";
+}
+
+/// One member.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MemberStatus {
+    /// Name of the member and of its pod.
+    pub name: String,
+    /// Member ID, hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Leader, Follower or Learner. Absent without a quorum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// Whether the member votes, has caught up with the leader and serves clients.
+    pub ready: bool,
+    /// Whether the member's pod matches the spec.
+    pub up_to_date: bool,
+    /// Client URL of this member.
+    pub endpoint: String,
+    /// The Ballast release that the member reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    /// Node of the member's pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Name of the member's claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    /// Alarms that name this member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub alarms: Vec<String>,
+    /// Sizes of the member's database, refreshed after significant changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<StoreSizes>,
+    /// End of the member's last defragmentation by the operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_defragmentation_time: Option<Time>,
+}
+
+/// A Secret that the operator maintains.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificateStatus {
+    /// Name of the Secret.
+    pub name: String,
+    /// Expiry of its certificate, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_after: Option<Time>,
+}
+
+/// A pending step, or a wait.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Operation {
+    /// The step or wait, as in the conditions.
+    pub reason: String,
+    /// What is being done or waited for.
+    pub message: String,
+    /// Time at which this reason first appeared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Time>,
 }
 
 /// Human-readable values for `kubectl get`.
@@ -139,6 +239,9 @@ pub struct StoreSizes {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LastDefragmentation {
+    /// Name of the member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
     /// Completion time.
     pub time: Time,
     /// Database size before the defragmentation.

@@ -4,7 +4,7 @@
 
 use kube::ResourceExt;
 
-use super::{CLUSTER_LABEL, CLUSTER_UID_LABEL};
+use super::{CLUSTER_LABEL, CLUSTER_UID_LABEL, owned};
 use crate::clock;
 use crate::cluster::validate::Desired;
 use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
@@ -21,6 +21,8 @@ pub fn build_backup(desired: &Desired, name: &str) -> StoreBackup {
     };
     let mut backup = StoreBackup::new(name, StoreBackupSpec { cluster_ref });
     backup.metadata.namespace = Some(desired.namespace.clone());
+    backup.metadata.annotations = owned(desired, String::new()).annotations;
+    backup.labels_mut().extend(desired.metadata.labels.clone());
     backup.labels_mut().extend([
         (CLUSTER_LABEL.to_owned(), desired.name.clone()),
         (CLUSTER_UID_LABEL.to_owned(), desired.uid.clone()),

@@ -9,13 +9,15 @@ use k8s_openapi::api::core::v1::{
 };
 use kube::ResourceExt;
 
+use super::arguments::{cluster_args, member_args};
+use super::inputs::PodInputs;
 use super::pod::{
-    DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, cluster_args,
-    container_security, mount, requirements_hash,
+    DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
 };
 use super::settings::{PodSettings, extra_resources};
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::cluster::validate::{Desired, Settings};
+use crate::cluster::view::{self, View};
 use crate::pod_state;
 
 /// Path of the binary in the operator's image.
@@ -65,7 +67,8 @@ pub struct RestoreSource {
 /// The pod that restores the data volume. It is separate so that the member's pod never mounts the
 /// backup volume. It is scheduled like the member, because a claim's first pod decides where the
 /// volume is provisioned.
-pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
+pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Pod {
+    let desired = &view.desired;
     let mut args = vec![
         "agent".to_owned(),
         "restore".to_owned(),
@@ -75,11 +78,11 @@ pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
         format!("--data-dir={DATA_DIR}"),
         format!("--mark={}/{}", desired.uid, source.sha256),
         "--".to_owned(),
-        format!("--name={}", desired.member_name()),
+        format!("--name={}", desired.member_name(0)),
         format!("--bump-revision={}", source.bump_revision),
         "--mark-compacted".to_owned(),
     ];
-    args.extend(cluster_args(desired));
+    args.extend(cluster_args(view, 0));
     let restore = Container {
         command: Some(vec![AGENT_BINARY.to_owned()]),
         args: Some(args),
@@ -94,7 +97,7 @@ pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
         init_containers: Some(vec![agent_container(&desired.settings, &desired.pod)]),
         containers: vec![restore],
         volumes: Some(vec![
-            claim_volume("data", &desired.volume_name(), false),
+            claim_volume("data", claim, false),
             claim_volume("backup", &source.claim, true),
             agent_volume(),
         ]),
@@ -106,9 +109,11 @@ pub fn build_restore_pod(desired: &Desired, source: &RestoreSource) -> Pod {
     pod
 }
 
-/// The pod that runs the new image with `--version` while `member` still serves. It prefers the
-/// member's node, to pull the image there, and requests the extra resources that the new pod needs.
-pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
+/// The pod that runs the new image and flags with `--version` while `member` still serves. It
+/// prefers the member's node, to pull the image there, and requests the extra resources that the
+/// new pod needs.
+pub fn build_check_pod(view: &View, volume: &view::Volume, member: &Pod) -> Pod {
+    let desired = &view.desired;
     let running = member.spec.clone().unwrap_or_default();
     let old = pod_state::container(member, STORE_CONTAINER).and_then(|c| c.resources.clone());
     let new = desired.pod.resources.as_ref();
@@ -122,18 +127,30 @@ pub fn build_check_pod(desired: &Desired, member: &Pod) -> Pod {
         let preferred = &mut affinity.preferred_during_scheduling_ignored_during_execution;
         preferred.get_or_insert_default().push(prefer_node(node));
     }
+    let mut args = member_args(view, volume.ordinal, &PodInputs::of(desired));
+    args.push("--version".to_owned());
     let check = Container {
         command: Some(vec![STORE_BINARY.to_owned()]),
-        args: Some(vec!["--version".to_owned()]),
+        args: Some(args),
         ..in_store_image(Helper::Check.name(), desired, &settings)
     };
     let spec = PodSpec {
         containers: vec![check],
         // Declared but not mounted, so the scheduler picks a node that can reach the volume.
-        volumes: Some(vec![claim_volume("data", &desired.volume_name(), false)]),
+        volumes: Some(vec![claim_volume("data", &volume.name, false)]),
         ..settings.spec("OnFailure", GRACE_SECS)
     };
-    helper_pod(desired, Helper::Check, requirements_hash(desired), spec)
+    helper_pod(desired, Helper::Check, check_hash(view), spec)
+}
+
+/// The hash of everything that a check pod tries.
+pub fn check_hash(view: &View) -> String {
+    let (desired, tls) = (&view.desired, view.transport.has_tls());
+    hash(&(
+        PodInputs::of(desired).checked_hash(),
+        &desired.pod.image_pull_secrets,
+        tls,
+    ))
 }
 
 fn prefer_node(node: String) -> PreferredSchedulingTerm {

@@ -3,9 +3,14 @@
 //! Promises: the same input gives the same bytes, because their hash decides whether a live object
 //! is up to date. No builder reads a clock or the network.
 
+mod arguments;
 pub mod backup;
+pub mod budget;
 pub mod helper;
+pub mod inputs;
+pub mod marks;
 pub mod pod;
+pub mod secret;
 pub mod service;
 pub mod settings;
 pub mod volume;
@@ -41,9 +46,17 @@ pub fn store_selector(name: &str) -> BTreeMap<String, String> {
     .into()
 }
 
+/// The labels that select the voters which may serve clients.
+pub fn serving_selector(name: &str) -> BTreeMap<String, String> {
+    let mut labels = store_selector(name);
+    labels.insert(marks::SERVING_LABEL.to_owned(), "true".to_owned());
+    labels
+}
+
 /// Labels of every object of a store.
 pub fn store_labels(desired: &Desired) -> BTreeMap<String, String> {
     let mut labels = store_selector(&desired.name);
+    labels.extend(desired.metadata.labels.clone());
     labels.insert(MANAGED_BY_LABEL.to_owned(), MANAGER.to_owned());
     labels.insert(CLUSTER_LABEL.to_owned(), desired.name.clone());
     labels.insert(CLUSTER_UID_LABEL.to_owned(), desired.uid.clone());
@@ -51,11 +64,12 @@ pub fn store_labels(desired: &Desired) -> BTreeMap<String, String> {
 }
 
 /// Metadata of an object that is garbage-collected with the StoreCluster.
-fn owned(desired: &Desired, name: String) -> ObjectMeta {
+pub fn owned(desired: &Desired, name: String) -> ObjectMeta {
     ObjectMeta {
         name: Some(name),
         namespace: Some(desired.namespace.clone()),
         labels: Some(store_labels(desired)),
+        annotations: Some(desired.metadata.annotations.clone()).filter(|all| !all.is_empty()),
         owner_references: Some(vec![desired.owner.clone()]),
         ..ObjectMeta::default()
     }

@@ -1,89 +1,108 @@
-//! Builds the pod of a member, with etcd's flags and probes.
+//! Builds the pod of a member.
 //!
-//! A hash decides whether a running pod is out of date. It omits two settings that matter only at
-//! startup: the initial cluster state and the pull secrets. Any other change to the pod built here
-//! restarts every store when the operator is upgraded; `tests/operator/released.rs` catches that.
+//! Only its `PodInputs` and its transport make a pod outdated. A change to this file therefore
+//! restarts no member, and takes effect with each member's next pod.
 
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, ContainerPort, HTTPGetAction, PersistentVolumeClaimVolumeSource, Pod,
-    PodSpec, Probe, SecurityContext, Volume, VolumeMount,
+    Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction,
+    ObjectFieldSelector, PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity,
+    PodSpec, Probe, SecretVolumeSource, SecurityContext, Volume, VolumeMount,
+    WeightedPodAffinityTerm,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
-use super::service::{CLIENT_PORT, PEER_PORT};
-use super::{hash, owned, set_hash};
-use crate::cluster::validate::Desired;
+use super::arguments::member_args;
+use super::inputs::PodInputs;
+use super::{marks, owned, serving_selector, store_selector};
+use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT};
+use crate::cluster::plan::{Start, secret_mark};
+use crate::cluster::view::{self, View};
 
 /// Path of the binary in the store's image.
 pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
 /// The container that runs the store.
 pub const STORE_CONTAINER: &str = "store";
-/// Holds `requirements_hash` on a member's pod.
-pub const REQUIREMENTS_ANNOTATION: &str = "ballast.dev/needs-hash";
+/// Mount point of a pod's certificate Secret.
+pub const TLS_MOUNT: &str = "/etc/ballast/tls";
 pub(super) const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
 
-/// The member's `--initial-cluster-state`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
-    /// The store never ran: an empty volume becomes a new store.
-    New,
-    /// The store ran before or was restored: an empty volume is an error, never a new store.
-    Existing,
-}
-
-/// The hash a running pod must carry to be up to date.
-pub fn pod_hash(desired: &Desired) -> String {
-    let mut pod = pod_without_hashes(desired, &Start::Existing);
-    pod.spec.get_or_insert_default().image_pull_secrets = None;
-    hash(&pod)
-}
-
-/// The hash of the image, resources and placement. When it changes, a check pod must succeed before
-/// the running pod is deleted.
-pub fn requirements_hash(desired: &Desired) -> String {
-    hash(&(&desired.image, desired.pull_policy, &desired.pod))
-}
-
-/// The pod of the single member.
-pub fn build_pod(desired: &Desired, start: &Start) -> Pod {
-    let mut pod = pod_without_hashes(desired, start);
-    set_hash(&mut pod.metadata, pod_hash(desired));
-    pod.annotations_mut().insert(
-        REQUIREMENTS_ANNOTATION.to_owned(),
-        requirements_hash(desired),
-    );
+/// The pod of the member that uses `volume`.
+pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
+    let (desired, ordinal) = (&view.desired, volume.ordinal);
+    let mut container = store_container(inputs, member_args(view, ordinal, inputs));
+    let mut volumes = vec![claim_volume("data", &volume.name, false)];
+    if view.transport.has_tls() {
+        volumes.push(secret_volume(
+            "tls",
+            desired.secret(&Holder::Member(ordinal)),
+        ));
+        container
+            .volume_mounts
+            .get_or_insert_default()
+            .push(mount("tls", TLS_MOUNT, true));
+    }
+    let mut settings = inputs.pod.clone();
+    settings
+        .image_pull_secrets
+        .clone_from(&desired.pod.image_pull_secrets);
+    settings
+        .affinity
+        .pod_anti_affinity
+        .get_or_insert_with(|| spread(&desired.name));
+    let mut pod = Pod {
+        metadata: owned(desired, desired.member_name(ordinal)),
+        spec: Some(PodSpec {
+            hostname: Some(desired.member_name(ordinal)),
+            subdomain: Some(desired.peer_service()),
+            containers: vec![container],
+            volumes: Some(volumes),
+            ..settings.spec("Always", 30)
+        }),
+        status: None,
+    };
+    if start == Start::Existing {
+        pod.labels_mut().extend(serving_selector(&desired.name));
+    }
+    let state = if start == Start::New {
+        "new"
+    } else {
+        "existing"
+    };
+    pod.annotations_mut().extend(marks::present([
+        (marks::CLUSTER_STATE, Some(state.to_owned())),
+        (marks::INPUTS, Some(inputs.hash())),
+        (marks::CHECKED_INPUTS, Some(inputs.checked_hash())),
+        (marks::TRANSPORT, Some(view.transport.name().to_owned())),
+        (
+            marks::SIZE,
+            Some(volume.capacity.unwrap_or(volume.requested).to_string()),
+        ),
+        (marks::SECRET, secret_mark(view, ordinal)),
+    ]));
     pod
 }
 
-fn pod_without_hashes(desired: &Desired, start: &Start) -> Pod {
-    Pod {
-        metadata: owned(desired, desired.member_name()),
-        spec: Some(PodSpec {
-            hostname: Some(desired.member_name()),
-            subdomain: Some(desired.peer_service()),
-            containers: vec![store_container(desired, start)],
-            volumes: Some(vec![claim_volume("data", &desired.volume_name(), false)]),
-            ..desired.pod.spec("Always", 30)
-        }),
-        status: None,
-    }
-}
-
-fn store_container(desired: &Desired, start: &Start) -> Container {
+fn store_container(inputs: &PodInputs, args: Vec<String>) -> Container {
     Container {
         name: STORE_CONTAINER.to_owned(),
-        image: Some(desired.image.clone()),
-        image_pull_policy: Some(desired.pull_policy.to_owned()),
+        image: Some(inputs.image.clone()),
+        image_pull_policy: Some(inputs.pull_policy.clone()),
         command: Some(vec![STORE_BINARY.to_owned()]),
-        args: Some(store_args(desired, start)),
-        ports: Some(vec![port("client", CLIENT_PORT), port("peer", PEER_PORT)]),
+        args: Some(args),
+        env: Some(environment()),
+        ports: Some(vec![
+            port("client", CLIENT_PORT),
+            port("peer", PEER_PORT),
+            port("metrics", METRICS_PORT),
+        ]),
         // Recovering a large store can take long, so liveness is probed only after startup.
-        startup_probe: Some(probe("/livez", 2, 900)),
+        startup_probe: Some(probe("/livez", 1, 1800)),
         liveness_probe: Some(probe("/livez", 10, 6)),
         readiness_probe: Some(probe("/readyz", 3, 3)),
-        resources: desired.pod.resources.clone(),
+        resources: inputs.pod.resources.clone(),
         security_context: Some(container_security()),
         // If the store refuses to start, the end of its log explains why in the status.
         termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
@@ -92,58 +111,61 @@ fn store_container(desired: &Desired, start: &Start) -> Container {
     }
 }
 
-/// etcd's flags. The `--flag=value` form also allows values that start with a dash.
-fn store_args(desired: &Desired, start: &Start) -> Vec<String> {
-    let state = match start {
-        Start::New => "new",
-        Start::Existing => "existing",
+fn environment() -> Vec<EnvVar> {
+    let annotation = ObjectFieldSelector {
+        field_path: format!("metadata.annotations['{}']", marks::CLUSTER_STATE),
+        api_version: None,
     };
-    let mut args = vec![
-        format!("--name={}", desired.member_name()),
-        format!("--data-dir={DATA_DIR}"),
-        format!("--listen-client-urls=http://0.0.0.0:{CLIENT_PORT}"),
-        format!(
-            "--advertise-client-urls={}",
-            member_url(desired, CLIENT_PORT)
-        ),
-        format!("--listen-peer-urls=http://0.0.0.0:{PEER_PORT}"),
-        format!("--initial-cluster-state={state}"),
-    ];
-    args.extend(cluster_args(desired));
-    args.push(format!("--quota-backend-bytes={}", desired.quota_bytes));
-    // The operator schedules defragmentation itself, to avoid backups and to report it in the
-    // status and events. Near its quota, a member still defragments on its own.
-    args.push("--auto-defrag=off".to_owned());
-    if let Some(compaction) = &desired.compaction {
-        args.push(format!(
-            "--auto-compaction-mode={}",
-            compaction.mode.as_flag()
-        ));
-        args.push(format!(
-            "--auto-compaction-retention={}",
-            compaction.retention
-        ));
-    }
-    args
-}
-
-/// The flags that server and restore must agree on.
-pub(super) fn cluster_args(desired: &Desired) -> [String; 3] {
-    let peer = member_url(desired, PEER_PORT);
-    [
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--initial-cluster={}={peer}", desired.member_name()),
-        format!("--initial-cluster-token={}", desired.cluster_token()),
+    vec![
+        // The kubelet reads the annotation at every start of the container. Once the store has
+        // clients, its first member can no longer begin again on a volume that came back empty.
+        EnvVar {
+            name: "ETCD_INITIAL_CLUSTER_STATE".to_owned(),
+            value: None,
+            value_from: Some(EnvVarSource {
+                field_ref: Some(annotation),
+                ..EnvVarSource::default()
+            }),
+        },
+        // A variable, because release 0.1 would refuse the flag.
+        EnvVar {
+            name: "ETCD_DETAILED_EXIT_STATUS".to_owned(),
+            value: Some("true".to_owned()),
+            value_from: None,
+        },
     ]
 }
 
-fn member_url(desired: &Desired, port: i32) -> String {
-    let (pod, service, namespace) = (
-        desired.member_name(),
-        desired.peer_service(),
-        &desired.namespace,
-    );
-    format!("http://{pod}.{service}.{namespace}.svc:{port}")
+/// Prefers a node and a zone without another member.
+fn spread(store: &str) -> PodAntiAffinity {
+    let apart = |topology: &str| WeightedPodAffinityTerm {
+        weight: 100,
+        pod_affinity_term: PodAffinityTerm {
+            label_selector: Some(LabelSelector {
+                match_labels: Some(store_selector(store)),
+                match_expressions: None,
+            }),
+            topology_key: topology.to_owned(),
+            ..PodAffinityTerm::default()
+        },
+    };
+    let terms = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"].map(apart);
+    PodAntiAffinity {
+        preferred_during_scheduling_ignored_during_execution: Some(terms.into()),
+        required_during_scheduling_ignored_during_execution: None,
+    }
+}
+
+/// A volume with the files of a Secret, which the kubelet keeps up to date.
+pub fn secret_volume(name: &str, secret: String) -> Volume {
+    Volume {
+        name: name.to_owned(),
+        secret: Some(SecretVolumeSource {
+            secret_name: Some(secret),
+            ..SecretVolumeSource::default()
+        }),
+        ..Volume::default()
+    }
 }
 
 /// A volume backed by a claim.
@@ -180,10 +202,10 @@ pub fn container_security() -> SecurityContext {
     }
 }
 
-fn port(name: &str, number: i32) -> ContainerPort {
+fn port(name: &str, number: u16) -> ContainerPort {
     ContainerPort {
         name: Some(name.to_owned()),
-        container_port: number,
+        container_port: number.into(),
         protocol: Some("TCP".to_owned()),
         ..ContainerPort::default()
     }
@@ -193,7 +215,7 @@ fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
     Probe {
         http_get: Some(HTTPGetAction {
             path: Some(path.to_owned()),
-            port: IntOrString::Int(CLIENT_PORT),
+            port: IntOrString::Int(METRICS_PORT.into()),
             scheme: Some("HTTP".to_owned()),
             ..HTTPGetAction::default()
         }),

@@ -73,6 +73,16 @@ impl PodSettings {
         }
     }
 
+    /// Whether the placement forbids some pods to share a node or a zone.
+    pub fn requires_anti_affinity(&self) -> bool {
+        let rules = self.affinity.pod_anti_affinity.as_ref();
+        rules.is_some_and(|rules| {
+            rules
+                .required_during_scheduling_ignored_during_execution
+                .is_some()
+        })
+    }
+
     /// The settings for a helper pod: the member's nodes, without pod affinity and spread. Unless
     /// `resources` are given, it has the member's limits and small requests.
     #[must_use]

@@ -9,14 +9,24 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use super::marks::volume_annotations;
 use super::{COMPONENT_LABEL, owned};
 use crate::cluster::validate::{Desired, DesiredBackup};
+use crate::cluster::view::VolumeMarks;
 use crate::crd::WhenDeleted;
 use crate::quantity;
 
-/// The data claim of the single member.
-pub fn build_data_volume(desired: &Desired) -> PersistentVolumeClaim {
-    let mut metadata = owned(desired, desired.volume_name());
+/// The data claim of a member.
+pub fn build_data_volume(
+    desired: &Desired,
+    name: String,
+    marks: &VolumeMarks,
+) -> PersistentVolumeClaim {
+    let mut metadata = owned(desired, name);
+    metadata
+        .annotations
+        .get_or_insert_default()
+        .extend(volume_annotations(marks));
     if desired.storage.when_deleted == WhenDeleted::Retain {
         metadata.owner_references = None;
     }
@@ -71,4 +81,13 @@ pub fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<i64> {
 /// The claim's actual size, known once it is bound.
 pub fn capacity_bytes(claim: &PersistentVolumeClaim) -> Option<i64> {
     quantity::bytes(claim.status.as_ref()?.capacity.as_ref()?.get("storage")?).ok()
+}
+
+/// Whether the claim is still waiting for a volume.
+pub fn is_pending(claim: &PersistentVolumeClaim) -> bool {
+    claim
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref())
+        == Some("Pending")
 }

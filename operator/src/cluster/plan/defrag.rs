@@ -1,44 +1,104 @@
-//! Plans a defragmentation when the database is large and fragmented enough.
+//! Plans defragmentations: one member at a time, followers first, and only for a gain.
+//!
+//! A member serves while it defragments, so a stalled update or learner does not hold this back.
 
-use super::{DefragCause, Step, active_backup, serving};
-use crate::cluster::observe::Observed;
-use crate::cluster::validate::Desired;
-use crate::store_client::StoreReport;
+use super::alarms::has_headroom;
+use super::{DefragCause, Step, active_backup, leader};
+use crate::cluster::view::{Slot, View};
+use crate::store::{AlarmType, MemberReport};
 
 /// Longest backoff after failures.
 const BACKOFF_SECS_MAX: i64 = 3600;
 /// Backoff after the first failure; it doubles with each further one.
 const BACKOFF_SECS: i64 = 60;
-/// Time allowed for a run whose result was lost in a restart of the operator.
+/// Time allowed for a run whose result was lost in a restart of the operator, on a member that does
+/// not report whether it is defragmenting.
 const LOST_RUN_SECS: i64 = 600;
 /// With less live data, the measured overhead does not predict that of a larger database.
 const OVERHEAD_SAMPLE_BYTES_MIN: i64 = 1 << 20;
 /// Cap on the ratio of size to live data after a run. A higher one is due to concurrent writes.
 const OVERHEAD_FACTOR_MAX: i64 = 3;
 
-pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
-    let due = reaches_thresholds(desired, observed, serving(observed)?);
-    (due && may_run(desired, observed)).then_some(Step::Defragment(DefragCause::Rule))
+pub(super) fn plan(view: &View) -> Option<Step> {
+    let due = view
+        .voters()
+        .filter(|slot| slot.is_serving())
+        .filter_map(|slot| Some((slot, cause(view, slot)?)));
+    let (slot, cause) = due.min_by_key(|(slot, _)| view.is_leader(slot))?;
+    if is_defragmenting(view) || active_backup(view).is_some() || view.has_alarm(AlarmType::Corrupt)
+    {
+        return None;
+    }
+    Some(leader::hand_over_before(
+        view,
+        slot,
+        Step::Defragment(slot.ordinal, cause),
+    ))
+}
+
+/// Whether a member is defragmenting, or the result of its run has yet to be recorded.
+pub fn is_defragmenting(view: &View) -> bool {
+    view.defragmentation.is_some()
+        || view
+            .reports()
+            .any(|report| report.defragmenting == Some(true))
 }
 
 /// Whether a failed run may still be retried. That is assumed while the store does not answer.
-pub fn may_retry_defragmentation(desired: &Desired, observed: &Observed) -> bool {
-    let needed =
-        |report: &StoreReport| report.no_space() || reaches_thresholds(desired, observed, report);
-    desired.defragmentation.automatic && observed.store.report().is_none_or(needed)
+pub fn may_retry_defragmentation(view: &View) -> bool {
+    view.desired.defragmentation.automatic
+        && (view.group.is_none()
+            || view.has_alarm(AlarmType::Nospace)
+            || view
+                .reports()
+                .any(|report| reaches_thresholds(view, report)))
 }
 
-fn reaches_thresholds(desired: &Desired, observed: &Observed, report: &StoreReport) -> bool {
-    let rule = &desired.defragmentation;
-    let gain = report.db_size - expected_size(observed, report);
+fn cause(view: &View, slot: &Slot) -> Option<DefragCause> {
+    if slot.usable_pod()?.requests.defragment {
+        return Some(DefragCause::Requested);
+    }
+    let report = slot
+        .report()
+        .filter(|_| view.desired.defragmentation.automatic)?;
+    let ends_no_space = view.has_alarm(AlarmType::Nospace)
+        && !has_headroom(report.quota, report.db_size)
+        && has_headroom(report.quota, expected_size(view, report));
+    let interval = view.desired.defragmentation.min_interval_secs;
+    if ends_no_space {
+        return has_rested(view, slot, interval.min(BACKOFF_SECS)).then_some(DefragCause::NoSpace);
+    }
+    let due = reaches_thresholds(view, report)
+        && view.voters().all(Slot::is_serving)
+        && has_rested(view, slot, interval)
+        && is_window_open(view);
+    due.then_some(DefragCause::Rule)
+}
+
+fn is_window_open(view: &View) -> bool {
+    let desired = &view.desired;
+    desired
+        .defragmentation
+        .window
+        .as_ref()
+        .is_none_or(|(opens, secs)| {
+            opens
+                .next_after(view.now - secs, desired.created)
+                .is_some_and(|opened| opened <= view.now)
+        })
+}
+
+fn reaches_thresholds(view: &View, report: &MemberReport) -> bool {
+    let rule = &view.desired.defragmentation;
+    let gain = report.db_size - expected_size(view, report);
     report.db_size >= rule.min_bytes
         && gain.saturating_mul(100) >= report.db_size.saturating_mul(rule.min_free_percent)
 }
 
 /// The expected size after a run: the live data, scaled by the overhead that the last run left.
-pub(super) fn expected_size(observed: &Observed, report: &StoreReport) -> i64 {
+pub(super) fn expected_size(view: &View, report: &MemberReport) -> i64 {
     let live = report.db_size_in_use;
-    let last = observed.last_status.last_defragmentation.as_ref();
+    let last = view.last_status.last_defragmentation.as_ref();
     let scaled = last.and_then(|last| {
         let then = last
             .in_use_bytes
@@ -50,28 +110,24 @@ pub(super) fn expected_size(observed: &Observed, report: &StoreReport) -> i64 {
     })
 }
 
-/// Whether a run may start now: the mode is Automatic, no run or backup is in progress, and both
-/// the minimum interval and the backoff have passed.
-pub(super) fn may_run(desired: &Desired, observed: &Observed) -> bool {
-    let rule = &desired.defragmentation;
-    if !rule.automatic || observed.defragmentation.is_some() || active_backup(observed).is_some() {
-        return false;
-    }
-    let last_status = &observed.last_status;
-    let has_elapsed = |time: i64, secs: i64| observed.now >= time + secs;
-    let ended = last_status
-        .last_defragmentation
-        .as_ref()
-        .map(|d| d.time.0.as_second());
-    let attempted = last_status
-        .last_defragmentation_attempt_time
-        .as_ref()
-        .map(|t| t.0.as_second());
-    let backoff = match last_status.defragmentation_failures {
+/// Whether `interval` has passed since this member's last run, and the backoff since any failure.
+fn has_rested(view: &View, slot: &Slot, interval: i64) -> bool {
+    let (status, name) = (&view.last_status, view.name(slot));
+    let last = status.last_defragmentation.as_ref();
+    let own = status.members.iter().find(|member| member.name == name);
+    let ended = own
+        .and_then(|member| member.last_defragmentation_time.as_ref())
+        .or_else(|| last.filter(|run| run.member.is_none()).map(|run| &run.time));
+    let attempted = status.last_defragmentation_attempt_time.as_ref();
+    let backoff = match status.defragmentation_failures {
         failures if failures > 0 => (BACKOFF_SECS << (failures - 1).min(10)).min(BACKOFF_SECS_MAX),
-        _ if attempted > ended => LOST_RUN_SECS,
+        _ if attempted > last.map(|run| &run.time)
+            && view.reports().any(|r| r.defragmenting.is_none()) =>
+        {
+            LOST_RUN_SECS
+        }
         _ => 0,
     };
-    ended.is_none_or(|time| has_elapsed(time, rule.min_interval_secs))
-        && attempted.is_none_or(|time| has_elapsed(time, backoff))
+    ended.is_none_or(|time| view.now >= time.0.as_second() + interval)
+        && attempted.is_none_or(|time| view.now >= time.0.as_second() + backoff)
 }

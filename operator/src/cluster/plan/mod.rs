@@ -1,59 +1,95 @@
-//! The planner: compares the desired and the observed state of a store and chooses the next step.
+//! The planner: runs a table of procedures over the view of a store and chooses the next step.
 //!
-//! Pure: no clock, no network. Each rule checks its own preconditions and returns the step or wait
-//! that it still needs, so a wait or a refused step never blocks an unrelated rule. A pass applies
-//! the first step that is not in backoff. The conditions are computed from the whole list.
+//! Pure: no clock, no network. Each procedure derives from the view what it still needs, so the
+//! operator may die after any step. A pass applies the first step that is not in backoff, and the
+//! conditions are computed from the whole list.
 
-mod backup;
+mod alarms;
+mod backups;
+mod bootstrap;
+mod certificates;
 mod defrag;
-mod member;
-mod quota;
+mod diagnose;
+mod grow;
+mod leader;
+mod learner;
+mod leftovers;
+mod marks;
+mod network;
+mod pods;
+mod preflight;
+mod repair;
 mod restore;
-mod service;
+mod roll;
+mod shrink;
 mod step;
-mod update;
-mod volume;
+mod transport;
+mod volumes;
+mod wait;
 
-pub use backup::{active_backup, expired_backups, next_backup};
-pub use defrag::may_retry_defragmentation;
-pub use step::{DefragCause, ReplaceCause, ServiceKind, Step, Wait};
-pub use update::is_outdated;
+pub use backups::{active_backup, expired_backups, next_backup};
+pub use defrag::{is_defragmenting, may_retry_defragmentation};
+pub use marks::secret_mark;
+pub use roll::{is_outdated, is_rolled_out};
+pub use step::{DefragCause, Singleton, Start, Step, StopCause};
+pub use wait::{Ends, Reason, Wait};
 
-use kube::{Resource, ResourceExt};
-
-use super::build::store_labels;
-use super::observe::{Observed, StoreView, is_ours};
-use super::validate::Desired;
-use crate::objects::{has_label, is_terminating};
-use crate::pod_state::is_ready;
-use crate::store_client::StoreReport;
+use self::Procedure::{Disruptive, PerSlot, Several, Single};
+use super::view::{Presence, Slot, View};
+use crate::store::Group;
 
 /// Requeue interval for a store that is up to date or needs manual intervention.
 pub const IDLE_SECS: i64 = 30;
 /// Requeue interval while a change is in progress.
 const WAIT_SECS: i64 = 5;
 
-type Rule = fn(&Desired, &Observed) -> Option<Step>;
+/// A disruptive procedure's next step, None if it has nothing to do, or the reason why it waits.
+type Next = Result<Option<Step>, Wait>;
 
-/// The rules, in order of precedence.
-const RULES: &[Rule] = &[
-    volume::owner,
-    service::peer,
-    service::client,
-    volume::data,
-    volume::backups,
-    restore::plan,
-    update::plan,
-    member::pod,
-    member::labels,
-    store,
-    volume::growth,
-    update::delete_check_pod,
-    backup::final_backup,
-    quota::plan,
-    defrag::plan,
-    backup::due,
-    backup::prune,
+enum Procedure {
+    Single(fn(&View) -> Option<Step>),
+    Several(fn(&View) -> Vec<Step>),
+    PerSlot(fn(&View, &Slot) -> Option<Step>),
+    /// Stops a working member or changes the group. It needs a quorum, and while it has a step or a
+    /// wait no later disruptive procedure runs. No other kind is ever held back.
+    Disruptive(fn(&View, &Group) -> Next),
+}
+
+/// The procedures, in order of precedence.
+const PROCEDURES: &[Procedure] = &[
+    Single(diagnose::store),
+    PerSlot(volumes::owner),
+    PerSlot(marks::volume),
+    PerSlot(marks::pod),
+    Several(network::plan),
+    Several(certificates::plan),
+    Single(bootstrap::volume),
+    Single(volumes::backups),
+    Single(restore::plan),
+    Single(bootstrap::pod),
+    PerSlot(pods::plan),
+    PerSlot(diagnose::member),
+    PerSlot(leftovers::pod),
+    PerSlot(leftovers::volume),
+    PerSlot(volumes::growth),
+    PerSlot(learner::progress),
+    Single(backups::final_backup),
+    Single(alarms::corrupt),
+    Single(alarms::no_space),
+    Disruptive(repair::lost),
+    Disruptive(learner::plan),
+    Disruptive(grow::plan),
+    Disruptive(repair::volumes),
+    Disruptive(shrink::plan),
+    Disruptive(roll::fence),
+    Disruptive(transport::plan),
+    Disruptive(roll::plan),
+    Single(roll::unreachable_single),
+    Single(preflight::clean_up),
+    Single(leader::requested),
+    Single(defrag::plan),
+    Single(backups::due),
+    Single(backups::prune),
 ];
 
 /// A step that was tried and is still needed.
@@ -63,7 +99,7 @@ pub struct Attempt {
     pub count: u32,
     /// The earliest time for a retry.
     pub not_before: i64,
-    /// The API server's message, if it refused the step.
+    /// The message of the API server or the store, if it refused the step.
     pub refusal: Option<String>,
 }
 
@@ -77,14 +113,15 @@ pub struct Decision {
 }
 
 /// Chooses the next step.
-pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
-    let pending = pending(desired, observed);
-    let due_in = |step: &Step| match step {
-        Step::Wait(wait) if wait.needs_intervention() || *wait == Wait::Paused => IDLE_SECS,
-        Step::Wait(_) => WAIT_SECS,
-        _ => {
-            let attempt = observed.attempts.iter().find(|a| a.step == *step);
-            attempt.map_or(0, |a| a.not_before - observed.now)
+pub fn plan(view: &View) -> Decision {
+    let pending = pending(view);
+    let due_in = |step: &Step| match step.as_wait().map(|wait| wait.reason.ends()) {
+        Some(Ends::Soon) => 1,
+        Some(Ends::Eventually) => WAIT_SECS,
+        Some(Ends::WithSpec | Ends::ByIntervention) => IDLE_SECS,
+        None => {
+            let attempt = view.attempts.iter().find(|a| a.step == *step);
+            attempt.map_or(0, |a| a.not_before - view.now)
         }
     };
     let step = pending
@@ -94,8 +131,8 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
     let requeue_secs = pending
         .iter()
         .map(due_in)
-        .chain(next_backup(desired, observed).map(|next| next - observed.now))
-        .chain(observed.defragmentation.as_ref().map(|_| WAIT_SECS))
+        .chain(next_backup(view).map(|next| next - view.now))
+        .chain(is_defragmenting(view).then_some(WAIT_SECS))
         .fold(IDLE_SECS, i64::min)
         .max(1);
     Decision {
@@ -105,86 +142,57 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Decision {
     }
 }
 
-fn pending(desired: &Desired, observed: &Observed) -> Vec<Step> {
+fn pending(view: &View) -> Vec<Step> {
     let mut pending = Vec::new();
-    let wanted = desired.replicas;
-    // With more than one replica, an existing store keeps its member but a new one is not created.
-    if wanted == 1 || observed.has_answered() || observed.pod.is_some() {
-        pending.extend(RULES.iter().filter_map(|rule| rule(desired, observed)));
+    // Hibernation keeps the member list, and a new store keeps its one member until it is recorded.
+    let recorded = view.last_status.cluster_id.is_some();
+    let mut changeable = view
+        .group
+        .as_ref()
+        .filter(|_| view.desired.replicas > 0 && recorded);
+    for procedure in PROCEDURES {
+        match procedure {
+            Single(next) => pending.extend(next(view)),
+            Several(next) => pending.extend(next(view)),
+            PerSlot(next) => {
+                pending.extend(view.slots.values().filter_map(|slot| next(view, slot)));
+            }
+            Disruptive(next) => {
+                if let Some(step) = changeable.and_then(|group| step_or_wait(next(view, group))) {
+                    pending.push(step);
+                    changeable = None;
+                }
+            }
+        }
     }
-    if wanted != 1 {
-        pending.push(Step::Wait(Wait::ReplicasNotSupported { wanted }));
-    }
-    pending.extend(desired.findings.iter().cloned().map(Step::Wait));
-    if desired.paused {
+    pending.extend(view.desired.findings.iter().cloned().map(Step::Wait));
+    if view.desired.paused {
+        let next = pending.iter().find(|step| step.is_action());
+        let next = next.map_or_else(String::new, |step| {
+            format!("; next: {}", step.message(&view.desired))
+        });
         pending.retain(|step| !step.is_action());
-        pending.insert(0, Step::Wait(Wait::Paused));
+        let message =
+            format!("paused: the operator changes nothing while spec.paused is true{next}");
+        pending.insert(0, Reason::Paused.wait(message));
     }
     pending
 }
 
-fn store(desired: &Desired, observed: &Observed) -> Option<Step> {
-    usable(desired, observed.pod.as_ref()).filter(|pod| is_ready(pod))?;
-    Some(Step::Wait(match &observed.store {
-        StoreView::NoAddress => Wait::PodStarting {
-            detail: "waiting for the pod's address".to_owned(),
-        },
-        StoreView::Unreachable(detail) => Wait::StoreUnreachable {
-            detail: detail.clone(),
-        },
-        StoreView::Up(_) => integrity_problem(observed)?,
-    }))
-}
-
-/// The reason, if any, why a store that answers must not be trusted.
-pub fn integrity_problem(observed: &Observed) -> Option<Wait> {
-    let report = observed.store.report()?;
-    match &observed.last_status.cluster_id {
-        Some(recorded) if *recorded != format!("{:x}", report.cluster_id) => {
-            Some(Wait::WrongCluster {
-                seen: report.cluster_id,
-                recorded: recorded.clone(),
-            })
-        }
-        _ => report.corrupt.then_some(Wait::Corrupt),
-    }
-}
-
-/// The store's report, if maintenance is safe: it is ready, the recorded cluster, and not corrupt.
-fn serving(observed: &Observed) -> Option<&StoreReport> {
-    let fit = observed.pod.as_ref().is_some_and(is_ready) && integrity_problem(observed).is_none();
-    observed.store.report().filter(|_| fit)
-}
-
-/// The object, if it exists, belongs to this store and is not terminating.
-fn usable<'a, K: Resource<DynamicType = ()>>(
-    desired: &Desired,
-    live: Option<&'a K>,
-) -> Option<&'a K> {
-    live.filter(|live| is_ours(desired, *live) && !is_terminating(*live))
+fn step_or_wait(next: Next) -> Option<Step> {
+    next.unwrap_or_else(|wait| Some(Step::Wait(wait)))
 }
 
 /// The wait for an object that must not be changed because it is terminating or has another owner.
-fn blocker<K>(desired: &Desired, live: &K) -> Option<Step>
-where
-    K: Resource<DynamicType = ()> + k8s_openapi::Resource,
-{
-    let (kind, name) = (K::KIND, live.name_any());
-    if is_terminating(live) {
-        return Some(Step::Wait(Wait::ObjectTerminating { kind, name }));
+fn blocker(presence: Presence, kind: &str, name: impl FnOnce() -> String) -> Option<Step> {
+    match presence {
+        Presence::Terminating => Some(
+            Reason::ObjectTerminating.wait(format!("waiting for {kind} {} to be deleted", name())),
+        ),
+        Presence::Foreign => Some(Reason::NameTaken.wait(format!(
+            "{kind} {} belongs to another owner: rename the StoreCluster or delete the {kind}",
+            name()
+        ))),
+        Presence::Absent | Presence::Differs | Presence::Current => None,
     }
-    (!is_ours(desired, live)).then_some(Step::Wait(Wait::NameTaken { kind, name }))
-}
-
-/// A new store is created only after it owns both of its Services.
-fn may_create(desired: &Desired, observed: &Observed) -> bool {
-    [&observed.peer_service, &observed.client_service]
-        .iter()
-        .all(|service| usable(desired, service.as_ref()).is_some())
-}
-
-fn has_store_labels(desired: &Desired, live: &impl Resource) -> bool {
-    store_labels(desired)
-        .iter()
-        .all(|(key, value)| has_label(live, key, value))
 }

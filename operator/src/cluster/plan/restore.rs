@@ -7,77 +7,76 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::{Step, Wait, blocker, may_create, usable};
+use super::bootstrap::may_create;
+use super::{Reason, Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::HASH_ANNOTATION;
-use crate::cluster::build::helper::{
-    Helper, RESTORED_FOR_ANNOTATION, RestoreSource, build_restore_pod,
-};
-use crate::cluster::observe::Observed;
-use crate::cluster::validate::Desired;
+use crate::cluster::build::helper::{Helper, RestoreSource, build_restore_pod};
+use crate::cluster::ownership::presence;
+use crate::cluster::view::{Slot, View};
 use crate::crd::{RestoreSpec, StoreBackup, conditions};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
 const DELETE_POD: Step = Step::DeleteHelper(Helper::Restore);
 
-pub(super) fn plan(desired: &Desired, observed: &Observed) -> Option<Step> {
-    let spec = desired.restore.as_ref()?;
-    if observed.has_answered() || observed.pod.is_some() {
+pub(super) fn plan(view: &View) -> Option<Step> {
+    let spec = view.desired.restore.as_ref().filter(|_| !view.has_run())?;
+    let slot = view.slots.get(&0);
+    if slot.is_some_and(|slot| slot.pod.is_some()) {
         return None;
     }
-    let needs_restore =
-        usable(desired, observed.volume.as_ref()).is_some() && !is_restored(desired, observed);
-    let source = resolve(spec, observed.restore_backup.as_ref());
-    let Some(pod) = &observed.restore_pod else {
-        return (needs_restore && may_create(desired, observed)).then_some(match source {
-            Ok(source) => Step::RestorePod(source),
-            Err(detail) => Step::Wait(Wait::RestoreSource { detail }),
+    let empty = slot
+        .and_then(Slot::usable_volume)
+        .filter(|v| v.restored_revision.is_none());
+    let source = resolve(spec, view.backups.restore_source.as_deref());
+    let Some(pod) = view.backups.restore_pod.as_deref() else {
+        return (empty.is_some() && may_create(view)).then_some(match source {
+            Ok(source) => Step::RestorePod(Box::new(source)),
+            Err(why) => Reason::RestoreSourceNotReady.wait(format!("{why}; see `kubectl get stb`")),
         });
     };
-    if let Some(wait) = blocker(desired, pod) {
+    if let Some(wait) = blocker(presence(&view.desired, Some(pod), |_| true), "Pod", || {
+        pod.name_any()
+    }) {
         return Some(wait);
     }
     // The pod would block the deletion of a terminating claim.
-    if !needs_restore || !is_owned_by(pod, &desired.uid) {
+    let Some(volume) = empty.filter(|_| is_owned_by(pod, &view.desired.uid)) else {
         return Some(DELETE_POD);
-    }
-    Some(track_pod(desired, pod, source.ok().as_ref()))
+    };
+    Some(track_pod(view, &volume.name, pod, source.ok().as_ref()))
 }
 
-/// Whether the member may start on the volume.
-pub(super) fn is_done(desired: &Desired, observed: &Observed) -> bool {
-    is_restored(desired, observed) && observed.restore_pod.is_none()
+/// Whether the first member may start on its volume.
+pub(super) fn is_done(view: &View) -> bool {
+    view.volumes().any(|v| v.restored_revision.is_some()) && view.backups.restore_pod.is_none()
 }
 
-fn is_restored(desired: &Desired, observed: &Observed) -> bool {
-    let claim = observed.volume.as_ref();
-    claim.and_then(|c| c.annotations().get(RESTORED_FOR_ANNOTATION)) == Some(&desired.uid)
-}
-
-fn track_pod(desired: &Desired, pod: &Pod, source: Option<&RestoreSource>) -> Step {
+fn track_pod(view: &View, claim: &str, pod: &Pod, source: Option<&RestoreSource>) -> Step {
     let exit_code = pod_state::exit(pod, Helper::Restore.name()).map(|exit| exit.exit_code);
     if exit_code == Some(0) {
         return Step::RecordRestore;
     }
     let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
-    let current = source.is_some_and(|s| hash(&build_restore_pod(desired, s)) == hash(pod));
+    let current = source.is_some_and(|s| hash(&build_restore_pod(view, claim, s)) == hash(pod));
     // A running restore may finish, even if its backup was deleted meanwhile.
     let running = pod_state::phase(pod) == "Running" && exit_code.is_none();
     if pod_state::has_terminated(pod) || !(current || running) {
         return DELETE_POD;
     }
-    Step::Wait(if exit_code == Some(EXIT_NOT_EMPTY.into()) {
-        Wait::VolumeNotEmpty {
-            volume: desired.volume_name(),
-        }
-    } else if let Some(detail) = pod_state::failure(pod) {
-        Wait::PodFailing { detail }
+    if exit_code == Some(EXIT_NOT_EMPTY.into()) {
+        Reason::VolumeNotEmpty.wait(format!(
+            "volume {claim} holds another store and nothing was restored: delete that claim, \
+             restore under another name, or omit bootstrap to use its data"
+        ))
+    } else if let Some(why) = pod_state::failure(pod) {
+        Reason::PodFailing.wait(why)
     } else {
         let detail = pod_state::unschedulable(pod)
             .unwrap_or_else(|| "restoring the backup to the data volume".to_owned());
-        Wait::Restoring { detail }
-    })
+        Reason::Restoring.wait(detail)
+    }
 }
 
 /// The restore source, or a message on why it is unavailable. The caller waits in every case: the

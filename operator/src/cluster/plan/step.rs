@@ -1,96 +1,53 @@
-//! The planner's output: steps and reasons to wait. Their names are part of the API.
+//! The planner's output. A step's name is part of the API; a number in a step is an ordinal.
 
+use super::Wait;
 use crate::cluster::build::helper::{Helper, RestoreSource};
-use crate::cluster::build::pod::Start;
-use crate::crd::conditions::reason;
+use crate::cluster::names::Holder;
+use crate::cluster::validate::Desired;
+use crate::cluster::view::{PodMarks, VolumeMarks};
 
-/// One of a store's two Services.
+/// An object of which a store has one, and which the operator applies as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServiceKind {
-    Client,
-    Peer,
+pub enum Singleton {
+    PeerService,
+    ClientService,
+    Budget,
 }
 
-/// Why the member's pod is replaced.
+/// How a member's pod starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplaceCause {
-    /// The pod has terminated and will not restart, for example after a node shutdown.
+pub enum Start {
+    /// The store never ran: an empty volume becomes a new store.
+    New,
+    /// A learner, or the first member of a restored store. It gets no clients yet.
+    Joining,
+    /// A voter of a store that has run. An empty volume is an error.
+    Existing,
+}
+
+/// Why a member's pod is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopCause {
+    /// The pod has ended, or waits in a crash backoff whose cause is gone.
     Terminated,
-    /// The pod was built from an older spec.
+    /// The next pod will be built from the current spec.
     OutOfDate,
+    Fenced,
+    Hibernation,
+    /// The member is no longer in the group.
+    Removed,
+    /// As `Removed`, and the node does not confirm that the pod has stopped.
+    Abandoned,
 }
 
-/// Why a store is defragmented.
+/// Why a member is defragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefragCause {
     /// The thresholds of `spec.defragmentation` are reached.
     Rule,
     /// NOSPACE is raised and the live data would fit.
     NoSpace,
-}
-
-/// Why a rule cannot act although the store is not in its desired state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wait {
-    Paused,
-    /// A part of the spec is invalid; the rest is applied.
-    InvalidSpec(String),
-    ReplicasNotSupported {
-        wanted: i32,
-    },
-    /// An object of that name has another owner.
-    NameTaken {
-        kind: &'static str,
-        name: String,
-    },
-    /// The store ran before and its volume is gone. An empty volume must not replace it.
-    VolumeLost {
-        volume: String,
-    },
-    /// The data claim was deleted and exists only as long as the pod does.
-    VolumeTerminating {
-        volume: String,
-    },
-    /// A restore found other data on the volume.
-    VolumeNotEmpty {
-        volume: String,
-    },
-    VolumeResizing(String),
-    /// The pod is out of date and is kept until this backup finishes.
-    Backup {
-        name: String,
-    },
-    /// The pod is out of date and is kept until the check pod succeeds.
-    CheckingUpdate,
-    UpdateCheckFailed {
-        detail: String,
-    },
-    Restoring {
-        detail: String,
-    },
-    ObjectTerminating {
-        kind: &'static str,
-        name: String,
-    },
-    RestoreSource {
-        detail: String,
-    },
-    PodStarting {
-        detail: String,
-    },
-    /// A container keeps crashing or cannot start.
-    PodFailing {
-        detail: String,
-    },
-    StoreUnreachable {
-        detail: String,
-    },
-    /// The cluster ID is not the one that was recorded.
-    WrongCluster {
-        seen: u64,
-        recorded: String,
-    },
-    Corrupt,
+    Requested,
 }
 
 /// One action of the operator. Its name is the event's reason and the metric's label.
@@ -99,31 +56,71 @@ pub enum Step {
     /// No step is due.
     Idle,
     Wait(Wait),
-    ApplyService(ServiceKind),
-    CreateVolume,
+    Apply(Singleton),
+
+    CreateVolume(u32, VolumeMarks),
+    MarkVolume(u32, VolumeMarks),
+    /// Records on its claim that a learner has advanced.
+    RecordProgress(u32),
     /// Requests a larger data volume.
-    UpdateVolume,
+    UpdateVolume(u32),
     /// Sets the claim's labels, and its owner according to `whenDeleted`.
-    SetVolumeOwner,
+    SetVolumeOwner(String),
+    DeleteVolume(String),
+    RetainVolume(String),
+
+    /// With `stable`, the pod gets the inputs that all members last ran, instead of the spec's.
+    CreatePod {
+        ordinal: u32,
+        start: Start,
+        stable: bool,
+    },
+    LabelPod(u32, PodMarks),
+    DeletePod(u32, StopCause),
+    CheckUpdate(u32),
+    DeleteHelper(Helper),
+
+    AddLearner {
+        ordinal: u32,
+        tls: bool,
+    },
+    PromoteLearner(u32),
+    RemoveMember(u32, &'static str),
+    SetPeerUrl {
+        ordinal: u32,
+        tls: bool,
+    },
+    MoveLeader(u32),
+    /// Removes the request annotation from the pod of the new leader.
+    ConfirmLeader(u32),
+
+    /// Adds the authority that should sign to the trusted ones, creating it if necessary.
+    TrustAuthority,
+    /// Stops trusting all other authorities.
+    RetireAuthority,
+    RequestCertificate(Holder),
+    IssueCertificate(Holder),
+    /// Updates everything in a Secret but its certificate.
+    UpdateSecret(Holder),
+    DeleteSecret(String),
+
+    Defragment(u32, DefragCause),
+    Compact(i64),
+    DisarmNoSpace,
+    /// Disarms the alarm of the removed member with this ID.
+    DisarmCorrupt(u64),
+
     CreateBackupVolume,
     UpdateBackupVolume,
-    RestorePod(RestoreSource),
+    RestorePod(Box<RestoreSource>),
     /// Annotates the data claim as restored.
     RecordRestore,
-    CheckUpdate,
-    DeleteHelper(Helper),
-    /// Restores the labels by which the Services select the pod.
-    LabelPod,
-    CreatePod(Start),
-    DeletePod(ReplaceCause),
-    Defragment(DefragCause),
-    DisarmNoSpace,
     CreateBackup {
         name: String,
         due: i64,
     },
-    /// Backs up a store whose data claim is being deleted.
-    CreateLastBackup {
+    /// Takes a backup outside the schedule: before an upgrade, or before a volume disappears.
+    CreateSafetyBackup {
         name: String,
     },
     DeleteBackup {
@@ -136,24 +133,98 @@ impl Step {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Idle => "Idle",
-            Self::Wait(wait) => wait.name(),
-            Self::ApplyService(_) => "ApplyService",
-            Self::CreateVolume => "CreateVolume",
-            Self::UpdateVolume => "UpdateVolume",
+            Self::Wait(wait) => wait.reason.name(),
+            Self::Apply(Singleton::Budget) => "ApplyDisruptionBudget",
+            Self::Apply(_) => "ApplyService",
+            Self::CreateVolume(..) => "CreateVolume",
+            Self::MarkVolume(..) => "MarkVolume",
+            Self::RecordProgress(_) => "RecordProgress",
+            Self::UpdateVolume(_) => "UpdateVolume",
+            Self::SetVolumeOwner(_) => "SetVolumeOwner",
+            Self::DeleteVolume(_) => "DeleteVolume",
+            Self::RetainVolume(_) => "RetainVolume",
+            Self::CreatePod { .. } => "CreatePod",
+            Self::LabelPod(..) => "LabelPod",
+            Self::DeletePod(_, StopCause::Terminated | StopCause::OutOfDate) => "ReplacePod",
+            Self::DeletePod(..) => "DeletePod",
+            Self::CheckUpdate(_) => "CheckUpdate",
+            Self::DeleteHelper(_) => "DeleteHelperPod",
+            Self::AddLearner { .. } => "AddLearner",
+            Self::PromoteLearner(_) => "PromoteLearner",
+            Self::RemoveMember(..) => "RemoveMember",
+            Self::SetPeerUrl { .. } => "SetPeerURL",
+            Self::MoveLeader(_) => "MoveLeader",
+            Self::ConfirmLeader(_) => "ConfirmLeader",
+            Self::TrustAuthority => "TrustAuthority",
+            Self::RetireAuthority => "RetireAuthority",
+            Self::RequestCertificate(_) => "RequestCertificate",
+            Self::IssueCertificate(_) => "IssueCertificate",
+            Self::UpdateSecret(_) => "UpdateSecret",
+            Self::DeleteSecret(_) => "DeleteSecret",
+            Self::Defragment(..) => "Defragment",
+            Self::Compact(_) => "Compact",
+            Self::DisarmNoSpace => "DisarmNoSpace",
+            Self::DisarmCorrupt(_) => "DisarmCorrupt",
             Self::CreateBackupVolume => "CreateBackupVolume",
+            Self::UpdateBackupVolume => "UpdateBackupVolume",
             Self::RestorePod(_) => "RestorePod",
             Self::RecordRestore => "RecordRestore",
-            Self::SetVolumeOwner => "SetVolumeOwner",
-            Self::UpdateBackupVolume => "UpdateBackupVolume",
-            Self::CheckUpdate => "CheckUpdate",
-            Self::LabelPod => "LabelPod",
-            Self::DeleteHelper(_) => "DeleteHelperPod",
-            Self::CreatePod(_) => "CreatePod",
-            Self::DeletePod(_) => "ReplacePod",
-            Self::Defragment(_) => "Defragment",
-            Self::DisarmNoSpace => "DisarmNoSpace",
-            Self::CreateBackup { .. } | Self::CreateLastBackup { .. } => "CreateBackup",
+            Self::CreateBackup { .. } | Self::CreateSafetyBackup { .. } => "CreateBackup",
             Self::DeleteBackup { .. } => "DeleteBackup",
+        }
+    }
+
+    /// What the step does, as the status and the step's event say it.
+    pub fn message(&self, desired: &Desired) -> String {
+        let name = |ordinal: &u32| desired.member_name(*ordinal);
+        let secret = |holder| desired.secret(holder);
+        match self {
+            Self::Idle => "waiting for the store to become ready".into(),
+            Self::Wait(wait) => wait.message.clone(),
+            Self::Apply(Singleton::PeerService) => "applying the peer Service".into(),
+            Self::Apply(Singleton::ClientService) => "applying the client Service".into(),
+            Self::Apply(Singleton::Budget) => "applying the PodDisruptionBudget".into(),
+            Self::CreateVolume(n, _) => format!("creating a volume for {}", name(n)),
+            Self::MarkVolume(n, _) => format!("annotating the volume of {}", name(n)),
+            Self::RecordProgress(n) => format!("learner {} is advancing", name(n)),
+            Self::UpdateVolume(n) => format!("requesting a larger volume for {}", name(n)),
+            Self::SetVolumeOwner(claim) => format!("updating the owner and labels of {claim}"),
+            Self::DeleteVolume(claim) => format!("deleting volume {claim}, which has no member"),
+            Self::RetainVolume(claim) => format!("retaining volume {claim} of a former member"),
+            Self::CreatePod { ordinal, .. } => format!("creating pod {}", name(ordinal)),
+            Self::LabelPod(n, _) => format!("updating the metadata of pod {}", name(n)),
+            Self::DeletePod(n, cause) => format!("deleting pod {} ({cause:?})", name(n)),
+            Self::CheckUpdate(n) => format!("checking the new spec for {}", name(n)),
+            Self::DeleteHelper(helper) => format!("deleting pod {}", helper.pod_name(desired)),
+            Self::AddLearner { ordinal, .. } => format!("adding {} as a learner", name(ordinal)),
+            Self::PromoteLearner(n) => format!("promoting learner {}", name(n)),
+            Self::RemoveMember(n, why) => format!("removing member {}: {why}", name(n)),
+            Self::SetPeerUrl { ordinal, tls } => format!(
+                "changing a peer URL to {}",
+                desired.peer_url(*ordinal, *tls)
+            ),
+            Self::MoveLeader(n) => format!("moving leadership to {}", name(n)),
+            Self::ConfirmLeader(n) => format!("{} is the leader, as requested", name(n)),
+            Self::TrustAuthority => {
+                format!("updating the authority in {}", desired.authority_secret())
+            }
+            Self::RetireAuthority => "distrusting the previous certificate authority".into(),
+            Self::RequestCertificate(h) => format!("asking cert-manager for {}", secret(h)),
+            Self::IssueCertificate(h) => format!("writing a new certificate to {}", secret(h)),
+            Self::UpdateSecret(h) => format!("updating Secret {}", secret(h)),
+            Self::DeleteSecret(secret) => format!("deleting unused Secret {secret}"),
+            Self::Defragment(n, cause) => format!("defragmenting {} ({cause:?})", name(n)),
+            Self::Compact(revision) => format!("compacting to revision {revision} to end NOSPACE"),
+            Self::DisarmNoSpace => "disarming NOSPACE: all members are below 90% of quota".into(),
+            Self::DisarmCorrupt(id) => format!("disarming CORRUPT of removed member {id:x}"),
+            Self::CreateBackupVolume => "creating the backup volume".into(),
+            Self::UpdateBackupVolume => "requesting a larger backup volume".into(),
+            Self::RestorePod(_) => "starting to restore the backup".into(),
+            Self::RecordRestore => "the backup is restored".into(),
+            Self::CreateBackup { name, .. } | Self::CreateSafetyBackup { name } => {
+                format!("taking backup {name}")
+            }
+            Self::DeleteBackup { name } => format!("deleting expired backup {name}"),
         }
     }
 
@@ -161,11 +232,23 @@ impl Step {
     pub fn is_maintenance(&self) -> bool {
         matches!(
             self,
-            Self::Defragment(_)
+            Self::Defragment(..)
+                | Self::Compact(_)
                 | Self::DisarmNoSpace
                 | Self::CreateBackup { .. }
-                | Self::CreateLastBackup { .. }
                 | Self::DeleteBackup { .. }
+        )
+    }
+
+    /// Whether the step changes the member list or the leader.
+    pub fn changes_group(&self) -> bool {
+        matches!(
+            self,
+            Self::AddLearner { .. }
+                | Self::PromoteLearner(_)
+                | Self::RemoveMember(..)
+                | Self::SetPeerUrl { .. }
+                | Self::MoveLeader(_)
         )
     }
 
@@ -173,102 +256,11 @@ impl Step {
     pub fn is_action(&self) -> bool {
         !matches!(self, Self::Idle | Self::Wait(_))
     }
-}
 
-impl Wait {
-    /// The reason that the conditions show.
-    pub fn name(&self) -> &'static str {
+    pub fn as_wait(&self) -> Option<&Wait> {
         match self {
-            Self::Paused => "Paused",
-            Self::InvalidSpec(_) => reason::INVALID_SPEC,
-            Self::ReplicasNotSupported { .. } => "ReplicasNotSupported",
-            Self::NameTaken { .. } => "NameTaken",
-            Self::VolumeLost { .. } => "VolumeLost",
-            Self::VolumeTerminating { .. } => "VolumeTerminating",
-            Self::VolumeNotEmpty { .. } => "VolumeNotEmpty",
-            Self::UpdateCheckFailed { .. } => "UpdateCheckFailed",
-            Self::Restoring { .. } => "Restoring",
-            Self::VolumeResizing(_) => "VolumeResizing",
-            Self::Backup { .. } => "WaitingForBackup",
-            Self::CheckingUpdate => "CheckingUpdate",
-            Self::ObjectTerminating { .. } => "ObjectTerminating",
-            Self::RestoreSource { .. } => "RestoreSourceNotReady",
-            Self::PodStarting { .. } => "PodStarting",
-            Self::PodFailing { .. } => "PodFailing",
-            Self::StoreUnreachable { .. } => "StoreUnreachable",
-            Self::WrongCluster { .. } => "WrongCluster",
-            Self::Corrupt => "Corrupt",
-        }
-    }
-
-    /// Whether the wait ends only through manual intervention.
-    pub fn needs_intervention(&self) -> bool {
-        match self {
-            Self::ReplicasNotSupported { .. }
-            | Self::NameTaken { .. }
-            | Self::VolumeLost { .. }
-            | Self::InvalidSpec(_)
-            | Self::VolumeTerminating { .. }
-            | Self::VolumeNotEmpty { .. }
-            | Self::UpdateCheckFailed { .. }
-            | Self::PodFailing { .. }
-            | Self::WrongCluster { .. }
-            | Self::Corrupt => true,
-            Self::Paused
-            | Self::ObjectTerminating { .. }
-            | Self::RestoreSource { .. }
-            | Self::VolumeResizing(_)
-            | Self::Backup { .. }
-            | Self::CheckingUpdate
-            | Self::Restoring { .. }
-            | Self::PodStarting { .. }
-            | Self::StoreUnreachable { .. } => false,
-        }
-    }
-
-    /// The message that the conditions show.
-    pub fn message(&self) -> String {
-        match self {
-            Self::Paused => "paused: the operator changes nothing while spec.paused is true".into(),
-            Self::ReplicasNotSupported { wanted } => {
-                format!("replicas {wanted} is not supported: set replicas to 1")
-            }
-            Self::NameTaken { kind, name } => {
-                format!(
-                    "{kind} {name} belongs to another owner: rename the StoreCluster or delete the {kind}"
-                )
-            }
-            Self::VolumeLost { volume } => format!(
-                "volume {volume} is missing and will not be replaced by an empty one: \
-                 restore a StoreBackup into a new StoreCluster"
-            ),
-            Self::ObjectTerminating { kind, name } => {
-                format!("waiting for {kind} {name} to be deleted")
-            }
-            Self::VolumeTerminating { volume } => format!(
-                "volume {volume} is being deleted and will be lost with the pod: \
-                 do not restart the pod; restore a fresh StoreBackup into a new StoreCluster"
-            ),
-            Self::VolumeNotEmpty { volume } => format!(
-                "volume {volume} holds another store and nothing was restored: delete that claim, \
-                 restore under another name, or omit bootstrap to use its data"
-            ),
-            Self::Backup { name } => format!("waiting for backup {name} before replacing the pod"),
-            Self::CheckingUpdate => "checking the new spec before replacing the pod".into(),
-            Self::UpdateCheckFailed { detail } => {
-                format!("keeping the current pod because the new spec cannot run: {detail}")
-            }
-            Self::InvalidSpec(detail)
-            | Self::VolumeResizing(detail)
-            | Self::Restoring { detail }
-            | Self::RestoreSource { detail }
-            | Self::PodStarting { detail }
-            | Self::PodFailing { detail } => detail.clone(),
-            Self::StoreUnreachable { detail } => format!("the store is unreachable: {detail}"),
-            Self::WrongCluster { seen, recorded } => {
-                format!("cluster ID mismatch: the store reports {seen:x}, expected {recorded}")
-            }
-            Self::Corrupt => "the CORRUPT alarm is raised: compare the store with a backup".into(),
+            Self::Wait(wait) => Some(wait),
+            _ => None,
         }
     }
 }

@@ -1,0 +1,90 @@
+//! Applies the steps that change claims.
+//!
+//! A claim's size and owner are patched separately, so a refusal of one cannot block the other.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::{Applied, Applier, ApplyError, required};
+use crate::clock;
+use crate::cluster::build::helper::{RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION};
+use crate::cluster::build::volume::build_backup_volume;
+use crate::cluster::build::{marks, store_labels};
+use crate::crd::WhenDeleted;
+
+impl Applier<'_> {
+    pub(super) fn claim(&self, ordinal: u32) -> Result<&PersistentVolumeClaim, ApplyError> {
+        required(self.live.claims.get(&self.volume(ordinal)?.name))
+    }
+
+    pub(super) async fn grow(&self, claim: &PersistentVolumeClaim, size: &Quantity) -> Applied {
+        let change = json!({ "spec": { "resources": { "requests": { "storage": size } } } });
+        self.patch(claim, change).await
+    }
+
+    pub(super) async fn set_volume_owner(&self, name: &str) -> Applied {
+        let (desired, claim) = (&self.view.desired, required(self.live.claims.get(name))?);
+        let mut owners = self.other_owners(claim);
+        owners.extend(
+            (desired.storage.when_deleted == WhenDeleted::Delete).then(|| desired.owner.clone()),
+        );
+        let change = json!({ "metadata": {
+            "labels": store_labels(desired),
+            "annotations": desired.metadata.annotations,
+            "ownerReferences": owners,
+        } });
+        self.patch(claim, change).await
+    }
+
+    pub(super) async fn retain_volume(&self, name: &str) -> Applied {
+        let claim = required(self.live.claims.get(name))?;
+        let change = json!({ "metadata": {
+            "annotations": { marks::RETIRED: clock::at(self.view.now) },
+            "ownerReferences": self.other_owners(claim),
+        } });
+        self.patch(claim, change).await
+    }
+
+    pub(super) async fn record_progress(&self, ordinal: u32) -> Applied {
+        let applied = required(self.slot(ordinal)?.report())?.applied;
+        let progress = json!({ marks::PROGRESS: format!("{}/{applied}", self.view.now) });
+        self.annotate(self.claim(ordinal)?, progress).await
+    }
+
+    pub(super) async fn record_restore(&self) -> Applied {
+        let pod = required(self.view.backups.restore_pod.as_deref())?;
+        let restored = json!({
+            RESTORED_FOR_ANNOTATION: self.view.desired.uid,
+            REVISION_ANNOTATION: pod.annotations().get(REVISION_ANNOTATION),
+        });
+        self.annotate(self.claim(0)?, restored).await
+    }
+
+    pub(super) async fn create_backup_volume(&self) -> Applied {
+        let desired = &self.view.desired;
+        let claim = desired
+            .backup
+            .as_ref()
+            .and_then(|backup| build_backup_volume(desired, backup));
+        self.create(&required(claim)?).await
+    }
+
+    pub(super) async fn grow_backup_volume(&self) -> Applied {
+        let backup = self.view.desired.backup.as_ref();
+        let size = backup.and_then(|backup| backup.claim_to_create.as_ref()?.size.as_ref());
+        self.grow(
+            required(self.view.backups.volume.as_deref())?,
+            required(size)?,
+        )
+        .await
+    }
+
+    fn other_owners(&self, claim: &PersistentVolumeClaim) -> Vec<OwnerReference> {
+        let mut owners = claim.owner_references().to_vec();
+        owners.retain(|owner| owner.uid != self.view.desired.uid);
+        owners
+    }
+}

@@ -1,0 +1,196 @@
+//! Applies one planned step, through the Kubernetes API or the store's API.
+//!
+//! No step waits for long work: it starts the work, and a later pass observes the result.
+
+mod claims;
+mod members;
+mod pods;
+mod secrets;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::build::backup::{build_backup, build_scheduled_backup};
+use super::build::budget::build_budget;
+use super::build::helper::build_restore_pod;
+use super::build::marks::volume_annotations;
+use super::build::service::{build_client_service, build_peer_service};
+use super::build::volume::build_data_volume;
+use super::observe::Live;
+use super::plan::{Singleton, Step};
+use super::view::{Slot, View, Volume};
+use crate::crd::requests;
+use crate::memory::StoreMemory;
+use crate::objects::{Kind, Objects, RequestError};
+use crate::store::{Alarm, AlarmType, Change, StoreClient, StoreError};
+
+/// A failure to apply a step.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("cannot issue a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+    #[error("cannot create a Certificate: cert-manager is not installed")]
+    NoCertManager,
+    #[error("the step needs an object that was not observed, or a member that does not answer")]
+    NotObserved,
+}
+
+impl ApplyError {
+    /// Whether a retry is unlikely to help.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Self::Request(error) => error.is_refusal(),
+            Self::Store(StoreError::Refused(_)) | Self::Certificate(_) | Self::NoCertManager => {
+                true
+            }
+            Self::Store(_) | Self::NotObserved => false,
+        }
+    }
+}
+
+type Applied = Result<(), ApplyError>;
+
+/// The clients and the state that a step needs.
+pub struct Applier<'a> {
+    pub objects: &'a Objects<'a>,
+    pub store: &'a Arc<dyn StoreClient>,
+    pub view: &'a View,
+    pub live: &'a Live,
+}
+
+impl Applier<'_> {
+    // Long because it is the table from steps to calls.
+    pub async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Applied {
+        let (view, desired) = (self.view, &self.view.desired);
+        match step {
+            Step::Idle | Step::Wait(_) => Ok(()),
+            Step::Apply(object) => Ok(self.apply_singleton(*object).await?),
+
+            Step::CreateVolume(ordinal, marks) => {
+                let name = view.next_volume_name(*ordinal);
+                self.create(&build_data_volume(desired, name, marks)).await
+            }
+            Step::MarkVolume(ordinal, marks) => {
+                self.annotate(self.claim(*ordinal)?, json!(volume_annotations(marks)))
+                    .await
+            }
+            Step::RecordProgress(ordinal) => self.record_progress(*ordinal).await,
+            Step::UpdateVolume(ordinal) => {
+                self.grow(self.claim(*ordinal)?, &desired.storage.size)
+                    .await
+            }
+            Step::SetVolumeOwner(name) => self.set_volume_owner(name).await,
+            Step::DeleteVolume(name) => self.delete(self.live.claims.get(name)).await,
+            Step::RetainVolume(name) => self.retain_volume(name).await,
+
+            Step::CreatePod {
+                ordinal,
+                start,
+                stable,
+            } => self.create_pod(*ordinal, *start, *stable).await,
+            Step::LabelPod(ordinal, marks) => self.mark_pod(*ordinal, marks).await,
+            Step::DeletePod(ordinal, cause) => self.delete_pod(*ordinal, *cause).await,
+            Step::CheckUpdate(ordinal) => self.check_update(*ordinal).await,
+            Step::DeleteHelper(helper) => self.delete_helper(*helper).await,
+
+            Step::AddLearner { ordinal, tls } => {
+                let peer_url = desired.peer_url(*ordinal, *tls);
+                self.change(Change::AddLearner { peer_url }).await
+            }
+            Step::PromoteLearner(ordinal) => self.change(Change::Promote(self.id(*ordinal)?)).await,
+            Step::RemoveMember(ordinal, _) => self.change(Change::Remove(self.id(*ordinal)?)).await,
+            Step::SetPeerUrl { ordinal, tls } => {
+                let (id, peer_url) = (self.id(*ordinal)?, desired.peer_url(*ordinal, *tls));
+                self.change(Change::SetPeerUrl { id, peer_url }).await
+            }
+            Step::MoveLeader(ordinal) => self.change(Change::MoveLeader(self.id(*ordinal)?)).await,
+            Step::ConfirmLeader(ordinal) => self.clear_request(*ordinal, requests::LEAD).await,
+
+            Step::TrustAuthority => self.trust_authority().await,
+            Step::RetireAuthority => self.retire_authority().await,
+            Step::RequestCertificate(holder) => self.request_certificate(holder).await,
+            Step::IssueCertificate(holder) => self.issue_certificate(holder).await,
+            Step::UpdateSecret(holder) => self.update_secret(holder).await,
+            Step::DeleteSecret(name) => self.delete_secret(name).await,
+
+            Step::Defragment(ordinal, cause) => self.defragment(*ordinal, *cause, memory).await,
+            Step::Compact(revision) => self.change(Change::Compact(*revision)).await,
+            Step::DisarmNoSpace => self.disarm_no_space().await,
+            Step::DisarmCorrupt(id) => {
+                let (member, kind) = (*id, AlarmType::Corrupt);
+                self.change(Change::Disarm(Alarm { member, kind })).await
+            }
+
+            Step::CreateBackupVolume => self.create_backup_volume().await,
+            Step::UpdateBackupVolume => self.grow_backup_volume().await,
+            Step::RestorePod(source) => {
+                self.create(&build_restore_pod(view, &self.volume(0)?.name, source))
+                    .await
+            }
+            Step::RecordRestore => self.record_restore().await,
+            Step::CreateBackup { name, due } => {
+                self.create(&build_scheduled_backup(desired, name, *due))
+                    .await
+            }
+            Step::CreateSafetyBackup { name } => self.create(&build_backup(desired, name)).await,
+            Step::DeleteBackup { name } => {
+                self.delete(view.backups.all.iter().find(|b| b.name_any() == *name))
+                    .await
+            }
+        }
+    }
+
+    async fn apply_singleton(&self, object: Singleton) -> Result<(), RequestError> {
+        let (objects, desired) = (self.objects, &self.view.desired);
+        match object {
+            Singleton::PeerService => objects.apply(&build_peer_service(desired)).await,
+            Singleton::ClientService => {
+                objects
+                    .apply(&build_client_service(desired, self.live.serving_only))
+                    .await
+            }
+            Singleton::Budget => objects.apply(&build_budget(self.view)).await,
+        }
+    }
+
+    fn slot(&self, ordinal: u32) -> Result<&Slot, ApplyError> {
+        required(self.view.slots.get(&ordinal))
+    }
+
+    fn volume(&self, ordinal: u32) -> Result<&Volume, ApplyError> {
+        required(self.slot(ordinal)?.volume.as_ref())
+    }
+
+    fn pod(&self, ordinal: u32) -> Result<&Pod, ApplyError> {
+        required(self.live.pods.get(&self.view.desired.member_name(ordinal)))
+    }
+
+    async fn create<K: Kind + Serialize>(&self, object: &K) -> Applied {
+        Ok(self.objects.create(object).await?)
+    }
+
+    async fn patch<K: Kind>(&self, live: &K, change: Value) -> Applied {
+        Ok(self.objects.patch::<K>(live.meta(), change).await?)
+    }
+
+    async fn annotate<K: Kind>(&self, live: &K, annotations: Value) -> Applied {
+        self.patch(live, json!({ "metadata": { "annotations": annotations } }))
+            .await
+    }
+
+    async fn delete<K: Kind>(&self, live: Option<&K>) -> Applied {
+        Ok(self.objects.delete(required(live)?).await?)
+    }
+}
+
+fn required<T>(value: Option<T>) -> Result<T, ApplyError> {
+    value.ok_or(ApplyError::NotObserved)
+}

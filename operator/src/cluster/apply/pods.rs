@@ -1,0 +1,96 @@
+//! Applies the steps that create, change and delete pods.
+
+use serde_json::json;
+
+use super::{Applied, Applier, required};
+use crate::cluster::build::helper::{Helper, build_check_pod};
+use crate::cluster::build::inputs::PodInputs;
+use crate::cluster::build::pod::build_pod;
+use crate::cluster::build::{marks, store_labels};
+use crate::cluster::plan::{Start, StopCause};
+use crate::cluster::view::PodMarks;
+
+impl Applier<'_> {
+    pub(super) async fn create_pod(&self, ordinal: u32, start: Start, stable: bool) -> Applied {
+        let (view, volume) = (self.view, self.volume(ordinal)?);
+        if let Some(inputs) = PodInputs::stable(&view.last_status).filter(|_| stable) {
+            match self.create(&build_pod(view, volume, &inputs, start)).await {
+                // The spec may have changed because Kubernetes no longer admits the earlier pod.
+                Err(error) if error.is_refusal() => {}
+                result => return result,
+            }
+        }
+        self.create(&build_pod(
+            view,
+            volume,
+            &PodInputs::of(&view.desired),
+            start,
+        ))
+        .await
+    }
+
+    pub(super) async fn mark_pod(&self, ordinal: u32, wanted: &PodMarks) -> Applied {
+        let (desired, pod) = (
+            &self.view.desired,
+            required(self.slot(ordinal)?.pod.as_ref())?,
+        );
+        let mut labels = json!(store_labels(desired));
+        labels[marks::SERVING_LABEL] = json!(wanted.serving.then_some("true"));
+        let mut annotations = desired.metadata.annotations.clone();
+        annotations.extend(marks::present([
+            (marks::SECRET, wanted.secret.clone()),
+            (
+                marks::CLUSTER_STATE,
+                wanted.serving.then(|| "existing".to_owned()),
+            ),
+            // These two change only on a pod of release 0.1.
+            (marks::INPUTS, Some(pod.inputs.clone())),
+            (
+                marks::CHECKED_INPUTS,
+                (!pod.needs_check).then(|| PodInputs::of(desired).checked_hash()),
+            ),
+        ]));
+        let change = json!({ "metadata": { "labels": labels, "annotations": annotations } });
+        self.patch(self.pod(ordinal)?, change).await
+    }
+
+    pub(super) async fn clear_request(&self, ordinal: u32, request: &str) -> Applied {
+        self.annotate(self.pod(ordinal)?, json!({ request: null }))
+            .await
+    }
+
+    pub(super) async fn delete_pod(&self, ordinal: u32, cause: StopCause) -> Applied {
+        let pod = self.pod(ordinal)?;
+        if cause == StopCause::Abandoned {
+            return Ok(self.objects.force_delete(pod).await?);
+        }
+        if cause == StopCause::OutOfDate {
+            // Lets the next pod have the spec's inputs. It fails if the claim was deleted
+            // meanwhile.
+            self.annotate(
+                self.claim(ordinal)?,
+                json!({ marks::INPUTS: self.view.inputs }),
+            )
+            .await?;
+        }
+        self.delete(Some(pod)).await
+    }
+
+    pub(super) async fn check_update(&self, ordinal: u32) -> Applied {
+        let (view, volume) = (self.view, self.volume(ordinal)?);
+        let inputs = PodInputs::of(&view.desired);
+        self.objects
+            .admit(&build_pod(view, volume, &inputs, Start::Existing))
+            .await?;
+        self.create(&build_check_pod(view, volume, self.pod(ordinal)?))
+            .await
+    }
+
+    pub(super) async fn delete_helper(&self, helper: Helper) -> Applied {
+        let pod = match helper {
+            Helper::Restore => self.view.backups.restore_pod.as_deref(),
+            Helper::Check => self.live.pods.get(&helper.pod_name(&self.view.desired)),
+        };
+        self.delete(pod).await
+    }
+}

@@ -1,0 +1,100 @@
+//! Builds a member's flags. The `--flag=value` form also allows values that start with a dash.
+
+use super::inputs::PodInputs;
+use super::pod::{DATA_DIR, TLS_MOUNT};
+use crate::cluster::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, url};
+use crate::cluster::view::{Transport, View};
+use crate::tls::{BACKUP_NAME, MEMBER_NAME, OPERATOR_NAME};
+
+pub(super) fn member_args(view: &View, ordinal: u32, inputs: &PodInputs) -> Vec<String> {
+    let (desired, transport) = (&view.desired, view.transport);
+    let advertised = desired.client_url(ordinal, transport == Transport::Tls);
+    let mut args = vec![
+        format!("--name={}", desired.member_name(ordinal)),
+        format!("--data-dir={DATA_DIR}"),
+        format!("--listen-client-urls={}", listen(transport, CLIENT_PORT)),
+        format!("--advertise-client-urls={advertised}"),
+        format!("--listen-peer-urls={}", listen(transport, PEER_PORT)),
+        format!(
+            "--listen-metrics-urls={}",
+            listen(Transport::Plain, METRICS_PORT)
+        ),
+    ];
+    args.extend(cluster_args(view, ordinal));
+    args.push("--max-learners=2".to_owned());
+    args.push(format!("--quota-backend-bytes={}", inputs.quota_bytes));
+    // The operator schedules defragmentation itself, to avoid backups and to report it in the
+    // status and events. Near its quota, a member still defragments on its own.
+    args.push("--auto-defrag=off".to_owned());
+    if let Some(compaction) = &inputs.compaction {
+        args.push(format!(
+            "--auto-compaction-mode={}",
+            compaction.mode.as_flag()
+        ));
+        args.push(format!(
+            "--auto-compaction-retention={}",
+            compaction.retention
+        ));
+    }
+    if transport.has_tls() {
+        args.extend(tls_args());
+    }
+    // The kubelet would expand `$(NAME)`.
+    args.extend(
+        inputs
+            .options
+            .iter()
+            .map(|(flag, value)| format!("--{flag}={}", value.replace('$', "$$"))),
+    );
+    args
+}
+
+/// The flags that a member reads only while it has no data. A joining member needs one running
+/// member in its list, not the exact list.
+pub(super) fn cluster_args(view: &View, ordinal: u32) -> [String; 3] {
+    let desired = &view.desired;
+    let peer_url = |n: u32| match view.slots.get(&n).and_then(|slot| slot.member.as_ref()) {
+        Some(member) => member.peer_url.clone(),
+        None => desired.peer_url(n, view.transport.has_tls()),
+    };
+    let others = view
+        .slots
+        .values()
+        .filter(|slot| slot.ordinal != ordinal && view.has_member(slot));
+    let members: Vec<String> = others
+        .map(|slot| slot.ordinal)
+        .chain([ordinal])
+        .map(|n| format!("{}={}", desired.member_name(n), peer_url(n)))
+        .collect();
+    [
+        format!("--initial-advertise-peer-urls={}", peer_url(ordinal)),
+        format!("--initial-cluster={}", members.join(",")),
+        format!("--initial-cluster-token={}", desired.cluster_token()),
+    ]
+}
+
+fn listen(transport: Transport, port: u16) -> String {
+    let any = |tls| url(tls, "0.0.0.0", port);
+    match transport {
+        Transport::Both => format!("{},{}", any(false), any(true)),
+        one => any(one.has_tls()),
+    }
+}
+
+fn tls_args() -> impl Iterator<Item = String> {
+    let files = ["", "peer-"].into_iter().flat_map(|port| {
+        [
+            format!("--{port}cert-file={TLS_MOUNT}/tls.crt"),
+            format!("--{port}key-file={TLS_MOUNT}/tls.key"),
+            format!("--{port}trusted-ca-file={TLS_MOUNT}/ca.crt"),
+            format!("--{port}client-cert-auth"),
+        ]
+    });
+    files.chain([
+        // The common name proves that a peer is a member. DNS is late for a new pod's address.
+        format!("--peer-cert-allowed-cn={MEMBER_NAME}"),
+        "--peer-skip-client-san-verification".to_owned(),
+        format!("--maintenance-client-cn={OPERATOR_NAME}"),
+        format!("--backup-client-cn={BACKUP_NAME}"),
+    ])
+}

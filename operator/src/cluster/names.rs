@@ -1,0 +1,140 @@
+//! Derives the names and URLs of a store's objects, and reads ordinals back from them.
+
+use super::validate::Desired;
+
+/// Port of etcd's client API.
+pub const CLIENT_PORT: u16 = 2379;
+/// Port for traffic between members.
+pub const PEER_PORT: u16 = 2380;
+/// Port for probes and metrics, without TLS.
+pub const METRICS_PORT: u16 = 2381;
+/// Nine members, and one more while volumes are replaced.
+const SLOTS_MAX: u32 = 10;
+
+/// The user of one of a store's certificates.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Holder {
+    Operator,
+    Member(u32),
+    Backup,
+    Client,
+    /// An entry of `spec.clients`.
+    NamedClient(String),
+}
+
+impl Holder {
+    pub fn is_client(&self) -> bool {
+        matches!(self, Self::Client | Self::NamedClient(_))
+    }
+}
+
+impl Desired {
+    /// Name of a member and of its pod. A replacement has the same name.
+    pub fn member_name(&self, ordinal: u32) -> String {
+        format!("{}-{ordinal}", self.name)
+    }
+
+    /// Name of a data claim. `serial` is above 1 if an earlier member's claim still existed.
+    pub fn volume_name(&self, ordinal: u32, serial: u32) -> String {
+        match serial {
+            1 => format!("data-{}-{ordinal}", self.name),
+            _ => format!("data{serial}-{}-{ordinal}", self.name),
+        }
+    }
+
+    /// Name of the Service that routes clients to ready members.
+    pub fn client_service(&self) -> String {
+        format!("{}-client", self.name)
+    }
+
+    /// Name of the headless Service that gives members their DNS names.
+    pub fn peer_service(&self) -> String {
+        self.name.clone()
+    }
+
+    /// Name of the Secret with the store's certificate authority.
+    pub fn authority_secret(&self) -> String {
+        format!("{}-ca", self.name)
+    }
+
+    /// Name of the Secret with a holder's certificate.
+    pub fn secret(&self, holder: &Holder) -> String {
+        let store = &self.name;
+        match holder {
+            Holder::Member(ordinal) => format!("{store}-{ordinal}-tls"),
+            Holder::Operator => format!("{store}-operator-tls"),
+            Holder::Backup => format!("{store}-backup-tls"),
+            Holder::Client => format!("{store}-client"),
+            Holder::NamedClient(name) => format!("{store}-client-{name}"),
+        }
+    }
+
+    /// Never reused, so that a member of an older cluster of that name cannot join this one.
+    pub fn cluster_token(&self) -> String {
+        format!("{}-{}-{}", self.namespace, self.name, self.uid)
+    }
+
+    pub fn member_host(&self, ordinal: u32) -> String {
+        format!("{0}-{ordinal}.{0}.{1}.svc", self.name, self.namespace)
+    }
+
+    pub fn client_host(&self) -> String {
+        format!("{}.{}.svc", self.client_service(), self.namespace)
+    }
+
+    pub fn peer_url(&self, ordinal: u32, tls: bool) -> String {
+        url(tls, &self.member_host(ordinal), PEER_PORT)
+    }
+
+    pub fn client_url(&self, ordinal: u32, tls: bool) -> String {
+        url(tls, &self.member_host(ordinal), CLIENT_PORT)
+    }
+
+    /// URL of the client Service.
+    pub fn endpoint(&self, tls: bool) -> String {
+        url(tls, &self.client_host(), CLIENT_PORT)
+    }
+
+    /// URLs for a client that balances by itself. A single member is reached through the Service,
+    /// which also covers the temporary members of a surge.
+    pub fn endpoints(&self, tls: bool) -> Vec<String> {
+        if self.replicas <= 1 {
+            return vec![self.endpoint(tls)];
+        }
+        (0..self.replicas)
+            .map(|ordinal| self.client_url(ordinal, tls))
+            .collect()
+    }
+
+    /// The ordinal of the member with this peer URL.
+    pub fn ordinal_of_url(&self, url: &str) -> Option<u32> {
+        let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
+        ordinal_of(&self.name, host.split_once('.')?.0).filter(|n| self.member_host(*n) == host)
+    }
+}
+
+pub fn url(tls: bool, host: &str, port: u16) -> String {
+    format!("{}://{host}:{port}", if tls { "https" } else { "http" })
+}
+
+/// The ordinal in the name of a member of `store`.
+pub fn ordinal_of(store: &str, member: &str) -> Option<u32> {
+    number(member.strip_prefix(store)?.strip_prefix('-')?).filter(|n| *n < SLOTS_MAX)
+}
+
+/// The ordinal and the serial number in the name of a data claim of `store`.
+pub fn parse_volume_name(store: &str, claim: &str) -> Option<(u32, u32)> {
+    let (serial, member) = claim.strip_prefix("data")?.split_once('-')?;
+    let serial = match serial {
+        "" => 1,
+        digits => number(digits).filter(|n| (2..u32::MAX).contains(n))?,
+    };
+    Some((ordinal_of(store, member)?, serial))
+}
+
+fn number(digits: &str) -> Option<u32> {
+    digits
+        .parse()
+        .ok()
+        .filter(|n: &u32| n.to_string() == digits)
+}

@@ -1,0 +1,133 @@
+//! Reads the current state of a store and its Kubernetes objects, on every pass.
+//!
+//! ```text
+//! pods and claims -> each member's status -> the group -> Secrets, Services and the budget
+//! ```
+//!
+//! Reads go to the API server, not to a cache: a stale cache makes an operator create twice.
+
+mod backups;
+mod claims;
+mod members;
+mod network;
+mod pods;
+mod secrets;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub use backups::awaited_backup;
+use futures::future::try_join_all;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+pub use secrets::Secrets;
+
+use super::build::CLUSTER_LABEL;
+use super::build::inputs::PodInputs;
+use super::effective;
+use super::ownership::is_ours;
+use super::validate::Desired;
+use super::view::{Defragmentation, View};
+use crate::crd::StoreCluster;
+use crate::memory::StoreMemory;
+use crate::objects::{Kind, Objects, RequestError};
+use crate::store::{StoreClient, Target};
+
+/// The objects behind a view, which a step needs in order to change exactly what was observed.
+#[derive(Default)]
+pub struct Live {
+    pub pods: BTreeMap<String, Pod>,
+    pub claims: BTreeMap<String, PersistentVolumeClaim>,
+    pub secrets: Secrets,
+    pub targets: BTreeMap<u32, Target>,
+    /// The client Service may select by the serving label.
+    pub serving_only: bool,
+}
+
+/// Reads the state of one StoreCluster.
+pub async fn observe(
+    objects: &Objects<'_>,
+    store: &dyn StoreClient,
+    cluster: &StoreCluster,
+    desired: Desired,
+    memory: &StoreMemory,
+    now: i64,
+) -> Result<(View, Live), RequestError> {
+    let mut view = View::new(
+        Arc::new(desired),
+        cluster.status.clone().unwrap_or_default(),
+        now,
+    );
+    view.attempts.clone_from(&memory.attempts);
+    // Read before querying the members, so that their sizes are at least as new as the result.
+    view.defragmentation = memory.defragmentation.as_ref().map(|run| match run.get() {
+        None => Defragmentation::Running,
+        Some(Ok(figures)) => Defragmentation::Ended(figures.clone()),
+        Some(Err(error)) => Defragmentation::Failed(error.clone()),
+    });
+    let mut live = Live::default();
+    let desired = view.desired.clone();
+    (live.pods, live.claims) =
+        tokio::try_join!(labelled(objects, &desired), labelled(objects, &desired))?;
+    let member_names = || (0..desired.replicas).map(|n| desired.member_name(n));
+    let recorded = view
+        .last_status
+        .members
+        .iter()
+        .map(|member| member.name.clone());
+    complete(
+        objects,
+        &mut live.pods,
+        member_names().chain(recorded).collect(),
+    )
+    .await?;
+    claims::observe(objects, &mut view, &mut live).await?;
+    backups::observe(objects, cluster, &mut view).await?;
+
+    let running = live
+        .pods
+        .get(&desired.member_name(0))
+        .filter(|pod| is_ours(&desired, *pod));
+    view.desired = Arc::new(effective::resolve(&view, running));
+    view.inputs = PodInputs::of(&view.desired).hash();
+    view.stable_inputs = PodInputs::stable(&view.last_status).map(|inputs| inputs.hash());
+    pods::observe_members(&mut view, &live);
+    members::observe(objects, store, &mut view, &mut live).await?;
+
+    claims::find_stranded(objects, &mut view, &live).await;
+    pods::observe_check(objects, &mut view, &mut live).await?;
+    view.certificates = live.secrets.observe(objects, &view).await?;
+    network::observe(objects, &mut view, &mut live).await?;
+    Ok((view, live))
+}
+
+async fn labelled<K: Kind>(
+    objects: &Objects<'_>,
+    desired: &Desired,
+) -> Result<BTreeMap<String, K>, RequestError> {
+    let all: Vec<K> = objects
+        .list(&format!("{CLUSTER_LABEL}={}", desired.name))
+        .await?;
+    Ok(all
+        .into_iter()
+        .map(|object| (object.name_any(), object))
+        .collect())
+}
+
+/// Reads by name the expected objects that are not in `found`. An object that has lost its labels,
+/// or belongs to another owner, must not be taken for absent.
+async fn complete<K: Kind>(
+    objects: &Objects<'_>,
+    found: &mut BTreeMap<String, K>,
+    mut expected: BTreeSet<String>,
+) -> Result<(), RequestError> {
+    expected.retain(|name| !found.contains_key(name));
+    let reads: Vec<_> = expected.iter().map(|name| objects.get::<K>(name)).collect();
+    let read = try_join_all(reads).await?;
+    found.extend(
+        read.into_iter()
+            .flatten()
+            .map(|object| (object.name_any(), object)),
+    );
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Decides whether a live object belongs to a store, and whether it is up to date.
+
+use kube::{Resource, ResourceExt};
+
+use super::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, MANAGED_BY_LABEL, store_labels};
+use super::validate::Desired;
+use super::view::Presence;
+use crate::objects::{MANAGER, has_label, is_owned_by, is_terminating};
+
+/// Whether an object belongs to this store. The owner reference decides. An object without a
+/// controller (a retained claim, or after `--cascade=orphan`) is matched by the operator's labels.
+/// For a claim, which a user may prepare, the label with the store's name is enough.
+pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> bool {
+    let controlled = object
+        .owner_references()
+        .iter()
+        .any(|o| o.controller == Some(true));
+    let named = has_label(object, CLUSTER_LABEL, &desired.name)
+        && (has_label(object, MANAGED_BY_LABEL, MANAGER)
+            || K::kind(&()) == "PersistentVolumeClaim");
+    is_owned_by(object, &desired.uid)
+        || (!controlled && (named || has_label(object, CLUSTER_UID_LABEL, &desired.uid)))
+}
+
+/// Classifies the object that has one of the store's names.
+pub fn presence<K: Resource<DynamicType = ()>>(
+    desired: &Desired,
+    live: Option<&K>,
+    is_current: impl FnOnce(&K) -> bool,
+) -> Presence {
+    match live {
+        None => Presence::Absent,
+        Some(live) if is_terminating(live) => Presence::Terminating,
+        Some(live) if !is_ours(desired, live) => Presence::Foreign,
+        Some(live) if is_current(live) => Presence::Current,
+        Some(_) => Presence::Differs,
+    }
+}
+
+/// Whether the object has the store's labels and the annotations of `spec.metadata`.
+pub fn has_metadata(desired: &Desired, live: &impl Resource) -> bool {
+    let mut annotations = desired.metadata.annotations.iter();
+    store_labels(desired)
+        .iter()
+        .all(|(key, value)| has_label(live, key, value))
+        && annotations.all(|(key, value)| live.annotations().get(key) == Some(value))
+}

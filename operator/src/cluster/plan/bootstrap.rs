@@ -1,0 +1,56 @@
+//! Plans the first member of a store that never ran. Larger stores grow from that member.
+//!
+//! ```text
+//! create claim 0 -> restore onto it, if asked -> create pod 0 -> record the ID -> admit clients
+//! ```
+//!
+//! `marks.rs` takes the last two steps.
+
+use super::{Start, Step, blocker, certificates, marks, restore, volumes};
+use crate::cluster::view::View;
+
+/// A new store is created only after it owns both of its Services.
+pub(super) fn may_create(view: &View) -> bool {
+    view.desired.replicas > 0 && view.peer_service.is_usable() && view.client_service.is_usable()
+}
+
+pub(super) fn volume(view: &View) -> Option<Step> {
+    if view.has_run() {
+        return None;
+    }
+    match view.slots.get(&0).and_then(|slot| slot.volume.as_ref()) {
+        // A mistyped StorageClass leaves a claim that was never bound, and so holds nothing.
+        Some(volume)
+            if volume.pending
+                && volume.presence.is_usable()
+                && !volume.inherited
+                && volumes::is_unsuitable(view, volume) =>
+        {
+            Some(Step::DeleteVolume(volume.name.clone()))
+        }
+        Some(volume) => blocker(volume.presence, "PersistentVolumeClaim", || {
+            volume.name.clone()
+        }),
+        None => may_create(view).then(|| Step::CreateVolume(0, marks::of_new_volume(view))),
+    }
+}
+
+pub(super) fn pod(view: &View) -> Option<Step> {
+    let slot = view
+        .slots
+        .get(&0)
+        .filter(|_| !view.has_run() && may_create(view))?;
+    slot.usable_volume()?;
+    if slot.pod.is_some() || view.is_fenced(slot) || !certificates::are_ready(view, slot) {
+        return None;
+    }
+    let start = match view.desired.restore {
+        Some(_) => restore::is_done(view).then_some(Start::Joining)?,
+        None => Start::New,
+    };
+    Some(Step::CreatePod {
+        ordinal: 0,
+        start,
+        stable: false,
+    })
+}

@@ -1,0 +1,243 @@
+//! Explains why a store or a member does not serve, and what the user can do. It plans no action.
+
+use ballast_api::supervision::exit;
+
+use super::pods::DOWN_AFTER_SECS;
+use super::{Reason, Step, blocker, repair};
+use crate::cluster::names::ordinal_of;
+use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
+use crate::store::{AlarmType, Group};
+
+/// A problem of the store as a whole.
+pub(super) fn store(view: &View) -> Option<Step> {
+    let store = &view.desired.name;
+    if view.desired.replicas == 0 {
+        let stopped = view.slots.values().all(|slot| slot.pod.is_none());
+        let message = format!("hibernated: wake it with `kubectl scale stc {store} --replicas=N`");
+        return stopped.then(|| Reason::Hibernated.wait(message));
+    }
+    match &view.group {
+        Some(group) if group.has_alarm(AlarmType::Corrupt) => Some(Reason::Corrupt.wait(format!(
+            "the CORRUPT alarm is raised and writes are refused: \
+             see which member it names with `kubectl ballast members {store}`"
+        ))),
+        Some(group) => unknown_member(view, group),
+        None if !view.has_run() => None,
+        None if view.volumes().next().is_none() => Some(Reason::VolumeLost.wait(format!(
+            "volume {} is missing and will not be replaced by an empty one: {}",
+            view.desired.volume_name(0, 1),
+            restore_advice(view)
+        ))),
+        None => no_quorum(view),
+    }
+}
+
+fn unknown_member(view: &View, group: &Group) -> Option<Step> {
+    let mut members = group.members.iter();
+    let unknown = members.find(|m| {
+        view.slots
+            .values()
+            .all(|slot| slot.member.as_ref() != Some(m))
+    })?;
+    Some(Reason::UnknownMember.wait(format!(
+        "the member at {} was not added by the operator: remove it with `etcdctl member remove {:x}`",
+        unknown.peer_url, unknown.id
+    )))
+}
+
+fn no_quorum(view: &View) -> Option<Step> {
+    // A ready pod has a quorum, which only the operator cannot see.
+    if !view.is_replicated() || view.slots.values().any(Slot::pod_is_ready) {
+        let error = view.group_error.as_ref()?;
+        return Some(Reason::StoreUnreachable.wait(format!("the store is unreachable: {error}")));
+    }
+    let known = view
+        .last_status
+        .members
+        .iter()
+        .filter(|member| member.id.is_some());
+    let down: Vec<String> = known
+        .filter_map(|member| {
+            let slot = view
+                .slots
+                .get(&ordinal_of(&view.desired.name, &member.name)?);
+            let Some(slot) = slot.filter(|slot| slot.usable_volume().is_some()) else {
+                return Some(format!("{} has lost its volume", member.name));
+            };
+            let is_down = slot.report().is_none()
+                && slot.pod.as_ref().is_some_and(|pod| is_overdue(view, pod));
+            is_down.then(|| format!("{} is down", member.name))
+        })
+        .collect();
+    (!down.is_empty()).then(|| {
+        Reason::QuorumLost.wait(format!(
+            "no quorum: {}; bring a majority of the members back, or {}",
+            down.join(", "),
+            restore_advice(view)
+        ))
+    })
+}
+
+/// A problem of one member.
+pub(super) fn member(view: &View, slot: &Slot) -> Option<Step> {
+    if !view.has_member(slot) && (view.has_run() || slot.ordinal > 0) {
+        return None;
+    }
+    data_problem(view, slot).or_else(|| match &slot.pod {
+        Some(pod) => pod_problem(view, slot, pod),
+        None => view.is_fenced(slot).then(|| {
+            Reason::Fenced.wait(format!(
+                "{} is fenced: remove it from spec.fenced to start it",
+                view.name(slot)
+            ))
+        }),
+    })
+}
+
+fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
+    if let Some(report) = slot
+        .report()
+        .filter(|report| !view.is_our_cluster(report.cluster_id))
+    {
+        return Some(Reason::WrongCluster.wait(format!(
+            "cluster ID mismatch: {} reports {:x}, expected {:x}, and gets no clients; {}",
+            view.name(slot),
+            report.cluster_id,
+            view.cluster_id()?,
+            replace_advice(view, slot)
+        )));
+    }
+    let repairable = view.voters().count() > 1 && view.desired.replicas > 0;
+    if repairable && view.desired.repair.automatic {
+        return None;
+    }
+    if let Some(why) = repair::evidence(view, slot).filter(|_| repairable) {
+        let (name, store) = (view.name(slot), &view.desired.name);
+        return Some(Reason::MemberLost.wait(format!(
+            "{name} is lost because {why}: set spec.repair.mode to Automatic with `kubectl edit stc {store}`"
+        )));
+    }
+    let volume = slot.volume.as_ref().filter(|_| view.has_run())?;
+    if volume.presence != Presence::Terminating {
+        return blocker(volume.presence, "PersistentVolumeClaim", || {
+            volume.name.clone()
+        });
+    }
+    Some(Reason::VolumeTerminating.wait(format!(
+        "volume {} is being deleted and will be lost with the pod: do not restart the pod; {}",
+        volume.name,
+        replace_advice(view, slot)
+    )))
+}
+
+fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
+    if slot.healthy && (pod.state == PodState::Ready || slot.is_learner()) {
+        return None;
+    }
+    let name = view.name(slot);
+    let overdue = view.is_replicated() && is_overdue(view, pod);
+    let down = |what: &str| {
+        let node = pod
+            .node
+            .as_ref()
+            .map_or_else(String::new, |node| format!(" on node {node}"));
+        let advice = replace_advice(view, slot);
+        Reason::MemberDown.wait(format!(
+            "{name}{node} {what}; see `kubectl describe pod {name}`; if it will not return, {advice}"
+        ))
+    };
+    if pod.presence == Presence::Terminating && overdue {
+        return Some(down("does not terminate, so its node may be lost"));
+    }
+    if let Some(wait) = blocker(pod.presence, "Pod", || name.clone()) {
+        return Some(wait);
+    }
+    Some(match (&pod.state, &slot.response) {
+        (PodState::Terminated, _) => return None,
+        (
+            PodState::Failing {
+                exit_status,
+                message,
+            },
+            _,
+        ) => failing(view, slot, *exit_status, message),
+        (PodState::Unschedulable(why), _) if overdue => down(&format!("is pending: {why}")),
+        (PodState::Unschedulable(why), _) => {
+            Reason::PodStarting.wait(format!("{name}: {why}; see `kubectl describe pod {name}`"))
+        }
+        (PodState::Ready, Response::Failed(why)) => {
+            Reason::StoreUnreachable.wait(format!("{name} is unreachable: {why}"))
+        }
+        (_, Response::Report(_)) if slot.is_learner() => return None,
+        (PodState::NotReady, Response::Report(report)) if overdue && report.leader == 0 => {
+            down("cannot reach a leader")
+        }
+        (PodState::NotReady, Response::NotAsked | Response::Failed(_)) if overdue => {
+            down("does not answer")
+        }
+        _ => Reason::PodStarting.wait(format!("waiting for {name} to become ready")),
+    })
+}
+
+fn failing(view: &View, slot: &Slot, exit_status: Option<u8>, message: &str) -> Step {
+    let (name, store) = (view.name(slot), &view.desired.name);
+    let is_updated = slot
+        .usable_pod()
+        .is_some_and(|pod| pod.inputs == view.inputs);
+    let (reason, summary) = match exit_status {
+        Some(exit::DISK_FULL) => (
+            Reason::PodFailing,
+            format!(
+                "the disk of {name} is full: raise spec.storage.size with `kubectl edit stc {store}`"
+            ),
+        ),
+        _ if is_updated && view.pods().any(|pod| pod.inputs != view.inputs) => (
+            Reason::RollStopped,
+            format!(
+                "the update stopped because {name} fails: revert it with `kubectl edit stc {store}`"
+            ),
+        ),
+        Some(exit::DAMAGED | exit::DATA_LOST) => (
+            Reason::PodFailing,
+            format!(
+                "the data of {name} is damaged or gone: {}",
+                replace_advice(view, slot)
+            ),
+        ),
+        _ => (
+            Reason::PodFailing,
+            format!("{name} fails: see `kubectl describe pod {name}`"),
+        ),
+    };
+    reason.wait(format!("{summary}; {message}"))
+}
+
+/// Whether the pod has had enough time to start or to stop.
+fn is_overdue(view: &View, pod: &MemberPod) -> bool {
+    match pod.deadline {
+        Some(deadline) => view.now > deadline,
+        None => {
+            matches!(pod.state, PodState::Failing { .. }) || view.now - pod.since >= DOWN_AFTER_SECS
+        }
+    }
+}
+
+fn replace_advice(view: &View, slot: &Slot) -> String {
+    if view.group.is_none() {
+        return restore_advice(view);
+    }
+    format!(
+        "replace it with `kubectl ballast replace {} {}`",
+        view.desired.name,
+        view.name(slot)
+    )
+}
+
+fn restore_advice(view: &View) -> String {
+    let backup = view
+        .last_status
+        .last_backup
+        .as_ref()
+        .map_or("BACKUP", |backup| &backup.name);
+    format!("restore a backup with `kubectl ballast restore NEW-NAME --from {backup}`")
+}

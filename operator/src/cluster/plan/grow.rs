@@ -1,0 +1,85 @@
+//! Plans growth: fills the lowest missing ordinal with a learner.
+//!
+//! ```text
+//! create the claim -> add the learner -> (marks.rs, pods.rs: start it) -> (learner.rs: promote it)
+//! ```
+
+use super::{Next, Reason, Step, blocker, certificates, is_outdated, marks, volumes};
+use crate::cluster::quorum::{self, FAULT_TOLERANT_SIZE};
+use crate::cluster::view::{Slot, View};
+use crate::store::{Group, Member};
+
+/// The number of members that the store should have now. It exceeds `replicas` while temporary
+/// members cover for one that must be restarted or replaced.
+pub(super) fn size(view: &View) -> u32 {
+    let desired = &view.desired;
+    let replicas = desired.replicas;
+    let any = |needs: &dyn Fn(&Slot) -> bool| {
+        view.voters()
+            .any(|slot| slot.ordinal < replicas && needs(slot))
+    };
+    let unsuitable = |slot: &Slot| {
+        slot.usable_volume()
+            .is_some_and(|v| volumes::is_unsuitable(view, v))
+    };
+    if replicas >= FAULT_TOLERANT_SIZE {
+        // Under a required anti-affinity there may be no node for one more member.
+        return replicas + u32::from(any(&unsuitable) && !desired.pod.requires_anti_affinity());
+    }
+    // Two members lose their quorum in a restart, so they always surge.
+    let surges = desired.update.surge || replicas == 2;
+    let needs_cover = |slot: &Slot| {
+        unsuitable(slot)
+            || slot.replace_requested()
+            || (surges && (is_outdated(view, slot) || slot.volume_is_terminating()))
+    };
+    if any(&needs_cover) {
+        FAULT_TOLERANT_SIZE
+    } else {
+        replicas
+    }
+}
+
+pub(super) fn plan(view: &View, group: &Group) -> Next {
+    let size = size(view);
+    let is_missing = |n: &u32| view.slots.get(n).is_none_or(|slot| slot.member.is_none());
+    let Some(ordinal) = (0..size).find(is_missing) else {
+        return Ok(None);
+    };
+    let wait = |why: &str| {
+        let name = view.desired.member_name(ordinal);
+        Err(Reason::WaitingForMembers.because(format!("waiting for {why}, to add {name}")))
+    };
+    if group.learners() >= quorum::learners_at_once(view, group, size) {
+        return wait("another learner");
+    }
+    if view.voters().any(|voter| voter.marked_id().is_none()) {
+        return wait("every member to have an annotated volume");
+    }
+    quorum::may_add(view, group)?;
+    let slot = view.slots.get(&ordinal);
+    if let Some(pod) = slot.and_then(|slot| slot.pod.as_ref()) {
+        let blocked = blocker(pod.presence, "Pod", || view.desired.member_name(ordinal));
+        return blocked.map_or_else(
+            || wait("the former member's pod to stop"),
+            |step| Ok(Some(step)),
+        );
+    }
+    let Some((slot, volume)) = slot.and_then(|slot| Some((slot, slot.volume.as_ref()?))) else {
+        return Ok(Some(Step::CreateVolume(
+            ordinal,
+            marks::of_new_volume(view),
+        )));
+    };
+    if let Some(blocked) = blocker(volume.presence, "PersistentVolumeClaim", || {
+        volume.name.clone()
+    }) {
+        return Ok(Some(blocked));
+    }
+    if !certificates::are_ready(view, slot) {
+        return wait("a certificate");
+    }
+    // Every member can dial any scheme that is already in the list.
+    let tls = group.members.iter().any(Member::uses_tls);
+    Ok(Some(Step::AddLearner { ordinal, tls }))
+}

@@ -1,0 +1,39 @@
+//! Plans transfers of leadership: before the leader is disturbed, and on request.
+
+use super::{Reason, Step, is_outdated, repair};
+use crate::cluster::view::{Slot, View};
+
+/// `step`, unless its member is the leader and another can take over first. The successor is the
+/// voter that is least likely to be disturbed next.
+pub(super) fn hand_over_before(view: &View, slot: &Slot, step: Step) -> Step {
+    if !view.is_leader(slot) || slot.report().is_none() {
+        return step;
+    }
+    view.voters()
+        .filter(|other| other.ordinal != slot.ordinal && other.healthy)
+        .filter(|other| repair::evidence(view, other).is_none())
+        .min_by_key(|other| {
+            (
+                other.ordinal >= view.desired.replicas,
+                is_outdated(view, other),
+            )
+        })
+        .map_or(step, |successor| Step::MoveLeader(successor.ordinal))
+}
+
+pub(super) fn requested(view: &View) -> Option<Step> {
+    let requested = view
+        .voters()
+        .filter(|slot| slot.usable_pod().is_some_and(|pod| pod.requests.lead));
+    let slot = requested.min_by_key(|slot| (!view.is_leader(slot), !slot.healthy))?;
+    Some(if view.is_leader(slot) {
+        Step::ConfirmLeader(slot.ordinal)
+    } else if slot.healthy {
+        Step::MoveLeader(slot.ordinal)
+    } else {
+        Reason::WaitingForMembers.wait(format!(
+            "waiting for {} to be healthy, to make it the leader",
+            view.name(slot)
+        ))
+    })
+}

@@ -1,0 +1,82 @@
+//! Keeps the marks on claims and pods true. This also adopts the objects of earlier releases.
+//!
+//! ```text
+//! the member is listed -> its ID is on its claim -> it votes -> its pod gets clients
+//! ```
+//!
+//! No client can therefore write to a store whose cluster ID was not recorded.
+
+use super::Step;
+use crate::cluster::names::Holder;
+use crate::cluster::view::{PodMarks, Presence, Slot, View, VolumeMarks};
+
+pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
+    VolumeMarks {
+        transport: Some(view.transport),
+        // A new member joins with proven settings, and is then updated like the others.
+        inputs: view.stable_inputs.clone(),
+        size: Some(view.desired.storage_bytes),
+        class: Some(
+            view.desired
+                .storage
+                .storage_class_name
+                .clone()
+                .unwrap_or_default(),
+        ),
+        ..VolumeMarks::default()
+    }
+}
+
+pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
+    let group = view.group.as_ref()?;
+    let volume = slot
+        .volume
+        .as_ref()
+        .filter(|v| v.presence != Presence::Foreign)?;
+    let mut marks = volume.marks.clone();
+    marks.transport = Some(view.transport);
+    if let Some(member) = &slot.member {
+        marks.cluster_id = Some(group.cluster_id);
+        marks.member_id = Some(member.id);
+        marks.learner = member.learner;
+        if let Some(pod) = slot.usable_pod() {
+            marks.inputs = Some(pod.inputs.clone());
+        }
+    }
+    marks.size = marks
+        .size
+        .max(Some(view.desired.storage_bytes.min(volume.requested)));
+    marks.class = marks.class.or_else(|| of_new_volume(view).class);
+    (marks != volume.marks).then_some(Step::MarkVolume(slot.ordinal, marks))
+}
+
+pub(super) fn pod(view: &View, slot: &Slot) -> Option<Step> {
+    let pod = slot.usable_pod()?;
+    let serving = if slot
+        .report()
+        .is_some_and(|report| !view.is_our_cluster(report.cluster_id))
+    {
+        false
+    } else {
+        let recorded = view.last_status.cluster_id.is_some() && slot.marked_id().is_some();
+        pod.marks.serving || (recorded && slot.is_voter() && slot.healthy)
+    };
+    let secret = secret_mark(view, slot.ordinal).filter(|_| pod.transport.has_tls());
+    let marks = PodMarks {
+        serving,
+        secret: secret.or_else(|| pod.marks.secret.clone()),
+    };
+    (marks != pod.marks || pod.presence == Presence::Differs)
+        .then_some(Step::LabelPod(slot.ordinal, marks))
+}
+
+/// The value of `PodMarks::secret`, once the member's Secret is up to date.
+pub fn secret_mark(view: &View, ordinal: u32) -> Option<String> {
+    let trust = &view.certificates.authority.as_ref()?.trust;
+    let leaf = view.certificates.leaves.get(&Holder::Member(ordinal))?;
+    let certificate = leaf
+        .certificate
+        .as_ref()
+        .filter(|_| leaf.presence == Presence::Current)?;
+    Some(format!("{certificate:.8}-{trust:.8}"))
+}

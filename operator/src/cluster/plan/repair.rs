@@ -1,0 +1,123 @@
+//! Plans the removal of a voter that has lost its data, or that must move to another volume.
+//!
+//! ```text
+//! remove the ID -> (leftovers.rs: clear the slot) -> (grow.rs: add a learner of the same name)
+//! ```
+//!
+//! A member counts as lost only with evidence that it cannot return. A full disk, a lack of memory,
+//! a missing image and a node that is not ready are no such evidence.
+
+use ballast_api::supervision::exit;
+
+use super::{Next, Step, backups, grow, leader, volumes};
+use crate::cluster::quorum;
+use crate::cluster::view::{PodState, Slot, View};
+use crate::store::{Alarm, AlarmType, Group};
+
+const REQUESTED: &str = "its replacement was requested";
+
+/// Removes a voter that no longer works.
+pub(super) fn lost(view: &View, group: &Group) -> Next {
+    let cause = |slot: &Slot| {
+        let evidence = evidence(view, slot);
+        if slot.replace_requested() && (!slot.healthy || evidence.is_some()) {
+            return Some(REQUESTED);
+        }
+        evidence.filter(|_| view.desired.repair.automatic && !view.is_fenced(slot))
+    };
+    let lost = view.voters().filter_map(|slot| Some((slot, cause(slot)?)));
+    let Some((slot, why)) = lost
+        .min_by_key(|(slot, _)| slot.healthy)
+        .filter(|_| group.voters() > 1)
+    else {
+        return Ok(None);
+    };
+    quorum::may_remove(view, group, slot)?;
+    Ok(Some(leader::hand_over_before(
+        view,
+        slot,
+        Step::RemoveMember(slot.ordinal, why),
+    )))
+}
+
+/// Removes a working voter whose volume must go. It runs after growth, so one goes at a time.
+pub(super) fn volumes(view: &View, group: &Group) -> Next {
+    let cause = |slot: &Slot| {
+        if slot.replace_requested() {
+            Some(REQUESTED)
+        } else if slot.volume_is_terminating() {
+            view.desired
+                .repair
+                .automatic
+                .then_some("its volume is being deleted")
+        } else {
+            volumes::is_unsuitable(view, slot.usable_volume()?)
+                .then_some("its volume does not match spec.storage")
+        }
+    };
+    let due = view.voters().filter_map(|slot| Some((slot, cause(slot)?)));
+    let next = due
+        .filter(|(slot, _)| slot.ordinal < grow::size(view))
+        .min_by_key(|(slot, _)| (slot.healthy, view.is_leader(slot)));
+    let Some((slot, why)) = next.filter(|_| group.voters() > 1) else {
+        return Ok(None);
+    };
+    quorum::may_retire(view, group, slot)?;
+    backups::none_running(view)?;
+    Ok(Some(leader::hand_over_before(
+        view,
+        slot,
+        Step::RemoveMember(slot.ordinal, why),
+    )))
+}
+
+/// Why the slot's member cannot return.
+pub(super) fn evidence(view: &View, slot: &Slot) -> Option<&'static str> {
+    // The leader names a member only if a majority agrees on another hash.
+    let corrupt = slot.member.as_ref().map(|m| Alarm {
+        member: m.id,
+        kind: AlarmType::Corrupt,
+    });
+    if view
+        .group
+        .as_ref()
+        .zip(corrupt)
+        .is_some_and(|(group, alarm)| group.alarms.contains(&alarm))
+    {
+        return Some("its data differs from the majority's");
+    }
+    if slot.healthy {
+        return None;
+    }
+    let Some(volume) = slot
+        .volume
+        .as_ref()
+        .filter(|v| !v.lost && !slot.volume_is_terminating())
+    else {
+        return Some("its volume is gone");
+    };
+    let pod = slot.pod.as_ref()?;
+    match pod.state {
+        PodState::Failing {
+            exit_status: Some(exit::DATA_LOST),
+            ..
+        } => Some("its volume came back empty"),
+        // Under an image that no healthy member runs, the image may be at fault.
+        PodState::Failing {
+            exit_status: Some(exit::DAMAGED),
+            ..
+        } => {
+            let mut healthy = view
+                .voters()
+                .filter(|other| other.healthy)
+                .filter_map(Slot::usable_pod);
+            healthy
+                .any(|other| other.image == pod.image)
+                .then_some("its data is damaged")
+        }
+        _ => {
+            let waited = view.now - pod.since >= view.desired.repair.replacement_delay_secs;
+            (volume.stranded && waited).then_some("the node of its volume no longer exists")
+        }
+    }
+}

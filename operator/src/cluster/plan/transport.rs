@@ -1,0 +1,40 @@
+//! Plans the change of peer URLs when a running store moves to TLS, or back.
+//!
+//! ```text
+//! (roll.rs: all accept both schemes) -> change each URL -> (roll.rs: all accept the final ones)
+//! ```
+//!
+//! It runs after `learner.rs`, so only the URLs of voters change.
+
+use super::{Next, Reason, Step};
+use crate::cluster::view::{Slot, Transport, View};
+use crate::store::Group;
+
+pub(super) fn plan(view: &View, _: &Group) -> Next {
+    let tls = view.final_transport().has_tls();
+    let next = view
+        .voters()
+        .find(|slot| slot.member.as_ref().is_some_and(|m| m.uses_tls() != tls));
+    let Some(next) = next.filter(|_| view.pods().all(|pod| pod.transport == Transport::Both))
+    else {
+        return Ok(None);
+    };
+    // The marks decide the transport of pods that are created without a quorum.
+    let is_prepared = |slot: &Slot| {
+        slot.healthy
+            && slot
+                .volume
+                .as_ref()
+                .is_some_and(|v| v.marks.transport == Some(Transport::Both))
+    };
+    if let Some(slot) = view.voters().find(|slot| !is_prepared(slot)) {
+        let name = view.name(slot);
+        return Err(Reason::WaitingForMembers.because(format!(
+            "waiting for {name} to be healthy, to change peer URLs"
+        )));
+    }
+    Ok(Some(Step::SetPeerUrl {
+        ordinal: next.ordinal,
+        tls,
+    }))
+}

@@ -1,0 +1,74 @@
+//! The reasons why a procedure cannot act. Their names are part of the API.
+
+use super::Step;
+
+/// How a wait ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ends {
+    /// By itself, within seconds.
+    Soon,
+    /// By itself.
+    Eventually,
+    /// When the user changes the spec that asked for it.
+    WithSpec,
+    /// Only through manual intervention. The store is Degraded.
+    ByIntervention,
+}
+
+macro_rules! reasons {
+    ($($ends:ident: $($reason:ident),+;)+) => {
+        /// The reason of a wait, as the conditions show it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Reason {
+            $($($reason,)+)+
+        }
+
+        impl Reason {
+            pub const ALL: &[Self] = &[$($(Self::$reason,)+)+];
+
+            pub fn name(self) -> &'static str {
+                match self {
+                    $($(Self::$reason => stringify!($reason),)+)+
+                }
+            }
+
+            pub fn ends(self) -> Ends {
+                match self {
+                    $($(Self::$reason)|+ => Ends::$ends,)+
+                }
+            }
+        }
+    };
+}
+
+reasons! {
+    Soon: LearnerCatchingUp, Soaking, LoadingCertificates;
+    Eventually: ObjectTerminating, RestoreSourceNotReady, Restoring, PodStarting, StoreUnreachable,
+        VolumeResizing, CheckingUpdate, WaitingForBackup, WaitingForMembers,
+        WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority;
+    WithSpec: Paused, Hibernated, Fenced;
+    ByIntervention: InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
+        PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
+        MemberLost, UnknownMember, CertificateInvalid;
+}
+
+/// Why the store is not in its desired state, and what the user can do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wait {
+    pub reason: Reason,
+    /// Holds no value that keeps changing, or every pass would write the status.
+    pub message: String,
+}
+
+impl Reason {
+    pub fn because(self, message: impl Into<String>) -> Wait {
+        Wait {
+            reason: self,
+            message: message.into(),
+        }
+    }
+
+    pub fn wait(self, message: impl Into<String>) -> Step {
+        Step::Wait(self.because(message))
+    }
+}

@@ -1,0 +1,269 @@
+//! Computes the conditions of a StoreCluster, and the summary that `kubectl get` prints.
+
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::backups::backup_ready;
+use crate::clock;
+use crate::cluster::plan::{
+    Attempt, Decision, Ends, Reason, Step, active_backup, is_defragmenting, is_outdated,
+    is_rolled_out,
+};
+use crate::cluster::view::{Transport, View};
+use crate::crd::StoreClusterStatus;
+use crate::crd::conditions::{self, ConditionState, Status, reason};
+use crate::quantity::human;
+use crate::store::AlarmType;
+
+/// Number of consecutive failed defragmentations that makes the store Degraded.
+const DEFRAGMENTATION_FAILURES_DEGRADED: i32 = 3;
+
+/// The status of an object that this release cannot parse. Unrelated fields are preserved.
+pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -> Value {
+    let message = format!("this release of the operator cannot read the object: {error}");
+    let mut all = serde_json::from_value(old["conditions"].clone()).unwrap_or_default();
+    for (type_, value) in [
+        (conditions::READY, Status::Unknown),
+        (conditions::PROGRESSING, Status::False),
+        (conditions::DEGRADED, Status::True),
+        (conditions::STALLED, Status::True),
+    ] {
+        let state = ConditionState::new(value, reason::INVALID_SPEC, &message);
+        conditions::set(&mut all, type_, state, generation, &clock::at(now));
+    }
+    all.retain(|condition| condition.type_ != conditions::RECONCILING);
+    let mut status = old.clone();
+    status["conditions"] = json!(all);
+    status["observedGeneration"] = json!(generation);
+    status["message"] = json!(message);
+    status
+}
+
+pub(super) fn record(
+    status: &mut StoreClusterStatus,
+    view: &View,
+    decision: &Decision,
+    attempts: &[Attempt],
+) {
+    let (generation, now) = (view.desired.generation, clock::at(view.now));
+    let ready = ready(status, view, decision);
+    let degraded = degraded(status, view, decision, attempts);
+    let progressing = progressing(view, decision, attempts);
+    let no_space = no_space(view);
+    status.message = Some(message(&ready, &progressing, &degraded, &no_space, view));
+
+    // Until the members match the spec, Ready keeps its generation, so `kubectl wait` still waits.
+    let all = &mut status.conditions;
+    let ready_generation = match conditions::get(all, conditions::READY) {
+        Some(old) if ready.status == Status::True && !members_match_spec(view) => {
+            old.observed_generation
+        }
+        _ => generation,
+    };
+    conditions::set(all, conditions::READY, ready, ready_generation, &now);
+    let stalled = Some(degraded.clone()).filter(|state| state.status == Status::True);
+    // A rotation waits for clients for days, and must not hold back a deployment.
+    let reconciling = Some(progressing.clone()).filter(|state| {
+        state.status == Status::True
+            && stalled.is_none()
+            && state.reason != Reason::RotatingAuthority.name()
+    });
+    for (type_, state) in [
+        (conditions::PROGRESSING, Some(progressing)),
+        (conditions::BACKUP_READY, Some(backup_ready(view))),
+        (conditions::NO_SPACE, Some(no_space)),
+        (conditions::DEGRADED, Some(degraded)),
+        (conditions::ENCRYPTED, Some(encrypted(view))),
+        (conditions::RECONCILING, reconciling),
+        (conditions::STALLED, stalled),
+    ] {
+        match state {
+            Some(state) => conditions::set(all, type_, state, generation, &now),
+            None => all.retain(|condition| condition.type_ != type_),
+        }
+    }
+}
+
+fn members_match_spec(view: &View) -> bool {
+    (is_rolled_out(view) || !view.desired.fenced.is_empty())
+        && view.voters().count() == view.desired.replicas as usize
+        && view.transport == view.final_transport()
+        && !view.voters().any(|slot| is_outdated(view, slot))
+}
+
+/// The Ready condition: the recorded cluster has a quorum, and the Service routes to a member. A
+/// new store first becomes Ready with all of its members.
+fn ready(status: &StoreClusterStatus, view: &View, decision: &Decision) -> ConditionState {
+    let is_forming = view.stable_inputs.is_none()
+        && !conditions::is_true(&status.conditions, conditions::READY)
+        && !is_rolled_out(view);
+    let serves = (status.ready_replicas > 0 || is_being_adopted(status, view))
+        && view.client_service.is_usable()
+        && !view.has_alarm(AlarmType::Corrupt);
+    if serves && !is_forming {
+        return ConditionState::new(
+            Status::True,
+            reason::STORE_READY,
+            "the store serves linearizable reads",
+        );
+    }
+    let step = most_notable(decision).unwrap_or(&decision.step);
+    match step.as_wait().map(|wait| wait.reason) {
+        Some(Reason::StoreUnreachable) => from_step(Status::Unknown, view, step),
+        _ => from_step(Status::False, view, step),
+    }
+}
+
+/// Whether a ready pod of release 0.1 serves, and only lacks its label.
+fn is_being_adopted(status: &StoreClusterStatus, view: &View) -> bool {
+    conditions::is_true(&status.conditions, conditions::READY)
+        && view
+            .voters()
+            .any(|slot| slot.healthy && slot.pod_is_ready() && !slot.is_serving())
+}
+
+/// The first part of the spec that is not applied yet. A rotation's long wait comes last.
+fn most_notable(decision: &Decision) -> Option<&Step> {
+    let pending = decision
+        .pending
+        .iter()
+        .filter(|step| !step.is_maintenance());
+    pending.min_by_key(|step| {
+        step.as_wait()
+            .is_some_and(|wait| wait.reason == Reason::RotatingAuthority)
+    })
+}
+
+fn progressing(view: &View, decision: &Decision, attempts: &[Attempt]) -> ConditionState {
+    let Some(step) = most_notable(decision) else {
+        return ConditionState::new(
+            Status::False,
+            reason::UP_TO_DATE,
+            "the spec is fully applied",
+        );
+    };
+    match step.as_wait().map(|wait| wait.reason.ends()) {
+        Some(Ends::WithSpec | Ends::ByIntervention) => from_step(Status::False, view, step),
+        _ => refused(Status::False, step, attempts)
+            .unwrap_or_else(|| from_step(Status::True, view, step)),
+    }
+}
+
+fn from_step(status: Status, view: &View, step: &Step) -> ConditionState {
+    ConditionState::new(status, step.name(), step.message(&view.desired))
+}
+
+fn refused(status: Status, step: &Step, attempts: &[Attempt]) -> Option<ConditionState> {
+    let refusal = attempts
+        .iter()
+        .find(|a| a.step == *step)?
+        .refusal
+        .as_ref()?;
+    Some(ConditionState::new(
+        status,
+        &format!("{}Refused", step.name()),
+        refusal,
+    ))
+}
+
+fn encrypted(view: &View) -> ConditionState {
+    let all = |transport| {
+        view.transport == transport && view.pods().all(|pod| pod.transport == transport)
+    };
+    if all(Transport::Tls) {
+        ConditionState::new(
+            Status::True,
+            reason::MUTUAL_TLS,
+            "every connection needs a certificate",
+        )
+    } else if all(Transport::Plain) {
+        let message = "members speak plain text: set spec.tls.mode to Enabled to convert them";
+        ConditionState::new(Status::False, reason::PLAINTEXT, message)
+    } else {
+        let message = "members accept plain text: once all clients use TLS, set spec.tls.plaintext to Refused";
+        ConditionState::new(Status::False, reason::PLAINTEXT_ALLOWED, message)
+    }
+}
+
+fn no_space(view: &View) -> ConditionState {
+    let Some(report) = view.largest() else {
+        let message = "the store is not running or is unreachable";
+        return ConditionState::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
+    };
+    let usage = format!("{} of {}", human(report.db_size), human(report.quota));
+    if view.has_alarm(AlarmType::Nospace) {
+        let message = format!(
+            "the store refuses writes (NOSPACE): {usage} used; \
+             if this lasts, delete keys or raise spec.quota with `kubectl edit stc {}`",
+            view.desired.name
+        );
+        return ConditionState::new(Status::True, reason::ALARM_RAISED, message);
+    }
+    if report.quota > 0 && report.db_size >= report.quota {
+        let message = format!("the next write raises NOSPACE: {usage} used");
+        return ConditionState::new(Status::True, reason::QUOTA_REACHED, message);
+    }
+    // No sizes in this message: each change of them would rewrite the status.
+    ConditionState::new(
+        Status::False,
+        reason::SPACE_AVAILABLE,
+        "the database is below its quota",
+    )
+}
+
+/// The Degraded condition. Its reason is that of the first problem, and its message lists the
+/// others. Failing defragmentations are reported only when there is no other problem.
+fn degraded(
+    status: &StoreClusterStatus,
+    view: &View,
+    decision: &Decision,
+    attempts: &[Attempt],
+) -> ConditionState {
+    let mut problems = decision.pending.iter().filter_map(|step| match step {
+        Step::Wait(wait) => (wait.reason.ends() == Ends::ByIntervention)
+            .then(|| from_step(Status::True, view, step)),
+        _ => refused(Status::True, step, attempts),
+    });
+    if let Some(mut first) = problems.next() {
+        first
+            .message
+            .extend(problems.map(|next| format!("; {}", next.message)));
+        return first;
+    }
+    if status.defragmentation_failures >= DEFRAGMENTATION_FAILURES_DEGRADED {
+        let message = format!(
+            "{} consecutive defragmentations failed: see the DefragmentFailed events",
+            status.defragmentation_failures
+        );
+        return ConditionState::new(Status::True, reason::DEFRAGMENTATION_FAILING, message);
+    }
+    ConditionState::new(
+        Status::False,
+        reason::AS_EXPECTED,
+        "no intervention is needed",
+    )
+}
+
+/// The summary that `kubectl get` prints.
+fn message(
+    ready: &ConditionState,
+    progressing: &ConditionState,
+    degraded: &ConditionState,
+    no_space: &ConditionState,
+    view: &View,
+) -> String {
+    let by_priority = [
+        (degraded, degraded.status == Status::True),
+        (ready, ready.status != Status::True),
+        (no_space, no_space.status == Status::True),
+        (progressing, progressing.reason != reason::UP_TO_DATE),
+    ];
+    if let Some((state, _)) = by_priority.iter().find(|(_, notable)| *notable) {
+        return state.message.clone();
+    }
+    match active_backup(view) {
+        Some(backup) => format!("ready, taking backup {}", backup.name_any()),
+        None if is_defragmenting(view) => "ready, defragmenting".to_owned(),
+        None => "ready".to_owned(),
+    }
+}

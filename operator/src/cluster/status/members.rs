@@ -1,0 +1,143 @@
+//! Computes the parts of the status that describe the group and its members.
+
+use crate::cluster::names::ordinal_of;
+use crate::cluster::plan::{Step, is_outdated};
+use crate::cluster::view::{Defragmentation, Presence, Slot, View};
+use crate::crd::{MemberStatus, StoreClusterStatus, StoreSizes, role};
+use crate::store::{AlarmType, Group, MemberReport};
+
+/// A size is refreshed when it has changed by at least this much, and by at least 5%.
+const SIZE_CHANGE_BYTES_MIN: i64 = 1 << 20;
+
+pub(super) fn record(status: &mut StoreClusterStatus, view: &View, done: Option<&Step>) {
+    let present = view
+        .slots
+        .values()
+        .filter(|slot| view.has_member(slot) || slot.usable_pod().is_some());
+    status.members = present.map(|slot| member(view, slot, done)).collect();
+    match &view.group {
+        Some(group) => record_group(status, view, group),
+        None => keep_vanished_members(status, view),
+    }
+    let pods = view.slots.values().filter_map(|slot| slot.pod.as_ref());
+    status.replicas = Some(pods.filter(|pod| pod.presence != Presence::Foreign).count() as i32);
+    status.ready_replicas = status.members.iter().filter(|member| member.ready).count() as i32;
+    status.leader = view.leader().map(|slot| view.name(slot));
+}
+
+fn record_group(status: &mut StoreClusterStatus, view: &View, group: &Group) {
+    // Recorded once. From then on a missing volume is `VolumeLost`, and another ID `WrongCluster`.
+    status
+        .cluster_id
+        .get_or_insert_with(|| format!("{:x}", group.cluster_id));
+    status.member_id = Some(format!("{:x}", group.leader));
+    status.alarms = alarms(group, |_| true);
+    if let Some(pod) = view.leader().and_then(Slot::usable_pod) {
+        status.image = Some(pod.image.clone());
+    }
+    if let Some(report) = view.largest() {
+        status.version = Some(report.version.clone());
+        refresh(&mut status.sizes, report);
+    }
+}
+
+/// Without a quorum, a member whose claim and pod are gone is known only from the last status.
+fn keep_vanished_members(status: &mut StoreClusterStatus, view: &View) {
+    for old in view
+        .last_status
+        .members
+        .iter()
+        .filter(|old| old.id.is_some())
+    {
+        if status.members.iter().all(|member| member.name != old.name) {
+            status.members.push(MemberStatus {
+                role: None,
+                ready: false,
+                node: None,
+                ..old.clone()
+            });
+        }
+    }
+    status
+        .members
+        .sort_by_key(|member| ordinal_of(&view.desired.name, &member.name));
+}
+
+fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
+    let name = view.name(slot);
+    let id = slot
+        .member
+        .as_ref()
+        .map(|member| member.id)
+        .or(slot.marked_id());
+    let hex = id.map(|id| format!("{id:x}"));
+    let mut earlier = view.last_status.members.iter();
+    let earlier = earlier.find(|old| old.name == name && (old.id == hex || hex.is_none()));
+    let earlier = earlier.cloned().unwrap_or_default();
+    let stopped = matches!(done, Some(Step::DeletePod(ordinal, _)) if *ordinal == slot.ordinal);
+    let role = slot
+        .member
+        .as_ref()
+        .map(|member| match (member.learner, view.is_leader(slot)) {
+            (true, _) => role::LEARNER,
+            (false, true) => role::LEADER,
+            (false, false) => role::FOLLOWER,
+        });
+    let mut status = MemberStatus {
+        name,
+        id: hex.or(earlier.id),
+        role: role.map(str::to_owned),
+        ready: slot.is_serving() && !stopped,
+        up_to_date: slot.usable_pod().is_some() && !is_outdated(view, slot),
+        endpoint: view
+            .desired
+            .client_url(slot.ordinal, view.clients_use_tls()),
+        node: slot.pod.as_ref().and_then(|pod| pod.node.clone()),
+        volume: slot.volume.as_ref().map(|volume| volume.name.clone()),
+        ..earlier
+    };
+    if let Some(group) = &view.group {
+        status.alarms = alarms(group, |member| Some(member) == id);
+    }
+    if let Some(report) = slot.report() {
+        status.release.clone_from(&report.release);
+        refresh(&mut status.sizes, report);
+    }
+    if let Some(Defragmentation::Ended(run)) = &view.defragmentation
+        && run.member.as_ref() == Some(&status.name)
+    {
+        status.last_defragmentation_time = Some(run.time.clone());
+    }
+    status
+}
+
+fn alarms(group: &Group, concerns: impl Fn(u64) -> bool) -> Vec<String> {
+    [AlarmType::Nospace, AlarmType::Corrupt]
+        .iter()
+        .filter(|kind| {
+            group
+                .alarms
+                .iter()
+                .any(|alarm| alarm.kind == **kind && concerns(alarm.member))
+        })
+        .map(|kind| kind.as_str_name().to_owned())
+        .collect()
+}
+
+fn refresh(recorded: &mut Option<StoreSizes>, report: &MemberReport) {
+    let sizes = StoreSizes {
+        db_size: report.db_size,
+        db_size_in_use: report.db_size_in_use,
+        quota: report.quota,
+    };
+    if recorded.as_ref().is_none_or(|old| differs(old, &sizes)) {
+        *recorded = Some(sizes);
+    }
+}
+
+fn differs(old: &StoreSizes, new: &StoreSizes) -> bool {
+    let far = |a: i64, b: i64| (a - b).abs() >= SIZE_CHANGE_BYTES_MIN.max(a.abs() / 20);
+    old.quota != new.quota
+        || far(old.db_size, new.db_size)
+        || far(old.db_size_in_use, new.db_size_in_use)
+}

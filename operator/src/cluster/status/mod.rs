@@ -1,0 +1,148 @@
+//! Computes the status of a StoreCluster from the observed state and the plan. Pure.
+//!
+//! Conditions derive from all pending steps, not from the step of this pass, so an unrelated step
+//! does not make them flap.
+//!
+//! The status is written only when it changes. Sizes change constantly, so they are refreshed only
+//! after a significant change; otherwise every pass would write.
+
+mod backups;
+mod conditions;
+mod members;
+
+pub use conditions::unreadable;
+use serde_json::json;
+
+use super::build::inputs::PodInputs;
+use super::build::store_selector;
+use super::names::Holder;
+use super::plan::{Attempt, Decision, Step, is_rolled_out, may_retry_defragmentation};
+use super::version::image_tag;
+use super::view::{Defragmentation, View};
+use crate::clock;
+use crate::crd::{CertificateStatus, Columns, Operation, StoreClusterStatus};
+use crate::quantity::human;
+
+/// Number of pending steps and waits that the status lists.
+const OPERATIONS_MAX: usize = 10;
+
+/// The status after a pass. `done` is whether the decision's step was applied.
+pub fn compute(
+    view: &View,
+    decision: &Decision,
+    done: bool,
+    attempts: &[Attempt],
+) -> StoreClusterStatus {
+    let (desired, done) = (&view.desired, done.then_some(&decision.step));
+    let mut status = view.last_status.clone();
+    status.observed_generation = desired.generation;
+    status.endpoint = Some(desired.endpoint(view.clients_use_tls()));
+    status.endpoints = desired.endpoints(view.clients_use_tls());
+    status.selector =
+        Some(kube::core::Selector::from_iter(store_selector(&desired.name)).to_string());
+    if is_rolled_out(view) && view.stable_inputs.as_ref() != Some(&view.inputs) {
+        status.stable_inputs = Some(json!(PodInputs::of(desired)));
+    }
+    members::record(&mut status, view, done);
+    backups::record(&mut status, view);
+    record_certificates(&mut status, view);
+    record_history(&mut status, view, done);
+    status.operations = operations(view, decision);
+    status.columns = Some(columns(&status, desired.replicas));
+    conditions::record(&mut status, view, decision, attempts);
+    status
+}
+
+fn columns(status: &StoreClusterStatus, replicas: u32) -> Columns {
+    let reported = || {
+        status
+            .members
+            .iter()
+            .find_map(|member| member.release.as_deref())
+    };
+    Columns {
+        members: Some(format!("{}/{replicas}", status.ready_replicas)),
+        release: status
+            .image
+            .as_deref()
+            .and_then(image_tag)
+            .or_else(reported)
+            .map(str::to_owned),
+        db_size: status.sizes.as_ref().map(|sizes| human(sizes.db_size)),
+        quota: status.sizes.as_ref().map(|sizes| human(sizes.quota)),
+    }
+}
+
+fn operations(view: &View, decision: &Decision) -> Vec<Operation> {
+    let describe = |step: &Step| {
+        let earlier = view
+            .last_status
+            .operations
+            .iter()
+            .find(|o| o.reason == step.name());
+        Operation {
+            reason: step.name().to_owned(),
+            message: step.message(&view.desired),
+            since: earlier.map_or_else(|| Some(clock::at(view.now)), |o| o.since.clone()),
+        }
+    };
+    decision
+        .pending
+        .iter()
+        .take(OPERATIONS_MAX)
+        .map(describe)
+        .collect()
+}
+
+/// Surplus Secrets stay listed until they are deleted: the operator cannot list Secrets.
+fn record_certificates(status: &mut StoreClusterStatus, view: &View) {
+    let (desired, all) = (&view.desired, &view.certificates);
+    let authority = all
+        .authority
+        .iter()
+        .map(|a| (desired.authority_secret(), a.not_after));
+    let leaves = all
+        .leaves
+        .iter()
+        .map(|(holder, leaf)| (desired.secret(holder), leaf.not_after));
+    let surplus = all.surplus.iter().map(|name| (name.clone(), None));
+    status.certificates = authority
+        .chain(leaves)
+        .chain(surplus)
+        .map(|(name, not_after)| CertificateStatus {
+            name,
+            not_after: not_after.map(clock::at),
+        })
+        .collect();
+    let client = all
+        .leaves
+        .get(&Holder::Client)
+        .filter(|leaf| leaf.presence.is_usable());
+    status.client_secret_name = client.map(|_| desired.secret(&Holder::Client));
+}
+
+fn record_history(status: &mut StoreClusterStatus, view: &View, done: Option<&Step>) {
+    let now = clock::at(view.now);
+    match done {
+        Some(Step::Defragment(..)) => status.last_defragmentation_attempt_time = Some(now.clone()),
+        Some(Step::CreateBackup { due, .. }) => status.last_schedule_time = Some(clock::at(*due)),
+        Some(Step::Compact(revision)) => status.compacted_revision = Some(*revision),
+        _ => {}
+    }
+    match &view.defragmentation {
+        Some(Defragmentation::Ended(run)) => {
+            status.defragmentation_failures = 0;
+            status.last_defragmentation = Some(run.clone());
+        }
+        Some(Defragmentation::Failed(_)) => {
+            status.defragmentation_failures = status.defragmentation_failures.saturating_add(1);
+            // The backoff starts at the failure.
+            status.last_defragmentation_attempt_time = Some(now.clone());
+        }
+        Some(Defragmentation::Running) | None => {}
+    }
+    if !may_retry_defragmentation(view) {
+        // No successful run will come to reset the count and end `DefragmentationFailing`.
+        status.defragmentation_failures = 0;
+    }
+}

@@ -1,0 +1,67 @@
+//! Validates `spec.tls` and `spec.clients`.
+
+use crate::crd::{IssuerRef, Plaintext, StoreClusterSpec, TlsMode, TlsSecrets};
+use crate::tls::RESERVED_NAMES;
+
+const DAY_SECS: i64 = 86_400;
+
+/// Where a store's certificates come from.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Source {
+    Operator,
+    CertManager(IssuerRef),
+    Secrets(TlsSecrets),
+}
+
+/// `spec.tls` and `spec.clients` with their defaults.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DesiredTls {
+    /// None leaves an existing store as it is.
+    pub enabled: Option<bool>,
+    /// None leaves an existing store as it is.
+    pub allow_plaintext: Option<bool>,
+    pub source: Source,
+    pub authority_generation: i32,
+    pub overlap_secs: i64,
+    pub validity_secs: i64,
+    pub extra_names: Vec<String>,
+    /// The name and the common name of each further client.
+    pub clients: Vec<(String, String)>,
+}
+
+pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> DesiredTls {
+    let tls = spec.tls.clone().unwrap_or_default();
+    let mut clients = Vec::new();
+    for client in spec.clients.iter().flatten() {
+        let name = &client.name;
+        let common_name = client.common_name.as_ref().unwrap_or(name);
+        if RESERVED_NAMES.contains(&common_name.as_str()) {
+            invalid.push(format!(
+                "clients: the common name {common_name} is reserved"
+            ));
+        } else if tls.secrets.is_some() {
+            invalid.push(format!(
+                "clients: with tls.secrets, the operator cannot issue a certificate for {name}"
+            ));
+        } else {
+            clients.push((name.clone(), common_name.clone()));
+        }
+    }
+    DesiredTls {
+        enabled: spec
+            .tls
+            .as_ref()
+            .map(|tls| tls.mode != Some(TlsMode::Disabled)),
+        allow_plaintext: tls.plaintext.map(|policy| policy == Plaintext::Allowed),
+        source: match (tls.secrets, tls.issuer_ref) {
+            (Some(secrets), _) => Source::Secrets(secrets),
+            (None, Some(issuer)) => Source::CertManager(issuer),
+            (None, None) => Source::Operator,
+        },
+        authority_generation: tls.authority_generation.unwrap_or(0),
+        overlap_secs: tls.overlap_seconds.map_or(DAY_SECS, i64::from),
+        validity_secs: tls.validity_seconds.map_or(365 * DAY_SECS, i64::from),
+        extra_names: tls.extra_names.unwrap_or_default(),
+        clients,
+    }
+}

@@ -1,0 +1,216 @@
+//! Plain summaries of a store's Kubernetes objects: all that the planner needs to know of them.
+
+use std::collections::BTreeMap;
+
+use super::Transport;
+use crate::cluster::names::Holder;
+
+/// How a live object compares with the one that the operator would build.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Presence {
+    #[default]
+    Absent,
+    /// An object of that name has another owner.
+    Foreign,
+    Terminating,
+    Differs,
+    Current,
+}
+
+impl Presence {
+    /// Whether the object exists, belongs to this store and is not terminating.
+    pub fn is_usable(self) -> bool {
+        matches!(self, Self::Differs | Self::Current)
+    }
+}
+
+/// What the operator records on a data claim. These marks make a lost status harmless, and let
+/// members be restarted while there is no quorum to ask.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeMarks {
+    pub cluster_id: Option<u64>,
+    /// Set before a joining member may write to the volume, and never changed.
+    pub member_id: Option<u64>,
+    pub learner: bool,
+    pub transport: Option<Transport>,
+    /// Hash of the `PodInputs` that the member runs, or is being restarted to run.
+    pub inputs: Option<String>,
+    /// The largest `storage.size` that applied to this claim. An autoscaler may have added more.
+    pub size: Option<i64>,
+    /// `storage.storageClassName` when the claim was first marked; empty if that was not set.
+    pub class: Option<String>,
+}
+
+/// A data claim.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
+pub struct Volume {
+    pub name: String,
+    pub ordinal: u32,
+    pub serial: u32,
+    /// `Differs` if labels or annotations of the store are missing.
+    pub presence: Presence,
+    pub marks: VolumeMarks,
+    /// The StoreCluster is among the claim's owners.
+    pub owned: bool,
+    /// An earlier StoreCluster of this name left the claim, or a user prepared it.
+    pub inherited: bool,
+    /// The claim of a former member, kept by `whenScaled: Retain`.
+    pub retired: bool,
+    pub replace_requested: bool,
+    /// The revision of the backup that was restored onto the claim for this StoreCluster.
+    pub restored_revision: Option<i64>,
+    /// When a learner was last seen to advance, and its applied index then.
+    pub progress: Option<(i64, u64)>,
+    pub class: Option<String>,
+    pub requested: i64,
+    pub capacity: Option<i64>,
+    /// The claim is not bound yet.
+    pub pending: bool,
+    /// The claim's PersistentVolume no longer exists.
+    pub lost: bool,
+    /// No existing node can reach the volume.
+    pub stranded: bool,
+    pub resize_message: Option<String>,
+    /// Since when the file system's expansion has been waiting for a pod to mount it.
+    pub resize_pending_since: Option<i64>,
+}
+
+/// What the operator records on a running member's pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PodMarks {
+    /// The client Service and the disruption budget select the pod.
+    pub serving: bool,
+    /// Changes with the member's Secret. Any change to a pod makes its kubelet refresh its Secret
+    /// volumes at once.
+    pub secret: Option<String>,
+}
+
+/// The actions that a user has requested by annotating a pod.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Requests {
+    pub restart: bool,
+    pub lead: bool,
+    pub defragment: bool,
+}
+
+/// What a member's container is doing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum PodState {
+    /// Starting, or running without being ready. A learner is never ready.
+    #[default]
+    NotReady,
+    Ready,
+    Unschedulable(String),
+    /// The container crashes or cannot start.
+    Failing {
+        exit_status: Option<u8>,
+        message: String,
+    },
+    /// The pod has ended and will not restart, for example after a node shutdown.
+    Terminated,
+}
+
+/// A member's pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
+pub struct MemberPod {
+    /// `Differs` if labels or annotations of the store are missing.
+    pub presence: Presence,
+    pub marks: PodMarks,
+    pub requests: Requests,
+    pub state: PodState,
+    pub created: i64,
+    /// When the pod last became ready or not ready.
+    pub since: i64,
+    /// When the grace period of a terminating pod ends.
+    pub deadline: Option<i64>,
+    pub node: Option<String>,
+    pub claim: String,
+    /// Size of the claim when the pod was created.
+    pub volume_bytes: Option<i64>,
+    pub image: String,
+    pub transport: Transport,
+    /// Hash of the pod's `PodInputs`.
+    pub inputs: String,
+    /// The spec differs from the pod in more than quota and compaction.
+    pub needs_check: bool,
+    /// The image pull fails, and the spec has a pull secret that the pod lacks.
+    pub lacks_pull_secret: bool,
+    /// Created by release 0.1: the member allows only one learner.
+    pub one_learner: bool,
+    /// Created by release 0.1: on an empty volume the member would start a new cluster.
+    pub always_founds: bool,
+}
+
+/// The pod that tries a changed spec before a member is stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    pub ordinal: u32,
+    /// `Differs` if it tries an earlier spec, or has ended without a result.
+    pub presence: Presence,
+    pub state: CheckState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckState {
+    Running,
+    Failed(String),
+    Passed { release: Option<String> },
+}
+
+/// The Secrets of a store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Certificates {
+    /// None for a store in plain text.
+    pub authority: Option<Authority>,
+    pub leaves: BTreeMap<Holder, Leaf>,
+    /// Secrets of former members and clients.
+    pub surplus: Vec<String>,
+}
+
+/// The Secret with the trusted authorities.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authority {
+    /// `Differs` if the authority that should sign is missing, too old or not yet trusted.
+    pub presence: Presence,
+    /// The issuer has supplied no certificate yet, so its authority is unknown.
+    pub unknown: bool,
+    /// Labels or annotations of the store are missing.
+    pub unlabelled: bool,
+    /// Digest of the trusted authorities.
+    pub trust: String,
+    /// When an authority was last added.
+    pub extended_at: i64,
+    /// An earlier authority is still trusted.
+    pub overlapping: bool,
+    pub not_after: Option<i64>,
+}
+
+/// The Secret of one holder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leaf {
+    /// `Differs` if anything but the certificate is out of date.
+    pub presence: Presence,
+    /// Digest of the certificate, if there is a usable one.
+    pub certificate: Option<String>,
+    pub not_after: Option<i64>,
+    /// The certificate is missing, old, or not the one that the spec or the issuer calls for.
+    pub due: bool,
+    /// Since when the certificates have come from the current authority.
+    pub switched_at: Option<i64>,
+    pub supply: Supply,
+}
+
+/// Whether a new certificate is available.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Supply {
+    #[default]
+    Ready,
+    /// The Secret needs no certificate.
+    NotNeeded,
+    /// The cert-manager Certificate must be created or updated.
+    NotRequested,
+    Pending(String),
+    Invalid(String),
+}

@@ -1,0 +1,305 @@
+//! The planner's whole input: the validated spec and everything observed, arranged by ordinal.
+//!
+//! Pure, and nearly free of Kubernetes types, so that a simulation can build views by the million.
+//!
+//! ```text
+//! View::new -> add_volume, slot_mut -> set_group -> the planner
+//! ```
+
+mod facts;
+mod slot;
+mod transport;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use facts::{
+    Authority, Certificates, Check, CheckState, Leaf, MemberPod, PodMarks, PodState, Presence,
+    Requests, Supply, Volume, VolumeMarks,
+};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+pub use slot::{Response, Slot};
+pub use transport::Transport;
+
+use super::plan::Attempt;
+use super::validate::Desired;
+use crate::crd::{LastDefragmentation, StoreBackup, StoreClusterStatus};
+use crate::store::{AlarmType, Group, MemberReport};
+
+/// A member is healthy while it is at most this many entries behind the leader.
+const LAG_ENTRIES_MAX: u64 = 5000;
+
+/// The progress of the defragmentation that this process started.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Defragmentation {
+    Running,
+    Ended(LastDefragmentation),
+    Failed(String),
+}
+
+/// One store at one moment.
+#[derive(Clone, Debug)]
+pub struct View {
+    /// Seconds since the epoch.
+    pub now: i64,
+    pub desired: Arc<Desired>,
+    /// Hash of the `PodInputs` that the spec calls for.
+    pub inputs: String,
+    /// Hash of the `PodInputs` that all members last ran.
+    pub stable_inputs: Option<String>,
+    pub slots: BTreeMap<u32, Slot>,
+    /// None without a quorum.
+    pub group: Option<Group>,
+    /// Why the group could not be read from members that have a leader.
+    pub group_error: Option<String>,
+    /// The transport of any pod that is created now.
+    pub transport: Transport,
+    pub peer_service: Presence,
+    pub client_service: Presence,
+    pub budget: Presence,
+    pub certificates: Certificates,
+    pub check: Option<Check>,
+    pub backups: Backups,
+    /// The status that the previous pass wrote.
+    pub last_status: StoreClusterStatus,
+    pub attempts: Vec<Attempt>,
+    pub defragmentation: Option<Defragmentation>,
+}
+
+/// The objects that concern a store's backups and its restore.
+#[derive(Clone, Debug, Default)]
+pub struct Backups {
+    /// The StoreBackups of this StoreCluster, excluding those of earlier stores of the same name.
+    pub all: Vec<StoreBackup>,
+    pub volume: Option<Box<PersistentVolumeClaim>>,
+    /// Backups that stores in the namespace are restoring. Read only when a backup has expired.
+    pub in_use: Vec<String>,
+    /// The backup from which this new store is restored.
+    pub restore_source: Option<Box<StoreBackup>>,
+    pub restore_pod: Option<Box<Pod>>,
+}
+
+impl View {
+    /// The view of a store of which nothing exists.
+    pub fn new(desired: Arc<Desired>, last_status: StoreClusterStatus, now: i64) -> Self {
+        Self {
+            now,
+            desired,
+            inputs: String::new(),
+            stable_inputs: None,
+            slots: BTreeMap::new(),
+            group: None,
+            group_error: None,
+            transport: Transport::Plain,
+            peer_service: Presence::Absent,
+            client_service: Presence::Absent,
+            budget: Presence::Absent,
+            certificates: Certificates::default(),
+            check: None,
+            backups: Backups::default(),
+            last_status,
+            attempts: Vec::new(),
+            defragmentation: None,
+        }
+    }
+
+    pub fn slot_mut(&mut self, ordinal: u32) -> &mut Slot {
+        self.slots.entry(ordinal).or_insert_with(|| Slot {
+            ordinal,
+            ..Slot::default()
+        })
+    }
+
+    pub fn add_volume(&mut self, volume: Volume) {
+        let slot = self.slot_mut(volume.ordinal);
+        slot.former.push(volume);
+        slot.choose_volume(None);
+    }
+
+    /// Completes the view. The group must have been read after the claims: then a claim whose mark
+    /// is not in the member list certainly belongs to a removed member.
+    pub fn set_group(&mut self, group: Option<Group>) {
+        self.group = group.filter(|group| self.is_our_cluster(group.cluster_id));
+        if let Some(group) = self.group.take() {
+            self.assign_members(&group);
+            self.group = Some(group);
+        }
+        self.transport = self.current_transport();
+    }
+
+    fn assign_members(&mut self, group: &Group) {
+        for member in &group.members {
+            let by_mark = self
+                .slots
+                .values()
+                .find(|slot| slot.marked_id() == Some(member.id));
+            let by_url = || {
+                let ordinal = self.desired.ordinal_of_url(&member.peer_url)?;
+                let holder = self.slots.get(&ordinal).and_then(Slot::marked_id);
+                holder
+                    .is_none_or(|id| group.member(id).is_none())
+                    .then_some(ordinal)
+            };
+            // A volume from another namespace holds a member whose URL is not ours.
+            let by_report = || {
+                let mut unmarked = self
+                    .slots
+                    .values()
+                    .filter(|slot| slot.marked_id().is_none());
+                unmarked.find(|slot| slot.report().is_some_and(|report| report.id == member.id))
+            };
+            if let Some(ordinal) = by_mark
+                .or_else(by_report)
+                .map(|slot| slot.ordinal)
+                .or_else(by_url)
+            {
+                self.slot_mut(ordinal).member = Some(member.clone());
+            }
+        }
+        let ours = self
+            .slots
+            .values()
+            .filter_map(Slot::report)
+            .filter(|r| r.cluster_id == group.cluster_id);
+        let newest = ours.map(|report| report.applied).max().unwrap_or(0);
+        for slot in self.slots.values_mut() {
+            slot.choose_volume(Some(group));
+            slot.healthy = slot.usable_pod().is_some()
+                && slot
+                    .report()
+                    .zip(slot.member.as_ref())
+                    .is_some_and(|(report, member)| {
+                        (report.cluster_id, report.id) == (group.cluster_id, member.id)
+                            && report.leader != 0
+                            && report.applied > 0
+                            && report.applied + LAG_ENTRIES_MAX >= newest
+                    });
+        }
+    }
+
+    /// The store's cluster ID, from the status or else from the claims. A restore does not take
+    /// the ID of volumes that an earlier store left.
+    pub fn cluster_id(&self) -> Option<u64> {
+        if let Some(recorded) = &self.last_status.cluster_id {
+            return u64::from_str_radix(recorded, 16).ok();
+        }
+        self.volumes()
+            .filter(|volume| {
+                !volume.inherited || (self.desired.restore.is_none() && volume.presence.is_usable())
+            })
+            .find_map(|volume| volume.marks.cluster_id)
+    }
+
+    pub fn is_our_cluster(&self, id: u64) -> bool {
+        self.cluster_id().is_none_or(|recorded| recorded == id)
+    }
+
+    /// Whether the status, a claim or a backup shows that the store ran. From then on no member may
+    /// start a new cluster.
+    pub fn has_run(&self) -> bool {
+        self.last_status.cluster_id.is_some()
+            || self.cluster_id().is_some()
+            || self
+                .backups
+                .all
+                .iter()
+                .any(|backup| backup.outcome() == Some(true))
+    }
+
+    /// The slots to read the group from, best first: voters of this cluster that have a leader.
+    pub fn group_sources(&self) -> Vec<u32> {
+        let mut voters: Vec<_> = self
+            .slots
+            .values()
+            .filter_map(|slot| Some((slot, slot.report()?)))
+            .filter(|(slot, report)| slot.marked_id().is_none_or(|id| id == report.id))
+            .filter(|(_, r)| !r.learner && r.leader != 0 && self.is_our_cluster(r.cluster_id))
+            .collect();
+        voters.sort_by_key(|(_, r)| std::cmp::Reverse((r.term, r.leader == r.id)));
+        voters.iter().map(|(slot, _)| slot.ordinal).collect()
+    }
+
+    pub fn name(&self, slot: &Slot) -> String {
+        self.desired.member_name(slot.ordinal)
+    }
+
+    pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.slots.values().filter_map(|slot| slot.volume.as_ref())
+    }
+
+    pub fn pods(&self) -> impl Iterator<Item = &MemberPod> {
+        self.slots.values().filter_map(Slot::usable_pod)
+    }
+
+    pub fn voters(&self) -> impl DoubleEndedIterator<Item = &Slot> {
+        self.slots.values().filter(|slot| slot.is_voter())
+    }
+
+    /// The reports of the listed members.
+    pub fn reports(&self) -> impl Iterator<Item = &MemberReport> {
+        self.slots.values().filter_map(|slot| {
+            slot.report()
+                .filter(|r| slot.member.as_ref().is_some_and(|m| m.id == r.id))
+        })
+    }
+
+    /// The report of the member with the largest database.
+    pub fn largest(&self) -> Option<&MemberReport> {
+        self.reports().max_by_key(|report| report.db_size)
+    }
+
+    pub fn is_leader(&self, slot: &Slot) -> bool {
+        self.group
+            .as_ref()
+            .zip(slot.member.as_ref())
+            .is_some_and(|(g, m)| g.leader == m.id)
+    }
+
+    pub fn leader(&self) -> Option<&Slot> {
+        self.voters().find(|slot| self.is_leader(slot))
+    }
+
+    pub fn is_fenced(&self, slot: &Slot) -> bool {
+        self.desired.fenced.contains(&slot.ordinal)
+    }
+
+    pub fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.group
+            .as_ref()
+            .is_some_and(|group| group.has_alarm(kind))
+    }
+
+    /// Whether the store has more than one member, as far as is known.
+    pub fn is_replicated(&self) -> bool {
+        if let Some(group) = &self.group {
+            return group.members.len() > 1;
+        }
+        self.slots
+            .values()
+            .any(|slot| slot.ordinal > 0 && slot.marked_id().is_some())
+            || self
+                .last_status
+                .members
+                .iter()
+                .filter(|m| m.id.is_some())
+                .count()
+                > 1
+    }
+
+    /// Whether the slot has a member. Without a quorum the marks on the claims decide.
+    pub fn has_member(&self, slot: &Slot) -> bool {
+        if self.group.is_some() {
+            return slot.member.is_some();
+        }
+        // The first member's claim is marked only after that member has answered.
+        let is_first = || slot.ordinal == 0 && self.slots.values().all(|s| s.marked_id().is_none());
+        self.has_run() && (slot.marked_id().is_some() || is_first())
+    }
+
+    /// The name for a new claim of this ordinal.
+    pub fn next_volume_name(&self, ordinal: u32) -> String {
+        let former = self.slots.get(&ordinal).and_then(|slot| slot.former.last());
+        self.desired
+            .volume_name(ordinal, former.map_or(1, |volume| volume.serial + 1))
+    }
+}

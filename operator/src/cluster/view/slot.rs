@@ -1,0 +1,111 @@
+//! A slot: the volume, the pod and the member that share one ordinal.
+
+use super::{MemberPod, PodState, Presence, Volume};
+use crate::store::{Group, Member, MemberReport};
+
+/// The result of asking a member for its status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Response {
+    /// There is no running pod with an address.
+    #[default]
+    NotAsked,
+    Failed(String),
+    Report(MemberReport),
+}
+
+/// One place in the group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Slot {
+    pub ordinal: u32,
+    /// The claim of the current member, or the empty one that a new member will get.
+    pub volume: Option<Volume>,
+    /// The claims of former members.
+    pub former: Vec<Volume>,
+    pub pod: Option<MemberPod>,
+    /// The entry in the member list. Known only with a quorum.
+    pub member: Option<Member>,
+    pub response: Response,
+    /// The member answers, follows the leader, has nearly all of its log and is not being stopped.
+    pub healthy: bool,
+}
+
+impl Slot {
+    pub fn report(&self) -> Option<&MemberReport> {
+        match &self.response {
+            Response::Report(report) => Some(report),
+            Response::NotAsked | Response::Failed(_) => None,
+        }
+    }
+
+    /// The pod, if it belongs to this store and is not terminating.
+    pub fn usable_pod(&self) -> Option<&MemberPod> {
+        self.pod.as_ref().filter(|pod| pod.presence.is_usable())
+    }
+
+    /// The claim, if it belongs to this store and is not terminating.
+    pub fn usable_volume(&self) -> Option<&Volume> {
+        self.volume
+            .as_ref()
+            .filter(|volume| volume.presence.is_usable())
+    }
+
+    /// Whether the claim was deleted, and lasts only as long as the pod.
+    pub fn volume_is_terminating(&self) -> bool {
+        self.volume
+            .as_ref()
+            .is_some_and(|volume| volume.presence == Presence::Terminating)
+    }
+
+    pub fn replace_requested(&self) -> bool {
+        self.volume
+            .as_ref()
+            .is_some_and(|volume| volume.replace_requested)
+    }
+
+    pub fn is_voter(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| !member.learner)
+    }
+
+    pub fn is_learner(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.learner)
+    }
+
+    pub fn pod_is_ready(&self) -> bool {
+        self.usable_pod()
+            .is_some_and(|pod| pod.state == PodState::Ready)
+    }
+
+    /// Whether this is a healthy voter to which the client Service routes.
+    pub fn is_serving(&self) -> bool {
+        self.healthy
+            && self.is_voter()
+            && self.pod_is_ready()
+            && self.pod.as_ref().is_some_and(|pod| pod.marks.serving)
+    }
+
+    /// The member ID that is recorded on the claim.
+    pub fn marked_id(&self) -> Option<u64> {
+        self.volume.as_ref()?.marks.member_id
+    }
+
+    /// Picks the current claim. One that is marked with a removed member's ID is never used again.
+    pub(super) fn choose_volume(&mut self, group: Option<&Group>) {
+        self.former.extend(self.volume.take());
+        self.former.sort_by_key(|volume| volume.serial);
+        let id = self.member.as_ref().map(|member| member.id);
+        let is_free = |volume: &Volume| {
+            volume.marks.member_id.is_none()
+                && (id.is_some() || volume.presence != Presence::Terminating)
+        };
+        let last = |wanted: &dyn Fn(&Volume) -> bool| {
+            self.former.iter().rposition(|v| !v.retired && wanted(v))
+        };
+        let current = match group {
+            Some(_) => {
+                last(&|v| id.is_some() && v.marks.member_id == id).or_else(|| last(&is_free))
+            }
+            None => last(&|v| v.marks.member_id.is_some()).or_else(|| last(&|_| true)),
+        };
+        self.volume = current.map(|index| self.former.remove(index));
+    }
+}

@@ -1,0 +1,100 @@
+//! Decides whether members speak TLS, plain text or, while a store is being converted, both.
+
+use super::View;
+use crate::cluster::version::is_first_release;
+
+/// The schemes that a member accepts on its client and peer ports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Transport {
+    #[default]
+    Plain,
+    Both,
+    Tls,
+}
+
+impl Transport {
+    pub fn has_tls(self) -> bool {
+        self != Self::Plain
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "plain",
+            Self::Both => "both",
+            Self::Tls => "tls",
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        [Self::Plain, Self::Both, Self::Tls]
+            .into_iter()
+            .find(|t| t.name() == name)
+    }
+}
+
+impl View {
+    /// The transport that the store should end up with. What the spec omits stays as it is.
+    pub fn final_transport(&self) -> Transport {
+        let (tls, recorded) = (&self.desired.tls, self.recorded_transport());
+        let as_it_is = || {
+            recorded.map_or_else(
+                || !is_first_release(&self.desired.image),
+                Transport::has_tls,
+            )
+        };
+        let has_plain_clients = self.has_run() && recorded != Some(Transport::Tls);
+        if !tls.enabled.unwrap_or_else(as_it_is) {
+            Transport::Plain
+        } else if tls.allow_plaintext.unwrap_or(has_plain_clients) {
+            Transport::Both
+        } else {
+            Transport::Tls
+        }
+    }
+
+    /// The transport that pods need now: both schemes, until all peer URLs have the final one.
+    pub(super) fn current_transport(&self) -> Transport {
+        let target = self.final_transport();
+        match &self.group {
+            Some(group)
+                if group
+                    .members
+                    .iter()
+                    .all(|m| m.uses_tls() == target.has_tls()) =>
+            {
+                target
+            }
+            Some(_) => Transport::Both,
+            None if self.has_run() => self.recorded_transport().unwrap_or(target),
+            None => target,
+        }
+    }
+
+    /// Whether the published endpoints use TLS. They change once every member accepts the change.
+    pub fn clients_use_tls(&self) -> bool {
+        let mut all = self.pods().map(|pod| pod.transport).chain([self.transport]);
+        if self.final_transport().has_tls() {
+            all.all(Transport::has_tls)
+        } else {
+            all.any(|transport| transport == Transport::Tls)
+        }
+    }
+
+    fn recorded_transport(&self) -> Option<Transport> {
+        let marks = self.volumes().filter_map(|volume| volume.marks.transport);
+        marks
+            .reduce(|a, b| if a == b { a } else { Transport::Both })
+            .or_else(|| {
+                let endpoint = self
+                    .last_status
+                    .endpoint
+                    .as_ref()
+                    .filter(|_| self.has_run())?;
+                Some(if endpoint.starts_with("https:") {
+                    Transport::Tls
+                } else {
+                    Transport::Plain
+                })
+            })
+    }
+}

@@ -1,0 +1,229 @@
+//! Implements `StoreClient` over gRPC. Every call has a timeout, so a hung member blocks nothing.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ballast_api::error::Error;
+use ballast_api::etcdserverpb as pb;
+use ballast_api::supervision::status as metadata;
+use pb::alarm_request::AlarmAction;
+use pb::cluster_client::ClusterClient;
+use pb::kv_client::KvClient;
+use pb::maintenance_client::MaintenanceClient;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use super::pool::Pool;
+use super::{Alarm, Change, Group, Member, MemberReport, StoreClient, StoreError, Target};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// For calls that need a quorum; long enough for an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// A longer defragmentation counts as failed; later passes still observe the resulting size.
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_hours(1);
+const NOT_YET: [Error; 4] = [
+    Error::Unhealthy,
+    Error::LearnerNotReady,
+    Error::MemberNotEnoughStarted,
+    Error::NotLeader,
+];
+
+/// The gRPC implementation of `StoreClient`.
+#[derive(Default)]
+pub struct GrpcStoreClient {
+    pool: Pool,
+}
+
+#[async_trait]
+impl StoreClient for GrpcStoreClient {
+    async fn status(&self, member: &Target) -> Result<MemberReport, StoreError> {
+        self.call(member, STATUS_TIMEOUT, status).await
+    }
+
+    async fn group(&self, voter: &Target) -> Result<Group, StoreError> {
+        self.call(voter, QUORUM_TIMEOUT, group).await
+    }
+
+    async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError> {
+        let already_done = match change {
+            Change::AddLearner { .. } => Some(Error::PeerURLExist),
+            Change::Promote(_) => Some(Error::MemberNotLearner),
+            Change::Remove(_) => Some(Error::MemberNotFound),
+            Change::Compact(_) => Some(Error::Compacted),
+            Change::SetPeerUrl { .. } | Change::MoveLeader(_) | Change::Disarm(_) => None,
+        };
+        match self
+            .call(voter, QUORUM_TIMEOUT, |channel| send(channel, change))
+            .await
+        {
+            Err(StoreError::Refused(why)) if already_done.is_some_and(|e| e.text() == why) => {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    async fn defragment(&self, member: &Target) -> Result<(), StoreError> {
+        let run = |channel| async {
+            MaintenanceClient::new(channel)
+                .defragment(pb::DefragmentRequest {})
+                .await
+                .map(drop)
+        };
+        self.call(member, DEFRAGMENT_TIMEOUT, run).await
+    }
+}
+
+impl GrpcStoreClient {
+    async fn call<T, F>(
+        &self,
+        target: &Target,
+        timeout: Duration,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let unreachable = |why: String| {
+            self.pool.discard(target);
+            StoreError::Unreachable(format!("{}: {why}", target.address))
+        };
+        let channel = self
+            .pool
+            .channel(target)
+            .map_err(|error| unreachable(root_cause(&error)))?;
+        let status = match tokio::time::timeout(timeout, call(channel)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(status)) => status,
+            Err(_) => return Err(unreachable(format!("no response within {timeout:?}"))),
+        };
+        let message = status.message().to_owned();
+        Err(match status.source() {
+            Some(transport) => unreachable(root_cause(transport)),
+            None if NOT_YET.iter().any(|error| error.text() == message) => {
+                StoreError::NotYet(message)
+            }
+            None if status.code() == Code::Unavailable => unreachable(message),
+            None => StoreError::Refused(message),
+        })
+    }
+}
+
+async fn status(channel: Channel) -> Result<MemberReport, Status> {
+    let response = MaintenanceClient::new(channel)
+        .status(pb::StatusRequest {})
+        .await?;
+    let (extra, status, _) = response.into_parts();
+    let extra = |key: &str| Some(extra.get(key)?.to_str().ok()?.to_owned());
+    let header = status.header.unwrap_or_default();
+    Ok(MemberReport {
+        cluster_id: header.cluster_id,
+        id: header.member_id,
+        leader: status.leader,
+        learner: status.is_learner,
+        term: status.raft_term,
+        applied: status.raft_applied_index,
+        revision: header.revision,
+        version: status.version,
+        db_size: status.db_size,
+        db_size_in_use: status.db_size_in_use,
+        quota: status.db_size_quota,
+        release: extra(metadata::RELEASE),
+        defragmenting: extra(metadata::DEFRAGMENTING).map(|value| value == "true"),
+        certificate: extra(metadata::CERT_SHA256),
+        trust: extra(metadata::CA_SHA256),
+    })
+}
+
+async fn group(channel: Channel) -> Result<Group, Status> {
+    let list = pb::MemberListRequest { linearizable: true };
+    let list = ClusterClient::new(channel.clone())
+        .member_list(list)
+        .await?
+        .into_inner();
+    let get = pb::AlarmRequest {
+        action: AlarmAction::Get.into(),
+        ..pb::AlarmRequest::default()
+    };
+    let raised = MaintenanceClient::new(channel.clone())
+        .alarm(get)
+        .await?
+        .into_inner();
+    let members = list.members.into_iter().map(|member| Member {
+        id: member.id,
+        peer_url: member.peer_ur_ls.into_iter().next().unwrap_or_default(),
+        learner: member.is_learner,
+    });
+    let alarms = raised.alarms.iter().map(|alarm| Alarm {
+        member: alarm.member_id,
+        kind: alarm.alarm(),
+    });
+    Ok(Group {
+        cluster_id: list.header.unwrap_or_default().cluster_id,
+        leader: status(channel).await?.leader,
+        members: members.collect(),
+        alarms: alarms.collect(),
+    })
+}
+
+async fn send(channel: Channel, change: Change) -> Result<(), Status> {
+    let mut cluster = ClusterClient::new(channel.clone());
+    let mut maintenance = MaintenanceClient::new(channel.clone());
+    match change {
+        Change::AddLearner { peer_url } => {
+            let request = pb::MemberAddRequest {
+                peer_ur_ls: vec![peer_url],
+                is_learner: true,
+            };
+            cluster.member_add(request).await?;
+        }
+        Change::Promote(id) => {
+            cluster
+                .member_promote(pb::MemberPromoteRequest { id })
+                .await?;
+        }
+        Change::Remove(id) => {
+            cluster
+                .member_remove(pb::MemberRemoveRequest { id })
+                .await?;
+        }
+        Change::SetPeerUrl { id, peer_url } => {
+            let request = pb::MemberUpdateRequest {
+                id,
+                peer_ur_ls: vec![peer_url],
+            };
+            cluster.member_update(request).await?;
+        }
+        Change::MoveLeader(target_id) => {
+            maintenance
+                .move_leader(pb::MoveLeaderRequest { target_id })
+                .await?;
+        }
+        Change::Disarm(alarm) => {
+            let request = pb::AlarmRequest {
+                action: AlarmAction::Deactivate.into(),
+                member_id: alarm.member,
+                alarm: alarm.kind.into(),
+            };
+            maintenance.alarm(request).await?;
+        }
+        Change::Compact(revision) => {
+            let request = pb::CompactionRequest {
+                revision,
+                physical: false,
+            };
+            KvClient::new(channel).compact(request).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The innermost error, because tonic's own message is only "transport error".
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut last = error;
+    while let Some(source) = last.source() {
+        last = source;
+    }
+    last.to_string()
+}

@@ -1,0 +1,139 @@
+//! The calls that the operator makes to the members of a store.
+//!
+//! None of them reads or writes a key, and the operator's certificate permits no others.
+
+mod grpc;
+mod pool;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+pub use ballast_api::etcdserverpb::AlarmType;
+pub use grpc::GrpcStoreClient;
+
+use crate::tls::Credentials;
+
+/// How to reach one member. It is dialled by address, because DNS is late for a new pod.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Target {
+    pub address: SocketAddr,
+    /// The name that the member's certificate must have.
+    pub host: String,
+    /// None for plain text.
+    pub credentials: Option<Arc<Credentials>>,
+}
+
+/// A failed call to a member.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("{0}")]
+    Unreachable(String),
+    /// The store refuses the change for now, as it does for seconds after a member has started.
+    #[error("{0}")]
+    NotYet(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A member's response to Status. Learners and members without a quorum answer too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberReport {
+    pub cluster_id: u64,
+    pub id: u64,
+    /// 0 if the member knows no leader.
+    pub leader: u64,
+    pub learner: bool,
+    pub term: u64,
+    pub applied: u64,
+    pub revision: i64,
+    /// API version.
+    pub version: String,
+    pub db_size: i64,
+    pub db_size_in_use: i64,
+    pub quota: i64,
+    /// Release 0.1 reports neither this nor the fields below.
+    pub release: Option<String>,
+    pub defragmenting: Option<bool>,
+    /// Digest of the certificate that the member serves.
+    pub certificate: Option<String>,
+    /// Digest of the authorities that the member trusts.
+    pub trust: Option<String>,
+}
+
+/// One entry of the member list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Member {
+    pub id: u64,
+    pub peer_url: String,
+    pub learner: bool,
+}
+
+impl Member {
+    pub fn uses_tls(&self) -> bool {
+        self.peer_url.starts_with("https:")
+    }
+}
+
+/// A raised alarm. It may name a former member, or 0 for the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Alarm {
+    pub member: u64,
+    pub kind: AlarmType,
+}
+
+/// The state that a majority of the voters agrees on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    pub cluster_id: u64,
+    pub leader: u64,
+    pub members: Vec<Member>,
+    pub alarms: Vec<Alarm>,
+}
+
+impl Group {
+    pub fn voters(&self) -> usize {
+        self.members.len() - self.learners()
+    }
+
+    pub fn learners(&self) -> usize {
+        self.members.iter().filter(|member| member.learner).count()
+    }
+
+    pub fn member(&self, id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+}
+
+/// A change to the group. One that turns out to have been made already succeeds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    AddLearner {
+        peer_url: String,
+    },
+    Promote(u64),
+    Remove(u64),
+    SetPeerUrl {
+        id: u64,
+        peer_url: String,
+    },
+    /// Must be sent to the leader.
+    MoveLeader(u64),
+    Disarm(Alarm),
+    Compact(i64),
+}
+
+/// A client for the members of any store. A trait, so that tests can use model members.
+#[async_trait]
+pub trait StoreClient: Send + Sync {
+    async fn status(&self, member: &Target) -> Result<MemberReport, StoreError>;
+    /// Reads the group linearizably from a voter, so success proves a quorum.
+    async fn group(&self, voter: &Target) -> Result<Group, StoreError>;
+    async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError>;
+    /// Returns the database's free space to the file system, and waits for the end.
+    async fn defragment(&self, member: &Target) -> Result<(), StoreError>;
+}
