@@ -9,8 +9,12 @@
 //!     'a' | AlarmMember message          -> empty                    (as etcd's bucket "alarm")
 //!     'n' | member id, u64 big-endian    -> etcdserverpb.Member
 //!     'r' | member id, u64 big-endian    -> empty: a removed member; ids are never reused
+//!     'A' | name                         -> see the `auth` constants
+//!     'U' | user name, 'R' | role name   -> authpb.User, authpb.Role
 //!
 //! See also docs/format.md.
+
+use bytes::Bytes;
 
 use crate::mvcc::revision::Revision;
 
@@ -86,6 +90,23 @@ pub fn name_of(key: &[u8]) -> String {
         }
         _ => key.escape_ascii().to_string(),
     }
+}
+
+/// Names and values in [`Table::Auth`], as in etcd.
+pub mod auth {
+    /// [`ON`] or [`OFF`].
+    pub const ENABLED: &[u8] = b"authEnabled";
+    pub const ON: &[u8] = &[1];
+    pub const OFF: &[u8] = &[0];
+    /// u64 big-endian.
+    pub const REVISION: &[u8] = b"authRevision";
+}
+
+/// The value of [`meta::FORMAT`] for a database in the layout of `format`. With authentication
+/// enabled it is at least 3: release 0.1.0 opens format 2, and would serve it to every client.
+pub(crate) fn declared_format(format: u64, auth_enabled: bool) -> Bytes {
+    let format = if auth_enabled { format.max(3) } else { format };
+    Bytes::copy_from_slice(&format.to_le_bytes())
 }
 
 /// Names in [`Table::Meta`].

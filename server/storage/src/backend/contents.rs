@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use ballast_api::authpb::{Role, User};
 use ballast_api::etcdserverpb::{AlarmMember, Member};
 use ballast_api::leasepb::Lease;
 use ballast_api::mvccpb::KeyValue;
@@ -33,6 +34,10 @@ fn has_unknown_field(key: &[u8], value: &[u8]) -> bool {
         shortened::<Lease>(value).is_some_and(|lease| lease.id.to_be_bytes() == key[1..])
     } else if Table::Member.has(key) {
         shortened::<Member>(value).is_some_and(|member| member.id.to_be_bytes() == key[1..])
+    } else if Table::AuthUser.has(key) {
+        shortened::<User>(value).is_some_and(|user| user.name == key[1..])
+    } else if Table::AuthRole.has(key) {
+        shortened::<Role>(value).is_some_and(|role| role.name == key[1..])
     } else {
         Table::Alarm.has(key) && shortened::<AlarmMember>(&key[1..]).is_some()
     }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::LogPosition;
 use crate::mvcc::revision::Revision;
-use crate::schema::{Table, meta};
+use crate::schema::{Table, auth, meta};
 
 /// The revisioned records' bucket.
 pub const KEY: &str = "key";
@@ -62,7 +62,6 @@ pub mod meta_key {
 
 const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 const DOWNGRADE: &[u8] = b"downgrade";
-const AUTH_ENABLED: &[u8] = b"authEnabled";
 
 /// The etcd bucket with the same keys and values as `table`, if there is one.
 pub fn bucket_of(table: Table) -> Option<&'static str> {
@@ -229,7 +228,7 @@ pub fn meta_entry(key: &[u8], value: &[u8]) -> Result<MetaEntry, String> {
 
 /// Whether this is the entry of `auth` that enables authentication.
 pub fn enables_auth(bucket: &[u8], key: &[u8], value: &[u8]) -> bool {
-    bucket == AUTH.as_bytes() && key == AUTH_ENABLED && value == [1]
+    bucket == AUTH.as_bytes() && key == auth::ENABLED && value == auth::ON
 }
 
 /// Whether this key of `cluster` holds the cluster version.

@@ -37,7 +37,7 @@ use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Shared, Sizes, Store};
-use crate::schema::{Table, meta};
+use crate::schema::{Table, auth, declared_format, meta};
 use crate::space;
 
 /// Bytes copied per batch: a millisecond or two of disk time. Log syncs queue behind the batch, and
@@ -192,7 +192,8 @@ impl Shared {
             self.catch_up(&*old, &*fresh, &left, Pace::Urgent)?;
             self.check_copy(&*old, &*fresh)?;
             let key = Bytes::from(Table::Meta.key(meta::FORMAT));
-            let format = Bytes::copy_from_slice(&name.kind.format().to_le_bytes());
+            let switch = old.get(&Table::Auth.key(auth::ENABLED))?;
+            let format = declared_format(name.kind.format(), switch.as_deref() == Some(auth::ON));
             let mut last = Batch::default();
             last.put(key.clone(), format.clone());
             fresh.write(&last)?;

@@ -29,7 +29,7 @@ use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
 use crate::mvcc::index_file::{self, Entry, IndexWriter};
 use crate::mvcc::revision::Revision;
-use crate::schema::{Table, meta};
+use crate::schema::{Table, declared_format, meta};
 use crate::sums::Sum;
 
 /// Batches are large, because sled syncs each one.
@@ -419,7 +419,7 @@ impl<'a> Restore<'a> {
             let bytes = member.encode_to_vec().into();
             self.put(Table::Member, &member.id.to_be_bytes(), bytes)?;
         }
-        let format = Bytes::copy_from_slice(&self.loader.format.to_le_bytes());
+        let format = declared_format(self.loader.format, self.report.auth_enabled);
         self.put(Table::Meta, meta::FORMAT, format)?;
         self.loader.finish()?;
         self.report.revision = revision;

@@ -40,7 +40,7 @@ use crate::mvcc::sorted::Sorter;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::observer::StoreObserver;
-use crate::schema::Table;
+use crate::schema::{Table, auth};
 
 pub use crate::mvcc::compact::Compaction;
 pub use crate::mvcc::defrag::{DefragReport, Pace};
@@ -210,6 +210,13 @@ impl Store {
     /// Blocking.
     pub fn wait_for_room(&self) {
         self.shared.committer.wait_for_room();
+    }
+
+    pub fn has_auth_enabled(&self) -> bool {
+        let small = self.shared.small.lock();
+        small
+            .get(&Table::Auth.key(auth::ENABLED))
+            .is_some_and(|value| value == auth::ON)
     }
 
     pub fn sizes(&self) -> Sizes {

@@ -23,7 +23,7 @@ use crate::mvcc::key_index::{KeyIndex, Record};
 use crate::mvcc::read::{self, RangeOptions, RangeResult, ReadStop, Span, View};
 use crate::mvcc::revision::{REVISION_BYTES, Revision};
 use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
-use crate::schema::{Table, meta};
+use crate::schema::{FORMAT_VERSION, Table, auth, declared_format, meta};
 
 /// Values up to this size are copied out of their network frame, so that a small value cannot keep
 /// a large frame alive.
@@ -247,6 +247,19 @@ impl<'a> WriteTxn<'a> {
     /// Writes a record of a small table in the same batch.
     pub fn table_put(&mut self, table: Table, key: &[u8], value: Bytes) {
         self.ops.push((table.key(key).into(), Some(value)));
+    }
+
+    /// Records whether clients must authenticate.
+    pub fn set_auth_enabled(&mut self, enabled: bool) {
+        let value = if enabled { auth::ON } else { auth::OFF };
+        self.table_put(Table::Auth, auth::ENABLED, value.into());
+        if enabled {
+            self.table_put(
+                Table::Meta,
+                meta::FORMAT,
+                declared_format(FORMAT_VERSION, true),
+            );
+        }
     }
 
     pub fn table_delete(&mut self, table: Table, key: &[u8]) {
