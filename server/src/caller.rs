@@ -21,6 +21,8 @@ pub struct Caller {
     /// The common name of the verified client certificate.
     pub common_name: Option<Arc<str>>,
     pub scope: Scope,
+    /// The name of the gRPC method that was called, for the audit log.
+    pub method: &'static str,
     token: Option<HeaderValue>,
 }
 
@@ -43,9 +45,9 @@ impl Caller {
         request
     }
 
-    /// This connection's caller, with the token in one call's metadata.
+    /// This connection's caller, with the method and the token of one call.
     #[must_use]
-    pub fn with_token(&self, metadata: &HeaderMap) -> Self {
+    pub fn for_call(&self, method: &'static str, metadata: &HeaderMap) -> Self {
         let token = metadata.get("token");
         let mut token = token.or_else(|| metadata.get(AUTHORIZATION)).cloned();
         if let Some(token) = &mut token {
@@ -53,6 +55,7 @@ impl Caller {
             token.set_sensitive(true);
         }
         Self {
+            method,
             token,
             ..self.clone()
         }
@@ -82,6 +85,7 @@ impl Scope {
                 "/etcdserverpb.Maintenance/Status"
                 | "/etcdserverpb.Cluster/MemberList"
                 | "/grpc.health.v1.Health/Check"
+                | "/grpc.health.v1.Health/List"
                 | "/grpc.health.v1.Health/Watch" => true,
                 "/etcdserverpb.Cluster/MemberAdd"
                 | "/etcdserverpb.Cluster/MemberRemove"
@@ -129,7 +133,7 @@ impl LimitedNames {
             address,
             common_name: common_name.map(Arc::from),
             scope,
-            token: None,
+            ..Caller::default()
         }
     }
 }

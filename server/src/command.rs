@@ -4,7 +4,11 @@
 //! of `InternalRaftRequest` does not compile until it is listed here, and a new variant does not
 //! compile until each of them handles it. The log's decoder refuses `Unknown`.
 
+mod auth;
+
 use ballast_api::{etcdserverpb as pb, membershippb};
+
+pub use auth::AuthCommand;
 
 /// A command of the log.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +26,7 @@ pub enum Kind<'a> {
     Downgrade(&'a membershippb::DowngradeInfoSetRequest),
     /// Changes nothing, as in etcd.
     DowngradeVersionTest,
-    /// A command about users, roles or authentication, which this release does not have.
-    Auth,
+    Auth(AuthCommand<'a>),
     /// A read through the log, no command, or several. No release so far writes these.
     Unknown,
 }
@@ -96,7 +99,7 @@ impl<'a> Kind<'a> {
             downgrade_version_test
                 .as_ref()
                 .map(|_| Self::DowngradeVersionTest),
-            auth.then_some(Self::Auth),
+            auth.then(|| AuthCommand::of(request).map_or(Self::Unknown, Self::Auth)),
             range.as_ref().map(|_| Self::Unknown),
         ];
         let mut commands = commands.iter().flatten();
@@ -121,7 +124,8 @@ impl<'a> Kind<'a> {
             Self::ClusterVersion(_) => Op::ClusterVersionSet,
             Self::Downgrade(_) => Op::DowngradeInfoSet,
             Self::DowngradeVersionTest => Op::DowngradeVersionTest,
-            Self::Auth | Self::Unknown => Op::Unknown,
+            Self::Auth(command) => command.op(),
+            Self::Unknown => Op::Unknown,
         }
     }
 }
@@ -143,6 +147,18 @@ pub enum Op {
     ClusterMemberAttrSet,
     DowngradeInfoSet,
     DowngradeVersionTest,
+    Authenticate,
+    AuthEnable,
+    AuthDisable,
+    AuthUserAdd,
+    AuthUserDelete,
+    AuthUserChangePassword,
+    AuthUserGrantRole,
+    AuthUserRevokeRole,
+    AuthRoleAdd,
+    AuthRoleDelete,
+    AuthRoleGrantPermission,
+    AuthRoleRevokePermission,
     Unknown,
 }
 
@@ -163,6 +179,18 @@ impl Op {
             Op::ClusterMemberAttrSet => "ClusterMemberAttrSet",
             Op::DowngradeInfoSet => "DowngradeInfoSet",
             Op::DowngradeVersionTest => "DowngradeVersionTest",
+            Op::Authenticate => "Authenticate",
+            Op::AuthEnable => "AuthEnable",
+            Op::AuthDisable => "AuthDisable",
+            Op::AuthUserAdd => "AuthUserAdd",
+            Op::AuthUserDelete => "AuthUserDelete",
+            Op::AuthUserChangePassword => "AuthUserChangePassword",
+            Op::AuthUserGrantRole => "AuthUserGrantRole",
+            Op::AuthUserRevokeRole => "AuthUserRevokeRole",
+            Op::AuthRoleAdd => "AuthRoleAdd",
+            Op::AuthRoleDelete => "AuthRoleDelete",
+            Op::AuthRoleGrantPermission => "AuthRoleGrantPermission",
+            Op::AuthRoleRevokePermission => "AuthRoleRevokePermission",
             Op::Unknown => "unknown",
         }
     }

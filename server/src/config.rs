@@ -6,6 +6,7 @@
 //! etcd: server/embed/config.go.
 
 mod advertise;
+pub mod auth;
 pub mod auto_defrag;
 mod default_route;
 mod file;
@@ -78,6 +79,7 @@ pub struct Config {
     pub client_tls: TlsOptions,
     pub peer_tls: TlsOptions,
     pub limited_names: LimitedNames,
+    pub auth: auth::AuthOptions,
 
     pub heartbeat: Duration,
     pub election: Duration,
@@ -88,8 +90,6 @@ pub struct Config {
     /// 0 keeps every segment.
     pub wals_max: u64,
     pub unsafe_no_fsync: bool,
-    /// Serve data that has authentication enabled, to every client.
-    pub unsafe_ignore_auth: bool,
     /// Lock the process's memory against swapping.
     pub memory_mlock: bool,
     /// Defragment before serving if that frees at least this much. None disables it.

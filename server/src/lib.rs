@@ -4,6 +4,8 @@
 //! through `watch`. ARCHITECTURE.md draws the layers, and `tests/tidy.rs` enforces them.
 
 pub mod apply;
+pub mod audit;
+pub mod auth;
 pub mod bootstrap;
 pub mod caller;
 pub mod cli;
@@ -35,6 +37,5 @@ pub mod tasks;
 pub mod test_seams;
 pub mod text_file;
 pub mod tls;
-mod unenforced_auth;
 pub mod version;
 pub mod watch;

@@ -94,13 +94,13 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
                 "lease_checkpoint:<count:{}>",
                 batch.checkpoints.len()
             )),
-            // These name no keys, and an auth command may hold a password.
+            Kind::Auth(command) => out.add(format_args!("{}:<{command}>", kind.op().name())),
+            // These name no keys.
             Kind::Alarm(_)
             | Kind::MemberAttributes(_)
             | Kind::ClusterVersion(_)
             | Kind::Downgrade(_)
             | Kind::DowngradeVersionTest
-            | Kind::Auth
             | Kind::Unknown => out.add(format_args!("{}:<>", kind.op().name())),
         }
     })
@@ -108,6 +108,13 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
 
 pub fn range(request: &pb::RangeRequest) -> String {
     line(|out| add_range(out, request))
+}
+
+pub fn keys(key: &[u8], range_end: &[u8]) -> String {
+    line(|out| {
+        out.bytes("key", key);
+        out.bytes("range_end", range_end);
+    })
 }
 
 pub fn put(request: &pb::PutRequest) -> String {

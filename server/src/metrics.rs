@@ -248,7 +248,6 @@ pub fn start(member_id: u64, extensive: bool, feature_gates: &[GateState]) {
     timed::start();
     disk::start();
     // etcd reports 1 for a store that has never had a user.
-    AUTH_REVISION.set(1);
     let id = format!("{member_id:x}");
     constant(
         "etcd_server_id",

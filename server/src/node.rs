@@ -17,12 +17,13 @@ use crate::bootstrap::{self, BootstrapError};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::gates::GATES;
-use crate::context::{Context, Limits, MemberRules};
+use crate::context::{AuthSettings, Context, Limits, MemberRules};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause};
 use crate::jobs::membership::{follow_members, probe_peers};
 use crate::jobs::{auto_compaction, cluster_version, corruption_check, lease_expiry};
 use crate::lease::Lessor;
+use crate::logging;
 use crate::metrics::{self, GateState};
 use crate::net::connection_limit::{ConnectionLimit, TooFewFiles};
 use crate::net::url::Url;
@@ -31,7 +32,6 @@ use crate::replica::{LoadError, Replica};
 use crate::spans::Exporter;
 use crate::tasks::Group;
 use crate::tls::TlsError;
-use crate::{logging, unenforced_auth};
 use listeners::{Listeners, TlsSides};
 use start_raft::start_raft;
 
@@ -59,6 +59,8 @@ pub enum StartError {
     Raft(#[from] crate::raft::StartError),
     #[error("--enable-distributed-tracing: {0}")]
     Tracing(String),
+    #[error("{0}")]
+    Auth(String),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -91,13 +93,11 @@ impl Node {
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
-        if config.unsafe_ignore_auth {
-            entry::ignore_auth_commands();
-        }
+        let auth =
+            AuthSettings::load(&config.auth, config.request_timeout()).map_err(StartError::Auth)?;
         entry::refuse_newer_log(&data_dir.wal)?;
         let security = TlsSides::load(&config)?;
         let store = open_store(&config, &data_dir).await?;
-        unenforced_auth::check(&store, config.unsafe_ignore_auth)?;
         let identity = bootstrap::identity(&config, &security.peer, &store, &data_dir.db).await?;
         if config.snap_db_placeholder {
             data_dir.create_snap_db_placeholder()?;
@@ -129,7 +129,15 @@ impl Node {
             clock,
         };
         let tls = Some(Arc::clone(&security.client));
-        let context = Context::new(replica, raft, limits, rules, config.watch_config(), tls);
+        let context = Context::new(
+            replica,
+            raft,
+            limits,
+            rules,
+            config.watch_config(),
+            tls,
+            auth,
+        );
         let node = Self {
             context,
             serving: Group::default(),

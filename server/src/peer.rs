@@ -120,6 +120,8 @@ struct PeerState {
     active_since: Option<Instant>,
     /// A request to the peer failed, and none has succeeded since.
     unanswered: bool,
+    /// From the last reply to a ping.
+    supports_auth: Option<bool>,
     metrics: PeerMetrics,
 }
 
@@ -183,6 +185,7 @@ impl Peers {
                 clients,
                 active_since: None,
                 unanswered: false,
+                supports_auth: None,
                 metrics: PeerMetrics::new(self.identity.member_id, id),
             }
         };
@@ -275,8 +278,9 @@ impl Peers {
         }
     }
 
-    fn record_round_trip(&self, id: u64, took: Duration) {
-        if let Some(peer) = self.known.read().get(&id) {
+    fn record_ping(&self, id: u64, took: Duration, supports_auth: bool) {
+        if let Some(peer) = self.known.write().get_mut(&id) {
+            peer.supports_auth = Some(supports_auth);
             peer.metrics.answered_in(took);
         }
     }

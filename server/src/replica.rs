@@ -1,4 +1,4 @@
-//! Loads the replicated state from the store: leases, alarms, members and the watch hub.
+//! Loads the replicated state from the store: leases, alarms, users, members and the watch hub.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use ballast_storage::schema::{Table, meta};
 use prost::Message;
 
 use crate::apply::{Alarms, Applier};
+use crate::auth::{Accounts, AuthStore};
 use crate::bootstrap::Identity;
 use crate::cluster::Cluster;
 use crate::lease::Lessor;
@@ -26,6 +27,8 @@ pub enum LoadError {
         table: Table,
         error: prost::DecodeError,
     },
+    #[error("cannot decode a record of table Auth: the revision is not 8 bytes long")]
+    AuthRevision,
     #[error(transparent)]
     TooOld(#[from] TooOld),
 }
@@ -36,6 +39,7 @@ pub struct Replica {
     pub store: Arc<Store>,
     pub lessor: Arc<Lessor>,
     pub alarms: Arc<Alarms>,
+    pub auth: Arc<AuthStore>,
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
 }
@@ -49,6 +53,12 @@ impl Replica {
         let table = Table::Alarm;
         let alarms = Alarms::load(&store.table(table)?)
             .map_err(|error| LoadError::Unreadable { table, error })?;
+        let (users, roles) = (
+            decode(&store, Table::AuthUser)?,
+            decode(&store, Table::AuthRole)?,
+        );
+        let accounts = Accounts::load(&store.table(Table::Auth)?, users, roles)
+            .ok_or(LoadError::AuthRevision)?;
         let cluster = Cluster::new(identity.cluster_id, identity.member_id);
         let meta_table = store.table(Table::Meta)?;
         let meta_value = |name: &[u8]| {
@@ -79,6 +89,7 @@ impl Replica {
             hub: Hub::new(Arc::clone(&store), watch_metrics),
             lessor: Arc::new(lessor),
             alarms: Arc::new(alarms),
+            auth: Arc::new(AuthStore::new(accounts)),
             cluster: Arc::new(cluster),
             store,
         })
@@ -90,6 +101,7 @@ impl Replica {
             store: Arc::clone(&self.store),
             lessor: Arc::clone(&self.lessor),
             alarms: Arc::clone(&self.alarms),
+            auth: Arc::clone(&self.auth),
             cluster: Arc::clone(&self.cluster),
             hub: Arc::clone(&self.hub),
         }

@@ -245,7 +245,7 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Description {
         | Kind::ClusterVersion(_)
         | Kind::Downgrade(_)
         | Kind::DowngradeVersionTest
-        | Kind::Auth
+        | Kind::Auth(_)
         | Kind::Unknown => (kind.op().name(), Vec::new()),
     }
 }

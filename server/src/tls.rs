@@ -18,7 +18,7 @@ pub mod digests;
 mod keys;
 pub mod names;
 pub mod options;
-mod pem;
+pub(crate) mod pem;
 pub mod suites;
 mod verify;
 

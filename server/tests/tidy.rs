@@ -10,13 +10,13 @@ use std::process::Command;
 /// The modules of `server/src`, top first. A module may name only those that come after it.
 /// ARCHITECTURE.md draws the same list.
 const LAYERS: &str = "
-    cli node unenforced_auth
+    cli node
     serve gateway rpc http jobs
     context replica bootstrap
     raft
-    apply watch lease cluster
+    apply auth watch lease cluster
     peer defrag spool data_dir config
-    metrics spans loggable command
+    audit metrics spans loggable command
     caller net tls logging
     fatal version text_file test_seams tasks clock";
 

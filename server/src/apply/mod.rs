@@ -16,12 +16,14 @@ pub mod txn;
 
 use std::sync::Arc;
 
+use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::{Compaction, Store, WriteTxn};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
 
+use crate::auth::AuthStore;
 use crate::cluster::Cluster;
 use crate::command::Kind;
 use crate::lease::{GrantError, Lessor};
@@ -69,6 +71,7 @@ pub enum Answer {
     LeaseRevoke(pb::LeaseRevokeResponse),
     LeaseCheckpoint(pb::LeaseCheckpointResponse),
     Alarm(pb::AlarmResponse),
+    Auth,
     /// A no-op, a membership change, a cluster version or member attributes.
     Nothing,
 }
@@ -85,6 +88,7 @@ impl Answer {
             Answer::LeaseRevoke(_) => "lease_revoke",
             Answer::LeaseCheckpoint(_) => "lease_checkpoint",
             Answer::Alarm(_) => "alarm",
+            Answer::Auth => "auth",
             Answer::Nothing => "nothing",
         }
     }
@@ -108,6 +112,12 @@ pub enum ApplyError {
     NoSpace,
     #[error("corrupt cluster")]
     Corrupt,
+    /// The user in the command's header may not do this.
+    #[error(transparent)]
+    Denied(Error),
+    /// An auth command does not fit the users and roles that exist.
+    #[error(transparent)]
+    Auth(Error),
     #[error("unknown command {0}")]
     Unknown(String),
 }
@@ -152,6 +162,7 @@ pub struct Applier {
     pub store: Arc<Store>,
     pub lessor: Arc<Lessor>,
     pub alarms: Arc<Alarms>,
+    pub auth: Arc<AuthStore>,
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
 }
@@ -204,6 +215,10 @@ impl Applier {
     ) -> Result<Answer, Failure> {
         let kind = Kind::of(request);
         quota::check_alarms(&self.alarms, kind)?;
+        let allowed = self
+            .auth
+            .check_entry(request.header.as_ref(), kind, &self.lessor);
+        allowed.map_err(ApplyError::Denied)?;
         Ok(match kind {
             Kind::Put(put) => {
                 if put.lease != 0 || put.ignore_value || put.ignore_lease {
@@ -243,11 +258,9 @@ impl Applier {
                 Answer::Nothing
             }
             Kind::DowngradeVersionTest => Answer::Nothing,
-            // The decoder accepts this only under `--unsafe-ignore-auth`. It may hold a password,
-            // so its content is not logged.
-            Kind::Auth => {
-                tracing::warn!("--unsafe-ignore-auth: skipping an auth command in the log");
-                return Err(ApplyError::Unknown("about users or roles".to_owned()).into());
+            Kind::Auth(command) => {
+                self.auth.apply(txn, command).map_err(ApplyError::Auth)?;
+                Answer::Auth
             }
             Kind::Unknown => unreachable!("the decoder refuses it, and no service proposes it"),
         })

@@ -49,7 +49,7 @@ pub fn check_alarms(alarms: &Alarms, kind: Kind<'_>) -> Result<(), ApplyError> {
         | Kind::ClusterVersion(_)
         | Kind::Downgrade(_)
         | Kind::DowngradeVersionTest
-        | Kind::Auth
+        | Kind::Auth(_)
         | Kind::Unknown => return Ok(()),
     };
     if alarms.corrupt() {

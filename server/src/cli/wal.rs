@@ -13,7 +13,7 @@ use ballast_storage::wal::{WalEntry, dump};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::raft::entry::{KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
+use crate::raft::entry::{KIND_AUTH, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 
 const USAGE: &str = "Usage: ballast wal dump DIR
 
@@ -71,11 +71,11 @@ fn dump_to(dir: &Path, out: impl Write) -> Result<(), DumpError> {
 fn line(entry: &WalEntry) -> String {
     let kind = match entry.kind {
         KIND_BLANK => "blank",
-        KIND_REQUEST => "request",
+        KIND_REQUEST | KIND_AUTH => "request",
         KIND_MEMBERSHIP => "membership",
         _ => "unknown",
     };
-    let request = if entry.kind == KIND_REQUEST {
+    let request = if kind == "request" {
         STANDARD.encode(&entry.payload)
     } else {
         String::new()

@@ -121,9 +121,9 @@ flags! {
     HOST_WHITELIST = flag("host-whitelist", "*", Text, Used);
 
     // Auth.
-    AUTH_TOKEN = flag("auth-token", "simple", Text, NO_AUTH);
-    BCRYPT_COST = flag("bcrypt-cost", "10", Uint, Ignored);
-    AUTH_TOKEN_TTL = flag("auth-token-ttl", "300", Uint, Ignored);
+    AUTH_TOKEN = flag("auth-token", "simple", Text, Used);
+    BCRYPT_COST = flag("bcrypt-cost", "10", Uint, Used);
+    AUTH_TOKEN_TTL = flag("auth-token-ttl", "300", Uint, Used);
 
     // Observability.
     ENABLE_PPROF = flag("enable-pprof", "false", Bool, Ignored);
@@ -165,6 +165,9 @@ flags! {
     // Ballast only.
     MAINTENANCE_CLIENT_CN = flag("maintenance-client-cn", "", Text, Used);
     BACKUP_CLIENT_CN = flag("backup-client-cn", "", Text, Used);
+    AUDIT_LOG_FILE = flag("audit-log-file", "", Text, Used);
+    AUDIT_LOG_ROTATION_CONFIG_JSON =
+        flag("audit-log-rotation-config-json", r#"{"maxsize": 100, "maxbackups": 10}"#, Text, Used);
     UNSAFE_IGNORE_AUTH = flag("unsafe-ignore-auth", "false", Bool, Used);
     LEASE_CHECKPOINT_INTERVAL = flag("lease-checkpoint-interval", "5m", Duration, Used);
     LEADER_LEASE_READS = flag("leader-lease-reads", "false", Bool, Used);
@@ -184,7 +187,6 @@ const LOG_ROTATION_DEFAULT: &str =
 
 const NO_CRL: Effect = Unsupported("this release has no certificate revocation lists");
 const NO_DISCOVERY: Effect = Unsupported("this release has no discovery service");
-const NO_AUTH: Effect = Unsupported("this release has no users and roles");
 
 /// Flags of very old etcd releases. Like etcd, the server accepts and ignores them.
 pub const OBSOLETE: &[&str] = &[

@@ -74,7 +74,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         snapshot_catchup_entries: values.positive_u64(flags::SNAPSHOT_CATCHUP_ENTRIES),
         wals_max: values.u64(flags::MAX_WALS),
         unsafe_no_fsync: values.bool(flags::UNSAFE_NO_FSYNC),
-        unsafe_ignore_auth: values.bool(flags::UNSAFE_IGNORE_AUTH),
+        auth: super::auth::from_values(values, warnings)?,
         memory_mlock: values.bool(flags::MEMORY_MLOCK),
         bootstrap_defrag_bytes: bootstrap_defrag_bytes(values),
         quota_bytes: u64::try_from(quota).ok(),

@@ -1,38 +1,226 @@
-//! Decides whether a caller may do what it asks.
+//! Finds the user behind a caller, decides whether it may do what it asks, and audits that.
+//!
+//! Promises: a member that lags refuses nothing that the cluster allows, because it catches up
+//! before it refuses. A write is checked again when it is applied, and a read after it was read.
+//!
+//! etcd: AuthInfoFromCtx and doSerialize in server/etcdserver/v3_server.go.
 
-use std::future::{Ready, ready};
+use std::sync::Arc;
+use std::time::Duration;
 
+use ballast_api::ballastpeerpb::FindTokenRequest;
 use ballast_api::error::Error;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tonic::Status;
 
-use super::Context;
+use super::{Context, call, status};
+use crate::audit::{Action, AuditLog, Event};
+use crate::auth::jwt::Jwt;
+use crate::auth::password::Passwords;
+use crate::auth::{Access, Need, Principal, tokens};
 use crate::caller::{Caller, Scope};
+use crate::clock::Clock;
+use crate::config::auth::{AuthOptions, Tokens};
+use crate::peer::Purpose;
 
-/// What a request does with a range of keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    Read,
-    Write,
+/// This member's settings for authentication and auditing, with their files opened.
+#[derive(Debug)]
+pub struct AuthSettings {
+    pub tokens: Tokens<Jwt>,
+    pub passwords: Passwords,
+    pub ignored: bool,
+    certificate_users: bool,
+    audit: Option<Arc<AuditLog>>,
+}
+
+impl AuthSettings {
+    pub fn load(options: &AuthOptions, request_timeout: Duration) -> Result<Self, String> {
+        if options.ignored {
+            tracing::warn!(
+                "--unsafe-ignore-auth is set: this member will serve every client, even if the data has authentication enabled"
+            );
+        }
+        let tokens = match &options.tokens {
+            Tokens::None => Tokens::None,
+            Tokens::Simple(ttl) => Tokens::Simple(*ttl),
+            Tokens::Jwt(jwt) => {
+                Tokens::Jwt(Jwt::load(jwt).map_err(|why| format!("--auth-token: {why}"))?)
+            }
+        };
+        let audit = options.audit_file.as_ref().map(|path| {
+            AuditLog::open(path, options.audit_rotation)
+                .map_err(|error| format!("--audit-log-file {}: {error}", path.display()))
+        });
+        Ok(Self {
+            tokens,
+            passwords: Passwords::new(options.bcrypt_cost, request_timeout),
+            ignored: options.ignored,
+            certificate_users: options.certificate_users,
+            audit: audit.transpose()?.map(Arc::new),
+        })
+    }
 }
 
 impl Context {
-    /// Admits an administrator, which without users is every caller. A limited certificate passes,
-    /// because it reaches only the methods of its scope.
-    pub fn require_admin(&self, _caller: &Caller) -> Ready<Result<(), Status>> {
-        ready(Ok(()))
+    /// Admits a user with the root role. A limited certificate passes too, because it reaches only
+    /// the methods of its scope.
+    pub async fn require_admin(&self, caller: &Caller) -> Result<(), Status> {
+        self.authorize(caller, Need::Admin).await.map(drop)
     }
 
     /// Admits a caller with `access` to every key of a range, given as in a `RangeRequest`.
-    pub fn require_range(
+    pub async fn require_range(
         &self,
         caller: &Caller,
-        _access: Access,
-        _key: &[u8],
-        _range_end: &[u8],
-    ) -> Ready<Result<(), Status>> {
-        ready(match caller.scope {
-            Scope::Full => Ok(()),
-            Scope::Maintenance | Scope::Backup => Err(Error::PermissionDenied.into()),
-        })
+        access: Access,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), Status> {
+        let need = Need::Range(access, key, range_end);
+        self.authorize(caller, need).await.map(drop)
+    }
+
+    /// Like [`Self::require_admin`], and records the current call in the audit log when it ends.
+    pub async fn administer(&self, caller: &Caller, request: &str) -> Result<Principal, Status> {
+        let user = self.authorize(caller, Need::Admin).await?;
+        if let Some(log) = self.auth_settings.audit.clone() {
+            let event = Event::new(caller, &user.name, caller.method, request);
+            call::with(|call| call.audit(Action { log, event }));
+        }
+        Ok(user)
+    }
+
+    /// Returns the caller's user if it has what the request needs.
+    pub async fn authorize(&self, caller: &Caller, need: Need<'_>) -> Result<Principal, Status> {
+        match self.authorize_locally(caller, need) {
+            Ok(user) => Ok(user),
+            // Boxed, so that the fast path does not carry this large future.
+            Err(_) => Box::pin(self.authorize_caught_up(caller, need)).await,
+        }
+    }
+
+    /// Runs a read for a caller. If users or roles change meanwhile, which includes the wait for
+    /// the read barrier, the result is returned only if the caller is still allowed.
+    pub async fn read_as<T, F>(
+        &self,
+        caller: &Caller,
+        need: Need<'_>,
+        read: impl FnOnce() -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let epoch = self.auth.epoch();
+        self.authorize(caller, need).await?;
+        let result = read().await?;
+        if self.auth.epoch() != epoch {
+            self.authorize(caller, need).await?;
+        }
+        Ok(result)
+    }
+
+    /// Decides from this member's state alone, which may lag. A refusal is not final.
+    pub fn authorize_locally(&self, caller: &Caller, need: Need<'_>) -> Result<Principal, Error> {
+        let epoch = self.auth.epoch();
+        // Apply refuses this user if authentication has been enabled by then.
+        let anonymous = Principal::anonymous(epoch.revision());
+        if caller.scope != Scope::Full {
+            let allowed = matches!(need, Need::Login | Need::Admin);
+            return allowed.then_some(anonymous).ok_or(Error::PermissionDenied);
+        }
+        if self.auth_settings.ignored {
+            return Ok(Principal::SERVER);
+        }
+        if !epoch.is_enabled() {
+            return Ok(anonymous);
+        }
+        let user = self.identify(caller)?.unwrap_or(anonymous);
+        self.auth
+            .accounts()
+            .check(&user.name, user.revision, need, &self.lessor)?;
+        Ok(user)
+    }
+
+    async fn authorize_caught_up(
+        &self,
+        caller: &Caller,
+        need: Need<'_>,
+    ) -> Result<Principal, Status> {
+        if self.raft.status().leader != 0 {
+            self.raft
+                .read_barrier()
+                .await
+                .map_err(status::from_propose)?;
+        }
+        if let (Tokens::Simple(_), Some(token)) = (&self.auth_settings.tokens, caller.token())
+            && self.identify(caller).is_err()
+        {
+            self.fetch_token(&tokens::digest(token)).await;
+        }
+        self.authorize_locally(caller, need)
+            .map_err(|error| self.deny(caller, caller.method, error.into(), || need.describe()))
+    }
+
+    /// `None` without credentials. A token takes precedence over a certificate.
+    fn identify(&self, caller: &Caller) -> Result<Option<Principal>, Error> {
+        let settings = &self.auth_settings;
+        let Some(token) = caller.token() else {
+            let name = caller.common_name.as_deref();
+            return Ok(name
+                .filter(|_| settings.certificate_users)
+                .map(|name| Principal {
+                    name: name.to_owned(),
+                    // No auth command revokes a certificate. Its user's roles are still checked.
+                    revision: u64::MAX,
+                }));
+        };
+        let user = match &settings.tokens {
+            Tokens::None => None,
+            Tokens::Simple(_) => self.auth.use_token(&tokens::digest(token)),
+            Tokens::Jwt(jwt) => jwt.verify(token, Clock::default().wall()),
+        };
+        user.map(Some).ok_or(Error::InvalidAuthToken)
+    }
+
+    /// Asks the other members for a simple token. This member lacks a live one if it has restarted
+    /// since the login, or if the client has used only other members for the token's TTL.
+    async fn fetch_token(&self, digest: &str) {
+        let peers = self.raft.peers();
+        let ask = |id| async move {
+            let mut client = peers.client(id, Purpose::Forward)?;
+            let digest = digest.to_owned();
+            let reply = client.find_token(FindTokenRequest { digest });
+            let reply = tokio::time::timeout(self.watch.election_timeout, reply).await;
+            let reply = reply.ok()?.ok()?.into_inner();
+            Some(Principal {
+                name: reply.user,
+                revision: reply.auth_revision,
+            })
+        };
+        let mut answers: FuturesUnordered<_> = peers.ids().into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if answer.is_some_and(|user| self.auth.adopt_token(digest, &user)) {
+                return;
+            }
+        }
+    }
+
+    /// Records a refusal in the audit log, and returns it.
+    pub fn deny(
+        &self,
+        caller: &Caller,
+        method: &str,
+        refusal: Status,
+        request: impl FnOnce() -> String,
+    ) -> Status {
+        if let Some(log) = &self.auth_settings.audit {
+            log.denied(&refusal, || {
+                let user = self.authorize_locally(caller, Need::Nothing);
+                let name = user.map(|user| user.name).unwrap_or_default();
+                Event::new(caller, &name, method, &request())
+            });
+        }
+        refusal
     }
 }

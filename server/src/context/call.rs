@@ -14,9 +14,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Response};
-use tonic::Code;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
+use crate::audit::Action;
 use crate::clock::Clock;
 use crate::context::budget::{HeldBody, Share};
 use crate::logging::Limit;
@@ -61,6 +62,7 @@ pub struct Call {
     slow_after: Duration,
     stats: Option<Box<Stats>>,
     span: Option<CallSpan>,
+    action: Option<Box<Action>>,
 }
 
 impl Call {
@@ -77,6 +79,7 @@ impl Call {
             started: Clock::default().now(),
             slow_after,
             stats: None,
+            action: None,
             span: CallSpan::begin(headers, method.service, method.name),
         }
     }
@@ -97,7 +100,19 @@ impl Call {
         }
     }
 
+    /// Makes the call write `action` to the audit log when it ends.
+    pub fn audit(&mut self, action: Action) {
+        self.action = Some(Box::new(action));
+    }
+
+    fn finish_action(&mut self, outcome: impl FnOnce() -> Status) {
+        if let Some(action) = self.action.take() {
+            action.finish(&outcome(), Clock::default().now() - self.started);
+        }
+    }
+
     fn handled(&mut self, code: Code) {
+        self.finish_action(|| Status::new(code, ""));
         let now = Clock::default().now();
         let took = now.saturating_duration_since(self.started);
         self.method.handled(code, took);
@@ -195,6 +210,9 @@ impl Future for Handling {
         };
         // An error response has its status in the headers.
         if let Some(code) = code_in(response.headers()) {
+            call.finish_action(|| {
+                Status::from_header_map(response.headers()).unwrap_or(Status::new(code, ""))
+            });
             call.handled(code);
             return Poll::Ready(Ok(response));
         }

@@ -17,8 +17,11 @@ use ballast_storage::mvcc::Store;
 use tonic::Status;
 
 use crate::apply::Alarms;
+pub use crate::auth::Access;
+use crate::auth::AuthStore;
 use crate::clock::Clock;
 use crate::cluster::Cluster;
+use crate::config::auth::Tokens;
 use crate::config::options::WatchConfig;
 use crate::context::budget::Budget;
 use crate::context::header::Headers;
@@ -28,7 +31,7 @@ use crate::raft::RaftNode;
 use crate::replica::Replica;
 use crate::tls::Tls;
 use crate::watch::Hub;
-pub use authorize::Access;
+pub use authorize::AuthSettings;
 pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
 pub use request_ids::RequestIds;
 
@@ -39,6 +42,8 @@ pub struct Context {
     pub raft: Arc<RaftNode>,
     pub lessor: Arc<Lessor>,
     pub alarms: Arc<Alarms>,
+    pub auth: Arc<AuthStore>,
+    pub auth_settings: AuthSettings,
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
     pub headers: Headers,
@@ -62,14 +67,19 @@ impl Context {
         rules: MemberRules,
         watch: WatchConfig,
         client_tls: Option<Arc<Tls>>,
+        auth_settings: AuthSettings,
     ) -> Arc<Self> {
         let Replica {
             store,
             lessor,
             alarms,
+            auth,
             cluster,
             hub,
         } = replica;
+        if let Tokens::Simple(ttl) = auth_settings.tokens {
+            auth.set_token_ttl(ttl);
+        }
         let defragmenter =
             Defragmenter::new(Arc::clone(&store), Clock::default(), limits.quota_bytes);
         Arc::new(Self {
@@ -83,6 +93,8 @@ impl Context {
             raft,
             lessor,
             alarms,
+            auth,
+            auth_settings,
             cluster,
             hub,
             limits,

@@ -10,7 +10,9 @@ use ballast_storage::mvcc::Compaction;
 use prost::Message;
 use tonic::Status;
 
-use crate::apply::{Answer, Applied};
+use crate::apply::{Answer, Applied, ApplyError};
+use crate::auth::{Need, Principal};
+use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::command::Kind;
 use crate::context::call::{self, Stats};
@@ -18,6 +20,9 @@ use crate::context::{Context, status};
 use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
 use crate::{loggable, spans};
+
+/// How often a request is proposed if each attempt is overtaken by a change of users or roles.
+pub const ATTEMPTS_MAX: usize = 16;
 
 /// A client request that goes through the log.
 pub trait Proposal {
@@ -29,9 +34,9 @@ pub trait Proposal {
     fn response(answer: Answer, header: pb::ResponseHeader) -> Option<Self::Response>;
 }
 
-/// Each row: the request, its field in the log, its `Answer`, its response.
+/// Each row: the request, its field in the log, its response, and how to get that from an `Answer`.
 macro_rules! proposals {
-    ($($request:ident, $field:ident, $answer:ident, $response:ident;)*) => {$(
+    ($($request:ident, $field:ident, $response:ident, $answer:pat => $body:expr;)*) => {$(
         impl Proposal for pb::$request {
             type Response = pb::$response;
 
@@ -39,8 +44,10 @@ macro_rules! proposals {
                 pb::InternalRaftRequest { $field: Some(self), ..Default::default() }
             }
 
+            #[allow(clippy::field_reassign_with_default, reason = "only in some rows")]
             fn response(answer: Answer, header: pb::ResponseHeader) -> Option<Self::Response> {
-                let Answer::$answer(mut response) = answer else { return None };
+                let $answer = answer else { return None };
+                let mut response: Self::Response = $body;
                 response.header = Some(header);
                 Some(response)
             }
@@ -49,13 +56,38 @@ macro_rules! proposals {
 }
 
 proposals! {
-    PutRequest, put, Put, PutResponse;
-    DeleteRangeRequest, delete_range, DeleteRange, DeleteRangeResponse;
-    TxnRequest, txn, Txn, TxnResponse;
-    LeaseGrantRequest, lease_grant, LeaseGrant, LeaseGrantResponse;
-    LeaseRevokeRequest, lease_revoke, LeaseRevoke, LeaseRevokeResponse;
-    LeaseCheckpointRequest, lease_checkpoint, LeaseCheckpoint, LeaseCheckpointResponse;
-    AlarmRequest, alarm, Alarm, AlarmResponse;
+    PutRequest, put, PutResponse, Answer::Put(it) => it;
+    DeleteRangeRequest, delete_range, DeleteRangeResponse, Answer::DeleteRange(it) => it;
+    TxnRequest, txn, TxnResponse, Answer::Txn(it) => it;
+    LeaseGrantRequest, lease_grant, LeaseGrantResponse, Answer::LeaseGrant(it) => it;
+    LeaseRevokeRequest, lease_revoke, LeaseRevokeResponse, Answer::LeaseRevoke(it) => it;
+    LeaseCheckpointRequest, lease_checkpoint, LeaseCheckpointResponse,
+        Answer::LeaseCheckpoint(it) => it;
+    AlarmRequest, alarm, AlarmResponse, Answer::Alarm(it) => it;
+    AuthEnableRequest, auth_enable, AuthEnableResponse,
+        Answer::Auth => pb::AuthEnableResponse::default();
+    AuthDisableRequest, auth_disable, AuthDisableResponse,
+        Answer::Auth => pb::AuthDisableResponse::default();
+    AuthUserAddRequest, auth_user_add, AuthUserAddResponse,
+        Answer::Auth => pb::AuthUserAddResponse::default();
+    AuthUserDeleteRequest, auth_user_delete, AuthUserDeleteResponse,
+        Answer::Auth => pb::AuthUserDeleteResponse::default();
+    AuthUserChangePasswordRequest, auth_user_change_password, AuthUserChangePasswordResponse,
+        Answer::Auth => pb::AuthUserChangePasswordResponse::default();
+    AuthUserGrantRoleRequest, auth_user_grant_role, AuthUserGrantRoleResponse,
+        Answer::Auth => pb::AuthUserGrantRoleResponse::default();
+    AuthUserRevokeRoleRequest, auth_user_revoke_role, AuthUserRevokeRoleResponse,
+        Answer::Auth => pb::AuthUserRevokeRoleResponse::default();
+    AuthRoleAddRequest, auth_role_add, AuthRoleAddResponse,
+        Answer::Auth => pb::AuthRoleAddResponse::default();
+    AuthRoleDeleteRequest, auth_role_delete, AuthRoleDeleteResponse,
+        Answer::Auth => pb::AuthRoleDeleteResponse::default();
+    AuthRoleGrantPermissionRequest, auth_role_grant_permission, AuthRoleGrantPermissionResponse,
+        Answer::Auth => pb::AuthRoleGrantPermissionResponse::default();
+    AuthRoleRevokePermissionRequest, auth_role_revoke_permission, AuthRoleRevokePermissionResponse,
+        Answer::Auth => pb::AuthRoleRevokePermissionResponse::default();
+    InternalAuthenticateRequest, authenticate, AuthenticateResponse,
+        Answer::Auth => pb::AuthenticateResponse::default();
 }
 
 impl Proposal for pb::CompactionRequest {
@@ -95,14 +127,66 @@ impl Drop for PendingProposal {
 }
 
 impl Context {
-    /// Replicates a request, and returns its response once this member has applied it.
+    /// Replicates a request of the server's own, without a check of permissions. Returns its
+    /// response once this member has applied it.
     pub async fn propose<P: Proposal>(&self, request: P) -> Result<P::Response, Status> {
-        // Built inside the `Arc`: the command is large, and would otherwise be part of this future.
-        let command = Arc::new(pb::InternalRaftRequest {
-            header: Some(self.ids.header()),
-            ..request.into_command()
+        self.propose_once(Principal::SERVER, request).await
+    }
+
+    /// Replicates a request that apply checks against `user`.
+    pub async fn propose_once<P: Proposal>(
+        &self,
+        user: Principal,
+        request: P,
+    ) -> Result<P::Response, Status> {
+        let command = self.command(user, request.into_command())?;
+        self.respond::<P>(self.replicate(&command).await?)
+    }
+
+    /// Replicates the request of a caller that `authorize` has admitted as `user`. If a change of
+    /// users or roles overtakes it, apply refuses it; it is then authorized and proposed again.
+    pub async fn propose_as<P: Proposal>(
+        &self,
+        caller: &Caller,
+        user: Principal,
+        request: P,
+    ) -> Result<P::Response, Status> {
+        let mut command = self.command(user, request.into_command())?;
+        let mut attempts = 1;
+        loop {
+            let applied = self.replicate(&command).await?;
+            if attempts == ATTEMPTS_MAX || !matches!(applied.result, Err(ApplyError::Denied(_))) {
+                return self.respond::<P>(applied);
+            }
+            attempts += 1;
+            let user = self.authorize(caller, Need::of(Kind::of(&command))).await?;
+            command = self.command(user, (*command).clone())?;
+        }
+    }
+
+    /// Adds the header. The command is large, and is put into an `Arc` to keep it out of futures.
+    fn command(
+        &self,
+        user: Principal,
+        mut command: pb::InternalRaftRequest,
+    ) -> Result<Arc<pb::InternalRaftRequest>, Error> {
+        let header = self.ids.header();
+        // The user does not count towards the limit.
+        command.header = Some(header.clone());
+        if command.encoded_len() > self.limits.request_bytes_max {
+            return Err(Error::RequestTooLarge);
+        }
+        command.header = Some(pb::RequestHeader {
+            username: user.name,
+            auth_revision: user.revision,
+            ..header
         });
-        let (revision, answer) = self.replicate(command).await?;
+        Ok(Arc::new(command))
+    }
+
+    fn respond<P: Proposal>(&self, applied: Applied) -> Result<P::Response, Status> {
+        let Applied { revision, result } = applied;
+        let answer = result.map_err(|error| status::from_apply(&error))?;
         let kind = answer.kind();
         P::response(answer, self.headers.at(revision)).ok_or_else(|| {
             tracing::error!(
@@ -113,40 +197,28 @@ impl Context {
         })
     }
 
-    async fn replicate(
-        &self,
-        request: Arc<pb::InternalRaftRequest>,
-    ) -> Result<(i64, Answer), Status> {
-        let request_bytes = request.encoded_len();
-        if request_bytes > self.limits.request_bytes_max {
-            return Err(Error::RequestTooLarge.into());
-        }
+    async fn replicate(&self, request: &Arc<pb::InternalRaftRequest>) -> Result<Applied, Status> {
         let clock = Clock::default();
         let started = clock.now();
-        let _span = call::child(|| spans::proposal(&request));
+        let _span = call::child(|| spans::proposal(request));
         let pending = PendingProposal::count();
-        let outcome = self.raft.propose(Arc::clone(&request)).await;
+        let outcome = self.raft.propose(Arc::clone(request)).await;
         drop(pending);
         let now = clock.now();
-        metrics::timed::requested(Kind::of(&request).op(), outcome.is_ok(), now - started);
+        metrics::timed::requested(Kind::of(request).op(), outcome.is_ok(), now - started);
         call::with(|call| {
-            call.note(now, || proposal_stats(&request, request_bytes, &outcome));
+            call.note(now, || proposal_stats(request, &outcome));
         });
-        let Applied { revision, result } = outcome.map_err(|error| {
+        outcome.map_err(|error| {
             metrics::PROPOSALS_FAILED.inc();
             status::from_propose(error)
-        })?;
-        match result {
-            Ok(answer) => Ok((revision, answer)),
-            Err(error) => Err(status::from_apply(&error)),
-        }
+        })
     }
 }
 
 /// The counts and sizes that are logged for a slow proposal, as in etcd.
 fn proposal_stats(
     request: &pb::InternalRaftRequest,
-    request_bytes: usize,
     outcome: &Result<Applied, ProposeError>,
 ) -> Stats {
     let answer = outcome
@@ -154,7 +226,7 @@ fn proposal_stats(
         .ok()
         .and_then(|applied| applied.result.as_ref().ok());
     let mut stats = Stats {
-        request_bytes: request_bytes as i64,
+        request_bytes: request.encoded_len() as i64,
         content: loggable::proposal(request),
         ..Stats::default()
     };

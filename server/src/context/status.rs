@@ -42,6 +42,7 @@ pub fn from_apply(error: &ApplyError) -> Status {
         ApplyError::KeyNotFound => Error::KeyNotFound.into(),
         ApplyError::NoSpace => Error::NoSpace.into(),
         ApplyError::Corrupt => Error::Corrupt.into(),
+        ApplyError::Denied(error) | ApplyError::Auth(error) => (*error).into(),
         ApplyError::Unknown(command) => Status::unknown(format!("unknown command {command}")),
     }
 }

@@ -101,8 +101,9 @@ enum Sink {
     File(Mutex<LogFile>),
 }
 
+/// A file of lines, rotated if that is configured.
 #[derive(Debug)]
-struct LogFile {
+pub(crate) struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -186,7 +187,7 @@ impl Write for Lines<'_> {
 }
 
 impl LogFile {
-    fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
         if rotation.is_some()
             && let Some(dir) = path.parent()
         {
@@ -204,7 +205,7 @@ impl LogFile {
         })
     }
 
-    fn write(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if let Some(rotation) = self.rotation
             && self.bytes > 0
             && self.bytes + line.len() as u64 > rotation.max_bytes()

@@ -45,6 +45,22 @@ pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingR
     answer.map(Response::into_inner)
 }
 
+/// Whether a member's release has auth commands. `None` if it has never answered this process.
+/// Unless the member is known to have them, it is asked now if `ask` is set or it seems to be up.
+pub async fn supports_auth(peers: &Peers, id: u64, ask: bool) -> Option<bool> {
+    let last = || {
+        let known = peers.known.read();
+        known
+            .get(&id)
+            .map(|peer| (peer.supports_auth, peer.unanswered))
+    };
+    let (supports, is_down) = last()?;
+    if supports != Some(true) && (ask || !is_down) {
+        probe(peers, id, Duration::MAX).await;
+    }
+    last()?.0
+}
+
 /// Returns true if the peer reports that this member was removed.
 async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
     let Some(mut client) = peers.client(id, Purpose::Control) else {
@@ -56,9 +72,9 @@ async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
     let now = clock.now();
     let took = now - began;
     match answer {
-        Ok(_) => {
+        Ok(reply) => {
             peers.record_reply(id);
-            peers.record_round_trip(id, took);
+            peers.record_ping(id, took, reply.auth);
             if took > slow_after
                 && let Some(suppressed) = SLOW.pass(now)
             {

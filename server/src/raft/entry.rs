@@ -8,6 +8,7 @@
 //! | 0 | nothing: a new leader's first entry |
 //! | 1 | one `etcdserverpb.InternalRaftRequest` |
 //! | 2 | a membership: `MembershipBytes` |
+//! | 3 | as 1, for an auth command: release 0.1.0 would skip it in kind 1, but refuses this kind |
 //!
 //! The upper four bits of the kind are the format version, starting at 0. An entry with an unknown
 //! format, kind, field or command is rejected when it is read, and no later entry is applied.
@@ -22,7 +23,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use ballast_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use ballast_storage::wal::{self, WalEntry, WalVote};
@@ -55,6 +55,15 @@ pub(crate) type Stored = alias::StoredMembershipOf<TypeConfig>;
 /// A replicated request. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Command(pub Arc<InternalRaftRequest>);
+
+impl Command {
+    fn entry_kind(&self) -> u8 {
+        match Kind::of(&self.0) {
+            Kind::Auth(_) => KIND_AUTH,
+            _ => KIND_REQUEST,
+        }
+    }
+}
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,6 +128,7 @@ const FORMAT: u8 = 0;
 pub(crate) const KIND_BLANK: u8 = 0;
 pub(crate) const KIND_REQUEST: u8 = 1;
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
+pub(crate) const KIND_AUTH: u8 = 3;
 
 /// An encoded membership. It has two configurations during joint consensus.
 #[derive(Clone, PartialEq, Message)]
@@ -167,11 +177,6 @@ pub enum DecodeError {
     Field,
     #[error("it holds a command that this release cannot apply; a newer release wrote it")]
     Command,
-    #[error(
-        "it holds an auth command, and this release has no users and roles; a newer release wrote it \
-         (--unsafe-ignore-auth skips it and serves every client without authentication)"
-    )]
-    Auth,
     #[error("it does not parse: {0}")]
     Decode(prost::DecodeError),
     #[error("the log begins at index 1")]
@@ -185,22 +190,10 @@ impl DecodeError {
     pub(crate) fn is_newer(&self) -> bool {
         match self {
             Self::Entry { why, .. } => why.is_newer(),
-            Self::Kind(_) | Self::Format(_) | Self::Field | Self::Command | Self::Auth => true,
+            Self::Kind(_) | Self::Format(_) | Self::Field | Self::Command => true,
             Self::Decode(_) | Self::IndexZero | Self::Membership(_) => false,
         }
     }
-}
-
-/// `--unsafe-ignore-auth`. It is process-wide because all decoders must agree: an entry accepted
-/// from the leader is later read back from disk.
-static IGNORES_AUTH: AtomicBool = AtomicBool::new(false);
-
-/// Accepts entries with auth commands from now on. Applying them has no effect.
-pub(crate) fn ignore_auth_commands() {
-    tracing::warn!(
-        "--unsafe-ignore-auth is set: this member will serve every client, even if the data has authentication enabled"
-    );
-    IGNORES_AUTH.store(true, Ordering::Relaxed);
 }
 
 /// Rejects a log last written by a newer release. Read-only, so it can run before the database
@@ -234,7 +227,7 @@ pub(crate) fn position(log_id: &LogId) -> LogPosition {
 pub(crate) fn encode_entry(entry: &Entry) -> WalEntry {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Vec::new()),
-        EntryPayload::Normal(command) => (KIND_REQUEST, command.0.encode_to_vec()),
+        EntryPayload::Normal(command) => (command.entry_kind(), command.0.encode_to_vec()),
         EntryPayload::Membership(membership) => (
             KIND_MEMBERSHIP,
             membership_bytes(membership, LogPosition::default()).encode_to_vec(),
@@ -265,8 +258,14 @@ fn decode_payload(
     match kind {
         KIND_BLANK if bytes.is_empty() => Ok(EntryPayload::Blank),
         KIND_BLANK => Err(DecodeError::Field),
-        KIND_REQUEST => {
-            decode_command(bytes, IGNORES_AUTH.load(Ordering::Relaxed)).map(EntryPayload::Normal)
+        KIND_REQUEST | KIND_AUTH => {
+            let command = decode_command(bytes)?;
+            match (kind, command.entry_kind()) {
+                // Release 0.1.0 logged it and skipped it, so every release must skip it.
+                (KIND_REQUEST, KIND_AUTH) => Ok(EntryPayload::Blank),
+                (KIND_AUTH, KIND_REQUEST) => Err(DecodeError::Command),
+                _ => Ok(EntryPayload::Normal(command)),
+            }
         }
         KIND_MEMBERSHIP => membership(decode_strict(bytes)?).map(EntryPayload::Membership),
         _ if kind >> FORMAT_SHIFT != FORMAT => Err(DecodeError::Format(kind >> FORMAT_SHIFT)),
@@ -274,19 +273,14 @@ fn decode_payload(
     }
 }
 
-/// Decodes a forwarded proposal. The leader appends only commands that it fully understands.
-pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Command, DecodeError> {
-    decode_command(bytes, false)
-}
-
-fn decode_command(bytes: Bytes, ignores_auth: bool) -> Result<Command, DecodeError> {
+/// Decodes the command of an entry or of a forwarded proposal, if it is fully understood.
+pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
     let request = match decode_strict(bytes.clone()) {
         Err(error @ DecodeError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,
         decoded => decoded?,
     };
     match Kind::of(&request) {
         Kind::Unknown => Err(DecodeError::Command),
-        Kind::Auth if !ignores_auth => Err(DecodeError::Auth),
         _ => Ok(Command(Arc::new(request))),
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::raft::ProposeError;
-use crate::raft::entry::{TypeConfig, decode_proposal};
+use crate::raft::entry::{TypeConfig, decode_command};
 use crate::raft::node::RaftNode;
 use crate::raft::wire::{self, WireError};
 
@@ -176,7 +176,7 @@ impl RaftNode {
         let mut numbers = Vec::with_capacity(batch.proposals.len());
         let mut commands = Vec::with_capacity(batch.proposals.len());
         for proposal in batch.proposals {
-            let reason = match (refused, decode_proposal(proposal.request)) {
+            let reason = match (refused, decode_command(proposal.request)) {
                 (None, Ok(command)) => {
                     numbers.push(proposal.number);
                     commands.push(command);

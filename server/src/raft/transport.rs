@@ -167,6 +167,22 @@ impl Peer {
         self.peers.record_reply(self.target);
     }
 
+    /// Logs the failure, and delays openraft's next attempt.
+    async fn snapshot_failed(
+        &mut self,
+        status: &Status,
+        cancel: impl Future<Output = ReplicationClosed>,
+    ) -> StreamingError<TypeConfig> {
+        let to = format!("{:x}", self.target);
+        tracing::warn!(%to, error = %status, rest = ?self.snapshot_backoff, "failed to send merged snapshot");
+        tokio::select! {
+            () = tokio::time::sleep(self.snapshot_backoff) => {}
+            closed = cancel => return StreamingError::Closed(closed),
+        }
+        self.snapshot_backoff = (self.snapshot_backoff * 2).min(SNAPSHOT_BACKOFF_MAX);
+        StreamingError::Unreachable(self.unreachable(status))
+    }
+
     /// Records a failed RPC and converts it into the error that makes openraft back off and retry.
     /// Stops this member if the peer reports that it was removed.
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
@@ -260,6 +276,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             tracing::debug!(to = %format!("{:x}", self.target), error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
         })?;
+        if !answer.auth && self.store.has_auth_enabled() {
+            let status = Status::failed_precondition(
+                "the member's release cannot enforce authentication; upgrade it",
+            );
+            return Err(self.snapshot_failed(&status, cancel).await);
+        }
         let log_hold = self.snapshots.hold_log();
         let receiver_guard = self.snapshots.mark_receiver(self.target);
         let target = format!("{:x}", self.target);
@@ -279,13 +301,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             Ok(reply) => reply.into_inner(),
             Err(status) => {
                 drop((log_hold, receiver_guard));
-                tracing::warn!(to = %target, error = %status, rest = ?self.snapshot_backoff, "failed to send merged snapshot");
-                tokio::select! {
-                    () = tokio::time::sleep(self.snapshot_backoff) => {}
-                    closed = cancel => return Err(StreamingError::Closed(closed)),
-                }
-                self.snapshot_backoff = (self.snapshot_backoff * 2).min(SNAPSHOT_BACKOFF_MAX);
-                return Err(StreamingError::Unreachable(self.unreachable(&status)));
+                return Err(self.snapshot_failed(&status, cancel).await);
             }
         };
         log_hold.release_after_delay();

@@ -1,19 +1,22 @@
-//! Implements the Auth service as etcd behaves with no users. Adding a user or role is unsupported.
+//! Implements the Auth service: changes go through the log, and queries wait for the read barrier.
+//!
+//! Promises: a password is hashed before it is proposed, and only for an administrator.
 //!
 //! etcd: server/etcdserver/api/v3rpc/auth.go.
 
+use std::mem::take;
 use std::sync::Arc;
 
-use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use pb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
-use crate::context::Context;
-
-/// The auth revision of a store that never had a user.
-const FIRST_AUTH_REVISION: u64 = 1;
-const NO_USERS: &str = "ballast: this release has no users and roles";
+use super::login;
+use crate::auth::{Need, Principal};
+use crate::caller::Caller;
+use crate::command::Kind;
+use crate::context::propose::Proposal;
+use crate::context::{Context, status};
 
 /// The Auth service.
 #[derive(Clone, Debug)]
@@ -25,144 +28,195 @@ impl AuthService {
     fn header(&self) -> pb::ResponseHeader {
         self.0.headers.at(self.0.store.view().revision())
     }
+
+    async fn admit_query<T>(&self, request: &Request<T>, need: Need<'_>) -> Result<(), Status> {
+        let barrier = self.0.raft.read_barrier().await;
+        barrier.map_err(status::from_propose)?;
+        self.0.authorize(&Caller::of(request), need).await.map(drop)
+    }
+
+    async fn admit_change<P: Proposal + Clone>(
+        &self,
+        request: Request<P>,
+    ) -> Result<(Caller, Principal, P), Status> {
+        let (caller, request) = Caller::split(request);
+        let description = match Kind::of(&request.clone().into_command()) {
+            Kind::Auth(command) => command.to_string(),
+            _ => String::new(),
+        };
+        let user = self.0.administer(&caller, &description).await?;
+        login::require_support(&self.0).await?;
+        Ok((caller, user, request))
+    }
+
+    async fn change<P: Proposal + Clone>(&self, request: Request<P>) -> RpcResult<P::Response> {
+        let (caller, user, request) = self.admit_change(request).await?;
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
+    }
 }
 
 #[tonic::async_trait]
 impl Auth for AuthService {
     async fn auth_enable(
         &self,
-        _: Request<pb::AuthEnableRequest>,
+        request: Request<pb::AuthEnableRequest>,
     ) -> RpcResult<pb::AuthEnableResponse> {
-        Err(Error::RootUserNotExist.into())
+        self.change(request).await
     }
 
     async fn auth_disable(
         &self,
-        _: Request<pb::AuthDisableRequest>,
+        request: Request<pb::AuthDisableRequest>,
     ) -> RpcResult<pb::AuthDisableResponse> {
-        Ok(Response::new(pb::AuthDisableResponse {
-            header: Some(self.header()),
-        }))
+        self.change(request).await
     }
 
     async fn auth_status(
         &self,
-        _: Request<pb::AuthStatusRequest>,
+        request: Request<pb::AuthStatusRequest>,
     ) -> RpcResult<pb::AuthStatusResponse> {
+        self.admit_query(&request, Need::Nothing).await?;
+        let epoch = self.0.auth.epoch();
         Ok(Response::new(pb::AuthStatusResponse {
             header: Some(self.header()),
-            enabled: false,
-            auth_revision: FIRST_AUTH_REVISION,
+            enabled: epoch.is_enabled(),
+            auth_revision: epoch.revision(),
         }))
     }
 
     async fn authenticate(
         &self,
-        _: Request<pb::AuthenticateRequest>,
+        request: Request<pb::AuthenticateRequest>,
     ) -> RpcResult<pb::AuthenticateResponse> {
-        Err(Error::AuthNotEnabled.into())
+        let (caller, request) = Caller::split(request);
+        let token = login::authenticate(&self.0, &caller, &request).await?;
+        let header = Some(self.header());
+        Ok(Response::new(pb::AuthenticateResponse { header, token }))
     }
 
     async fn user_add(
         &self,
         request: Request<pb::AuthUserAddRequest>,
     ) -> RpcResult<pb::AuthUserAddResponse> {
-        if request.get_ref().name.is_empty() {
-            return Err(Error::UserEmpty.into());
+        let (caller, user, mut request) = self.admit_change(request).await?;
+        let password = take(&mut request.password);
+        if !request.options.is_some_and(|options| options.no_password) {
+            request.hashed_password = self.0.auth_settings.passwords.hash(password).await?;
         }
-        Err(Status::unimplemented(NO_USERS))
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
     }
 
     async fn user_get(
         &self,
-        _: Request<pb::AuthUserGetRequest>,
+        request: Request<pb::AuthUserGetRequest>,
     ) -> RpcResult<pb::AuthUserGetResponse> {
-        Err(Error::UserNotFound.into())
+        let name = &request.get_ref().name;
+        self.admit_query(&request, Need::AdminOrUser(name)).await?;
+        Ok(Response::new(pb::AuthUserGetResponse {
+            header: Some(self.header()),
+            roles: self.0.auth.accounts().user(name)?.roles,
+        }))
     }
 
     async fn user_list(
         &self,
-        _: Request<pb::AuthUserListRequest>,
+        request: Request<pb::AuthUserListRequest>,
     ) -> RpcResult<pb::AuthUserListResponse> {
+        self.admit_query(&request, Need::Admin).await?;
         Ok(Response::new(pb::AuthUserListResponse {
             header: Some(self.header()),
-            ..Default::default()
+            users: self.0.auth.accounts().user_names(),
         }))
     }
 
     async fn user_delete(
         &self,
-        _: Request<pb::AuthUserDeleteRequest>,
+        request: Request<pb::AuthUserDeleteRequest>,
     ) -> RpcResult<pb::AuthUserDeleteResponse> {
-        Err(Error::UserNotFound.into())
+        self.change(request).await
     }
 
     async fn user_change_password(
         &self,
-        _: Request<pb::AuthUserChangePasswordRequest>,
+        request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
-        Err(Error::UserNotFound.into())
+        let (caller, user, mut request) = self.admit_change(request).await?;
+        let password = take(&mut request.password);
+        // As in etcd, a client may send the hash instead.
+        if !password.is_empty() {
+            request.hashed_password = self.0.auth_settings.passwords.hash(password).await?;
+        }
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
     }
 
     async fn user_grant_role(
         &self,
-        _: Request<pb::AuthUserGrantRoleRequest>,
+        request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
-        Err(Error::UserNotFound.into())
+        self.change(request).await
     }
 
     async fn user_revoke_role(
         &self,
-        _: Request<pb::AuthUserRevokeRoleRequest>,
+        request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
-        Err(Error::UserNotFound.into())
+        self.change(request).await
     }
 
     async fn role_add(
         &self,
         request: Request<pb::AuthRoleAddRequest>,
     ) -> RpcResult<pb::AuthRoleAddResponse> {
-        if request.get_ref().name.is_empty() {
-            return Err(Error::RoleEmpty.into());
-        }
-        Err(Status::unimplemented(NO_USERS))
+        self.change(request).await
     }
 
     async fn role_get(
         &self,
-        _: Request<pb::AuthRoleGetRequest>,
+        request: Request<pb::AuthRoleGetRequest>,
     ) -> RpcResult<pb::AuthRoleGetResponse> {
-        Err(Error::RoleNotFound.into())
+        let role = &request.get_ref().role;
+        self.admit_query(&request, Need::AdminOrRole(role)).await?;
+        Ok(Response::new(pb::AuthRoleGetResponse {
+            header: Some(self.header()),
+            perm: self.0.auth.accounts().permissions(role)?,
+        }))
     }
 
     async fn role_list(
         &self,
-        _: Request<pb::AuthRoleListRequest>,
+        request: Request<pb::AuthRoleListRequest>,
     ) -> RpcResult<pb::AuthRoleListResponse> {
+        self.admit_query(&request, Need::Admin).await?;
         Ok(Response::new(pb::AuthRoleListResponse {
             header: Some(self.header()),
-            ..Default::default()
+            roles: self.0.auth.accounts().role_names(),
         }))
     }
 
     async fn role_delete(
         &self,
-        _: Request<pb::AuthRoleDeleteRequest>,
+        request: Request<pb::AuthRoleDeleteRequest>,
     ) -> RpcResult<pb::AuthRoleDeleteResponse> {
-        Err(Error::RoleNotFound.into())
+        self.change(request).await
     }
 
     async fn role_grant_permission(
         &self,
-        _: Request<pb::AuthRoleGrantPermissionRequest>,
+        request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
-        Err(Error::RoleNotFound.into())
+        self.change(request).await
     }
 
     async fn role_revoke_permission(
         &self,
-        _: Request<pb::AuthRoleRevokePermissionRequest>,
+        request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
-        Err(Error::RoleNotFound.into())
+        self.change(request).await
     }
 }

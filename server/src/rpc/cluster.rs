@@ -12,6 +12,8 @@ use pb::cluster_server::Cluster;
 use tonic::{Request, Response, Status};
 
 use super::members;
+use crate::auth::Need;
+use crate::caller::Caller;
 use crate::context::{Context, status};
 
 /// The Cluster service.
@@ -31,7 +33,12 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
+        let action = format!(
+            "peer_urls:{:?} learner:{}",
+            request.peer_ur_ls, request.is_learner
+        );
+        self.0.administer(&caller, &action).await?;
         // Reject bad URLs without waiting for a leader.
         members::peer_urls(&request.peer_ur_ls)?;
         let reply = members::change(&self.0, ChangeRequest::Add(request)).await?;
@@ -46,7 +53,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let reply = members::change(&self.0, ChangeRequest::Remove(request.into_inner())).await?;
+        let (caller, request) = Caller::split(request);
+        let action = format!("member:{:x}", request.id);
+        self.0.administer(&caller, &action).await?;
+        let reply = members::change(&self.0, ChangeRequest::Remove(request)).await?;
         Ok(Response::new(pb::MemberRemoveResponse {
             header: Some(self.header()),
             members: reply.members,
@@ -57,7 +67,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let reply = members::change(&self.0, ChangeRequest::Update(request.into_inner())).await?;
+        let (caller, request) = Caller::split(request);
+        let action = format!("member:{:x} peer_urls:{:?}", request.id, request.peer_ur_ls);
+        self.0.administer(&caller, &action).await?;
+        let reply = members::change(&self.0, ChangeRequest::Update(request)).await?;
         Ok(Response::new(pb::MemberUpdateResponse {
             header: Some(self.header()),
             members: reply.members,
@@ -68,7 +81,9 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        if request.into_inner().linearizable {
+        let (caller, request) = Caller::split(request);
+        self.0.authorize(&caller, Need::Login).await?;
+        if request.linearizable {
             let barrier = self.0.raft.read_barrier().await;
             barrier.map_err(status::from_propose)?;
         }
@@ -82,7 +97,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let reply = members::change(&self.0, ChangeRequest::Promote(request.into_inner())).await?;
+        let (caller, request) = Caller::split(request);
+        let action = format!("member:{:x}", request.id);
+        self.0.administer(&caller, &action).await?;
+        let reply = members::change(&self.0, ChangeRequest::Promote(request)).await?;
         Ok(Response::new(pb::MemberPromoteResponse {
             header: Some(self.header()),
             members: reply.members,

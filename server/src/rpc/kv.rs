@@ -16,6 +16,8 @@ use tonic::{Request, Response, Status};
 use super::range_stream::send_parts;
 use super::{check, quota};
 use crate::apply::{self, quota as cost};
+use crate::auth::{Access, Need, Principal};
+use crate::caller::Caller;
 use crate::context::budget::Share;
 use crate::context::{Context, call, status};
 use crate::spans;
@@ -24,18 +26,39 @@ use crate::spans;
 #[derive(Clone, Debug)]
 pub struct KvService(pub Arc<Context>);
 
+impl KvService {
+    /// Admits a write, with etcd's order of errors: quota, validity, permissions. The quota is not
+    /// checked for a caller without permission, which must not be able to raise the alarm.
+    async fn admit(
+        &self,
+        caller: &Caller,
+        need: Need<'_>,
+        cost: u64,
+        valid: Result<(), Error>,
+    ) -> Result<Principal, Status> {
+        let user = self.0.authorize(caller, need).await;
+        if user.is_ok() {
+            quota::check(&self.0, cost).await?;
+        }
+        valid?;
+        user
+    }
+}
+
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn range(
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
         if !request.serializable && self.0.cluster.is_learner() {
             return Err(Error::NotSupportedForLearner.into());
         }
         check::range(&request)?;
-        let (response, share) = self.0.range(&request).await?;
+        let need = Need::Range(Access::Read, &request.key, &request.range_end);
+        let read = || self.0.range(&request);
+        let (response, share) = self.0.read_as(&caller, need, read).await?;
         Ok(with_share(response, share))
     }
 
@@ -46,7 +69,7 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
         check::range_stream(&request)?;
         let span = call::child(|| spans::range_stream(&request));
         if !request.serializable {
@@ -56,12 +79,15 @@ impl Kv for KvService {
                 .await
                 .map_err(status::from_propose)?;
         }
+        self.0
+            .require_range(&caller, Access::Read, &request.key, &request.range_end)
+            .await?;
         let context = Arc::clone(&self.0);
         // Buffer one part, so that the next is read while this one is sent.
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
-            send_parts(&context, request, &parts).await;
+            send_parts(&context, &caller, request, &parts).await;
         });
         Ok(Response::new(Box::pin(
             tokio_stream::wrappers::ReceiverStream::new(stream),
@@ -72,43 +98,58 @@ impl Kv for KvService {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let mut request = request.into_inner();
-        quota::check(&self.0, cost::put_cost(&request)).await?;
-        check::put(&request)?;
+        let (caller, mut request) = Caller::split(request);
+        let (cost, valid) = (cost::put_cost(&request), check::put(&request));
+        let user = self
+            .admit(&caller, Need::Put(&request), cost, valid)
+            .await?;
         detach(&mut request);
-        self.0.propose(request).await.map(Response::new)
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
         check::delete_range(&request)?;
-        self.0.propose(request).await.map(Response::new)
+        let user = self.0.authorize(&caller, Need::Delete(&request)).await?;
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
     }
 
     async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let mut request = request.into_inner();
-        quota::check(&self.0, cost::txn_cost(&request)).await?;
-        check::txn(&request, self.0.limits.txn_ops_max)?;
+        let (caller, mut request) = Caller::split(request);
+        let valid = check::txn(&request, self.0.limits.txn_ops_max);
+        let need = Need::Txn(&request);
         if apply::txn::is_read_only(&request) {
-            let (response, share) = self.0.read_txn(&request).await?;
+            valid?;
+            let read = || self.0.read_txn(&request);
+            let (response, share) = self.0.read_as(&caller, need, read).await?;
             return Ok(with_share(response, share));
         }
+        let cost = cost::txn_cost(&request);
+        let user = self.admit(&caller, need, cost, valid).await?;
         detach_txn(&mut request);
-        self.0.propose(request).await.map(Response::new)
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
         let physical = request.physical;
+        let action = format!("revision:{} physical:{physical}", request.revision);
+        self.0.administer(&caller, &action).await?;
         let (response, compaction) = self.0.propose(request).await?;
         if physical {
             let (sender, done) = oneshot::channel();

@@ -19,6 +19,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{quota, require_leader};
 use crate::apply::quota as cost;
+use crate::auth::{Access, Need};
+use crate::caller::Caller;
 use crate::context::{Context, call, status};
 use crate::lease::Renewal;
 use crate::peer::{Client, Purpose};
@@ -39,7 +41,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let mut request = request.into_inner();
+        let (caller, mut request) = Caller::split(request);
+        self.0.authorize(&caller, Need::Login).await?;
         quota::check(&self.0, cost::LEASE_COST_BYTES).await?;
         while request.id == 0 {
             request.id = (self.0.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
@@ -53,10 +56,12 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        self.0
-            .propose(request.into_inner())
-            .await
-            .map(Response::new)
+        let (caller, request) = Caller::split(request);
+        let need = Need::Leases(Access::Write, &[request.id]);
+        let user = self.0.authorize(&caller, need).await?;
+        Ok(Response::new(
+            self.0.propose_as(&caller, user, request).await?,
+        ))
     }
 
     type LeaseKeepAliveStream =
@@ -74,9 +79,15 @@ impl Lease for LeaseService {
                 context.watch.election_timeout,
             ))
         });
-        let mut responses = Box::pin(request.into_inner().then(move |request| {
-            let context = Arc::clone(&context);
-            async move { keep_alive(&context, request?.id).await }
+        let (caller, requests) = Caller::split(request);
+        let mut responses = Box::pin(requests.then(move |request| {
+            let (context, caller) = (Arc::clone(&context), caller.clone());
+            async move {
+                let id = request?.id;
+                let need = Need::Leases(Access::Write, &[id]);
+                context.authorize(&caller, need).await?;
+                keep_alive(&context, id).await
+            }
         }));
         let responses = futures::stream::poll_fn(move |cx| {
             // Checked even during a keepalive: the client must reach another member before its
@@ -96,13 +107,19 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let response = time_to_live(&self.0, request.into_inner()).await?;
+        let (caller, request) = Caller::split(request);
+        self.0.authorize(&caller, Need::Login).await?;
+        let response = time_to_live(&self.0, request).await?;
+        // Checks the keys that the leader returned, which this member may not have yet.
+        self.0
+            .authorize(&caller, Need::Keys(&response.keys))
+            .await?;
         Ok(Response::new(response))
     }
 
     async fn lease_leases(
         &self,
-        _request: Request<pb::LeaseLeasesRequest>,
+        request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         // etcd responds from local state. Try a read barrier first, and fall back to local state if
         // the leader does not confirm it soon.
@@ -111,6 +128,8 @@ impl Lease for LeaseService {
             let _ = tokio::time::timeout(timeout, self.0.raft.read_barrier()).await;
         }
         let leases = self.0.lessor.ids();
+        let need = Need::Leases(Access::Read, &leases);
+        self.0.authorize(&Caller::of(&request), need).await?;
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.0.headers.at(self.0.store.view().revision())),
             leases: leases

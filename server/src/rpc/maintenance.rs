@@ -14,6 +14,8 @@ use pb::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
 
 use super::{snapshot, supervision};
+use crate::auth::Need;
+use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::context::{Context, status};
 use crate::defrag::Cause;
@@ -32,8 +34,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
         if request.action == AlarmAction::Get as i32 {
+            self.0.authorize(&caller, Need::Login).await?;
             // etcd sends this through the log; a read barrier is equivalent. Without a leader,
             // return the error that a proposal would.
             let raft = &self.0.raft;
@@ -50,13 +53,21 @@ impl Maintenance for MaintenanceService {
                 alarms: self.0.alarms.get(request.alarm),
             }));
         }
+        let action = format!(
+            "action:{} alarm:{} member:{:x}",
+            request.action().as_str_name(),
+            request.alarm().as_str_name(),
+            request.member_id
+        );
+        self.0.administer(&caller, &action).await?;
         self.0.propose(request).await.map(Response::new)
     }
 
     async fn status(
         &self,
-        _request: Request<pb::StatusRequest>,
+        request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
+        self.0.authorize(&Caller::of(&request), Need::Login).await?;
         let context = &self.0;
         // Before the sizes, so that they are final if no defragmentation is reported.
         let metadata = supervision::status_metadata(context).await;
@@ -100,8 +111,9 @@ impl Maintenance for MaintenanceService {
 
     async fn defragment(
         &self,
-        _request: Request<pb::DefragmentRequest>,
+        request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
+        self.0.administer(&Caller::of(&request), "").await?;
         match self.0.defragmenter.run(Cause::Asked).await {
             // etcd's response has no header.
             Ok(_) => Ok(Response::new(pb::DefragmentResponse::default())),
@@ -111,8 +123,9 @@ impl Maintenance for MaintenanceService {
 
     async fn hash(
         &self,
-        _request: Request<pb::HashRequest>,
+        request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
+        self.0.administer(&Caller::of(&request), "").await?;
         let store = Arc::clone(&self.0.store);
         let permit = self.0.full_scans.acquire().await?;
         let started = Clock::default().now();
@@ -132,16 +145,19 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let revision = request.into_inner().revision;
-        hash_kv(&self.0, revision).await.map(Response::new)
+        let (caller, request) = Caller::split(request);
+        let action = format!("revision:{}", request.revision);
+        self.0.administer(&caller, &action).await?;
+        hash_kv(&self.0, request.revision).await.map(Response::new)
     }
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
     async fn snapshot(
         &self,
-        _request: Request<pb::SnapshotRequest>,
+        request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
+        self.0.administer(&Caller::of(&request), "").await?;
         let store = Arc::clone(&self.0.store);
         let version = self.0.cluster.storage_version();
         let permit = self.0.full_scans.acquire().await?;
@@ -154,7 +170,10 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let target = request.into_inner().target_id;
+        let (caller, request) = Caller::split(request);
+        let action = format!("member:{:x}", request.target_id);
+        self.0.administer(&caller, &action).await?;
+        let target = request.target_id;
         if !self.0.raft.is_leader() {
             return Err(Error::NotLeader.into());
         }
@@ -178,7 +197,13 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = Caller::split(request);
+        let action = format!(
+            "action:{} version:{:?}",
+            request.action().as_str_name(),
+            request.version
+        );
+        self.0.administer(&caller, &action).await?;
         let action = DowngradeAction::try_from(request.action)
             .map_err(|_| Status::unknown("etcdserver: unknown method"))?;
         let context = &self.0;

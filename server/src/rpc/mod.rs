@@ -4,7 +4,8 @@
 //!   `peer.rs`. A handler validates its request, then proposes it or reads from the store.
 //! - Around every client call: `mux.rs` routes it, applying `gzip.rs`, `limit.rs`, `deadline.rs`
 //!   and `require_leader.rs`.
-//! - Parts of handlers: `check.rs`, `quota.rs`, `members.rs`, `range_stream.rs`, `snapshot.rs`.
+//! - Parts of handlers: `check.rs`, `quota.rs`, `members.rs`, `range_stream.rs`, `snapshot.rs`,
+//!   `login.rs`.
 //!
 //! Not here: what a command does (`apply/`); proposing, reading, response headers and the mapping
 //! of errors, which all services share (`context/`).
@@ -19,6 +20,7 @@ mod gzip;
 pub mod kv;
 pub mod lease;
 pub mod limit;
+mod login;
 pub mod maintenance;
 pub mod members;
 pub mod messages;

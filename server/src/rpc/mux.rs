@@ -31,13 +31,11 @@ use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
 use super::{deadline, gzip};
 use crate::caller::Caller;
-use crate::cluster::Cluster;
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
 use crate::context::call::{Call, Handling};
 use crate::metrics::grpc::Kind;
 use crate::raft::RaftStatus;
-use crate::watch::HeaderIds;
 use crate::{metrics, test_seams};
 
 const API_VERSION: &str = "client-api-version";
@@ -66,7 +64,7 @@ pub struct Mux {
     auth: AuthServer<AuthService>,
     health: HealthServer<tonic_health::server::HealthService>,
     leadership: watch::Receiver<RaftStatus>,
-    members: Arc<Cluster>,
+    context: Arc<Context>,
     message_bytes_max: usize,
     slow_after: Duration,
 }
@@ -77,15 +75,7 @@ impl Mux {
         let any = usize::MAX;
         Self {
             kv: KvServer::new(KvService(share())).max_decoding_message_size(any),
-            watch: WatchService::new(
-                Arc::clone(&context.hub),
-                context.raft.changes(),
-                HeaderIds {
-                    cluster_id: context.cluster.cluster_id,
-                    member_id: context.cluster.member_id,
-                },
-                context.watch,
-            ),
+            watch: WatchService::new(context),
             lease: LeaseServer::new(LeaseService(share())).max_decoding_message_size(any),
             cluster: ClusterServer::new(ClusterService(share())).max_decoding_message_size(any),
             maintenance: MaintenanceServer::new(MaintenanceService(share()))
@@ -95,7 +85,7 @@ impl Mux {
                 tonic_health::server::HealthReporter::new(),
             )),
             leadership: context.raft.changes(),
-            members: Arc::clone(&context.cluster),
+            context: share(),
             message_bytes_max: context.limits.request_bytes_max + GRPC_OVERHEAD_BYTES,
             slow_after: context.limits.slow_request,
         }
@@ -103,6 +93,12 @@ impl Mux {
 
     pub fn message_bytes_max(&self) -> usize {
         self.message_bytes_max
+    }
+
+    /// Refuses a method or an HTTP path that is outside the scope of the caller's certificate.
+    pub fn deny(&self, caller: &Caller, method: &str) -> Status {
+        let refusal = Error::PermissionDenied.into();
+        self.context.deny(caller, method, refusal, String::new)
     }
 
     pub fn answer(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
@@ -130,10 +126,11 @@ impl Mux {
         metrics::count_client(request.headers(), method);
         let call = method
             .map(|method| Call::begin(method, request.headers(), caller.address, self.slow_after));
+        let name = method.map(|method| method.name);
         if !caller.scope.allows_grpc(path) {
-            return Handling::new(refuse(Error::PermissionDenied.into()), call);
+            return Handling::new(refuse(self.deny(caller, name.unwrap_or(path))), call);
         }
-        let caller = caller.with_token(request.headers());
+        let caller = caller.for_call(name.unwrap_or_default(), request.headers());
         let limit = self.message_bytes_max;
         let mut request = request.map(|body| LimitedBody::new(body, limit, method));
         request.extensions_mut().insert(caller);
@@ -152,7 +149,7 @@ impl Mux {
     fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> ResponseFuture {
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         let requires_leader = super::require_leader::is_requested(request.headers());
-        if !LEARNER_METHODS.contains(&request.uri().path()) && self.members.is_learner() {
+        if !LEARNER_METHODS.contains(&request.uri().path()) && self.context.cluster.is_learner() {
             return refuse(Error::NotSupportedForLearner.into());
         }
         let version = request.headers().get(API_VERSION);

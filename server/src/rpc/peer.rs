@@ -217,6 +217,19 @@ impl Peer for PeerService {
         Ok(Response::new(peerpb::PingReply {
             snapshot_format: snapshot::FORMAT,
             disk_fault: self.0.raft.disk_fault().is_some(),
+            auth: true,
+        }))
+    }
+
+    async fn find_token(
+        &self,
+        request: Request<peerpb::FindTokenRequest>,
+    ) -> Result<Response<peerpb::FindTokenReply>, Status> {
+        let user = self.0.auth.use_token(&self.admit(request)?.digest);
+        let user = user.ok_or(Error::InvalidAuthToken)?;
+        Ok(Response::new(peerpb::FindTokenReply {
+            user: user.name,
+            auth_revision: user.revision,
         }))
     }
 

@@ -7,6 +7,8 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::apply;
+use crate::auth::{Access, Need};
+use crate::caller::Caller;
 use crate::context::{Context, status};
 
 /// Keys in the first part. Later parts adapt to the size of the previous one.
@@ -17,16 +19,26 @@ type Part = Result<pb::RangeStreamResponse, Status>;
 /// Reads and sends the parts. A client that stops reading holds at most two parts and no thread.
 pub(super) async fn send_parts(
     context: &Context,
+    caller: &Caller,
     request: pb::RangeRequest,
     parts: &mpsc::Sender<Part>,
 ) {
+    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    let need = Need::Range(Access::Read, &key, &range_end);
+    let mut checked = None;
     let mut reading = Parts::new(request);
     loop {
         let part = match context.large_ranges.acquire().await {
             Ok(_permit) => tokio::task::block_in_place(|| reading.next(context)),
             Err(error) => Err(error),
         };
-        let Some(part) = part.transpose() else { return };
+        let Some(mut part) = part.transpose() else {
+            return;
+        };
+        let epoch = context.auth.epoch();
+        if checked.replace(epoch) != Some(epoch) {
+            part = context.authorize(caller, need).await.and(part);
+        }
         let is_error = part.is_err();
         if parts.send(part).await.is_err() || is_error {
             return;

@@ -34,6 +34,7 @@ use tonic::server::NamedService;
 use tonic::{Status, Streaming};
 
 use crate::config::options::WatchConfig;
+use crate::context;
 use crate::raft::RaftStatus;
 use crate::watch::{HeaderIds, Hub};
 use session::Session;
@@ -53,10 +54,22 @@ struct Shared {
     leadership: tokio::sync::watch::Receiver<RaftStatus>,
     ids: HeaderIds,
     config: WatchConfig,
+    /// Checks permissions. `None` only in tests that run a hub without a member.
+    member: Option<Arc<context::Context>>,
 }
 
 impl WatchService {
-    pub fn new(
+    pub fn new(context: &Arc<context::Context>) -> Self {
+        let ids = HeaderIds {
+            cluster_id: context.cluster.cluster_id,
+            member_id: context.cluster.member_id,
+        };
+        let (member, hub) = (Some(Arc::clone(context)), Arc::clone(&context.hub));
+        Self::from_parts(member, hub, context.raft.changes(), ids, context.watch)
+    }
+
+    fn from_parts(
+        member: Option<Arc<context::Context>>,
         hub: Arc<Hub>,
         leadership: tokio::sync::watch::Receiver<RaftStatus>,
         ids: HeaderIds,
@@ -72,6 +85,7 @@ impl WatchService {
                 leadership,
                 ids,
                 config,
+                member,
             }),
         }
     }
@@ -110,7 +124,8 @@ impl WatchService {
         if status.is_learner {
             return Err(Error::NotSupportedForLearner.into());
         }
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
+        let caller = parts.extensions.remove().unwrap_or_default();
         let needs_leader = super::require_leader::is_requested(&parts.headers);
         if needs_leader && status.leader == 0 {
             return Err(Error::NoLeader.into());
@@ -118,7 +133,7 @@ impl WatchService {
         // `limit.rs` has already enforced the size limit, with etcd's error.
         let inbound = Streaming::new_request(RequestDecoder, body, None, Some(usize::MAX));
         Ok(WatchBody {
-            session: Session::new(self.shared.clone(), inbound, needs_leader),
+            session: Session::new(self.shared.clone(), caller, inbound, needs_leader),
             out: BytesMut::new(),
             end: None,
             finished: false,

@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ballast_api::error::Error;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use http::header::{CONTENT_TYPE, ORIGIN};
@@ -88,7 +87,7 @@ impl Routes {
     ) -> ResponseFuture {
         let path = request.uri().path();
         if !client.caller.scope.allows_http(path) && !gateway::covers(path) {
-            let refusal = gateway::refusal(&Error::PermissionDenied.into());
+            let refusal = gateway::refusal(&self.grpc.deny(&client.caller, path));
             return std::future::ready(Ok(refusal)).boxed();
         }
         let (routes, client) = (Arc::clone(self), client.clone());

@@ -3,7 +3,7 @@
 //! Text around the blocks and blocks of other types are skipped. An error says what the file
 //! contains instead.
 
-use openssl::pkey::{PKey, Private};
+use openssl::pkey::{PKey, Private, Public};
 use openssl::x509::X509;
 use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -28,7 +28,7 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {
 }
 
 /// The file's first private key, in PKCS #1, PKCS #8 or SEC 1, even if it is mislabelled.
-pub(super) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
+pub(crate) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
     let text = normalize(bytes);
     let is_encrypted = text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED");
     match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
@@ -40,6 +40,15 @@ pub(super) fn private_key(bytes: &[u8]) -> Result<PKey<Private>, String> {
         Err(Error::NoItemsFound) => Err(missing("private key", bytes, &text)),
         Err(error) => Err(format!("is damaged: {}", describe_error(error))),
     }
+}
+
+/// The file's public key, or that of its first certificate.
+pub(crate) fn public_key(bytes: &[u8]) -> Result<PKey<Public>, String> {
+    let text = normalize(bytes);
+    // An empty passphrase keeps OpenSSL from asking for one on the terminal.
+    PKey::public_key_from_pem_passphrase(text.as_bytes(), b"")
+        .or_else(|_| X509::from_pem(text.as_bytes())?.public_key())
+        .map_err(|_| missing("public key", bytes, &text))
 }
 
 fn normalize(bytes: &[u8]) -> String {

@@ -61,6 +61,11 @@ impl Member {
         );
     }
 
+    pub(crate) async fn stop(mut self) {
+        self.process.signal(rustix::process::Signal::TERM).unwrap();
+        self.process.wait_exit(TIMEOUT).await.unwrap();
+    }
+
     pub(crate) fn log(&self) -> String {
         self.process.log()
     }

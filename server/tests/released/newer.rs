@@ -19,7 +19,9 @@ const NEWER: &str = "a newer release wrote it";
 const KIND_REQUEST: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
 const PUT: u32 = 4;
-const AUTH_ENABLE: u32 = 1_000;
+/// A read through the log, which no release writes.
+const RANGE: u32 = 3;
+const AUTH_COMMANDS: std::ops::Range<u32> = 1_000..1_300;
 const UNKNOWN_FIELD: u32 = 2_047;
 
 fn field(number: u32, content: &[u8]) -> Vec<u8> {
@@ -84,9 +86,10 @@ async fn every_field_of_a_request_is_applied_or_refused() {
     let fixture = Fixture::unpack("commands");
     let log = fixture.path("m0/member/wal");
     let last = wal::inspect(&log).unwrap().unwrap().last;
-    let refused = &command_numbers() - &field_numbers_in_log(&log);
-    // `range` and the auth commands.
-    assert_eq!(refused.len(), 18, "{refused:?}");
+    let mut refused = &command_numbers() - &field_numbers_in_log(&log);
+    // These have an entry kind of their own; see `auth`.
+    refused.retain(|number| !AUTH_COMMANDS.contains(number));
+    assert_eq!(refused, [RANGE].into());
     for number in refused {
         write_entry(&log, last, KIND_REQUEST, field(number, &[]));
         Member::spawn(&fixture.path("m0"), &[])
@@ -102,7 +105,7 @@ async fn a_newer_entry_in_the_log_is_refused_before_any_file_changes() {
     let last = wal::inspect(&log).unwrap().unwrap().last;
     for (kind, payload) in [
         (KIND_REQUEST, field(PUT, &field(UNKNOWN_FIELD, &[]))),
-        (KIND_REQUEST, field(AUTH_ENABLE, &[])),
+        (KIND_REQUEST, field(RANGE, &[])),
         (KIND_MEMBERSHIP, field(UNKNOWN_FIELD, &[])),
         (9, Vec::new()),
     ] {
@@ -136,7 +139,7 @@ async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
     let fixture = Fixture::unpack("closed");
     let member = Member::start(&fixture.path("m0"), &[]).await;
     let put = [field(1, b"key"), field(UNKNOWN_FIELD, &[])].concat();
-    for request in [field(PUT, &put), field(AUTH_ENABLE, &[]), Vec::new()] {
+    for request in [field(PUT, &put), field(RANGE, &[]), Vec::new()] {
         let proposals = vec![peerpb::Proposal {
             number: 1,
             request: request.into(),
@@ -154,7 +157,7 @@ async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
     fixture.assert_served_by(&member).await;
 }
 
-/// If the member stayed up, it would serve its old data without authentication.
+/// If the member stayed up, it would serve its old data for ever.
 #[tokio::test]
 async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
     let fixture = Fixture::unpack("closed");
@@ -172,7 +175,7 @@ async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
             term: term + 1,
             index: index + 1,
             kind: KIND_REQUEST.into(),
-            payload: field(AUTH_ENABLE, &[]).into(),
+            payload: field(RANGE, &[]).into(),
         }],
         ..Default::default()
     };

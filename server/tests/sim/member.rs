@@ -11,8 +11,9 @@ use ballast_api::etcdserverpb::{InternalRaftRequest, Member};
 use ballast_server::apply::{Applied, Applier, Apply, GroupMember};
 use ballast_server::bootstrap::{self, Identity};
 use ballast_server::clock::Clock;
+use ballast_server::config::auth::AuthOptions;
 use ballast_server::config::options::WatchConfig;
-use ballast_server::context::{Context, Limits, MemberRules};
+use ballast_server::context::{AuthSettings, Context, Limits, MemberRules};
 use ballast_server::jobs::membership::follow_members;
 use ballast_server::lease::Lessor;
 use ballast_server::peer::identity::MemberIdentity;
@@ -315,7 +316,8 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
         fragment_bytes: 1 << 20,
         election_timeout: ELECTION,
     };
-    Context::new(replica, Arc::clone(raft), limits, rules, watch, None)
+    let auth = AuthSettings::load(&AuthOptions::default(), second).unwrap();
+    Context::new(replica, Arc::clone(raft), limits, rules, watch, None, auth)
 }
 
 /// Wraps the applier and reports every entry to [`Findings`].

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod auth;
 #[path = "../common/authority.rs"]
 mod authority;
 #[path = "../common/binary.rs"]
@@ -27,6 +28,7 @@ mod observe;
 mod offline;
 mod process;
 mod quota;
+mod security;
 mod spans;
 mod tls;
 mod txn;

@@ -34,7 +34,7 @@ fn issued() -> Authority {
 impl Authority {
     /// Starts a server with its certificate and the flags in `more`, in which `{ca}` stands for
     /// this authority's folder.
-    fn start(&self, more: &[&str]) -> Server {
+    pub(crate) fn start(&self, more: &[&str]) -> Server {
         let own = ["--cert-file={ca}/server.crt", "--key-file={ca}/server.key"];
         let dir = self.file("").display().to_string();
         let args: Vec<String> = own
@@ -51,7 +51,7 @@ impl Authority {
         self.client_with(certificate, &[b"h2"], &[&TLS12, &TLS13])
     }
 
-    fn client_with(
+    pub(crate) fn client_with(
         &self,
         certificate: Option<&str>,
         protocols: &[&[u8]],
@@ -80,7 +80,7 @@ impl Authority {
 }
 
 #[derive(Clone)]
-struct Client(TlsConnector);
+pub(crate) struct Client(TlsConnector);
 
 impl Client {
     async fn kv(&self, port: u16) -> Result<KvClient<Channel>, tonic::transport::Error> {
@@ -105,7 +105,7 @@ impl Client {
         done.map(|_| ()).map_err(|status| format!("{status:?}"))
     }
 
-    async fn over<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(crate) async fn over<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
     ) -> std::io::Result<tokio_rustls::client::TlsStream<S>> {

@@ -175,8 +175,8 @@ fn summary(report: &RestoreReport) -> String {
     );
     if report.auth_enabled {
         text.push_str(
-            "warning: the snapshot has authentication enabled; users and roles are kept, but this release does not enforce them \
-             and will not start on this data: restore with --disable-auth, or start with --unsafe-ignore-auth\n",
+            "note: the snapshot has authentication enabled, and its users and roles stay in force; \
+             --disable-auth turns it off\n",
         );
     }
     for alarm in &report.dropped_alarms {

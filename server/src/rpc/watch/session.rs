@@ -25,6 +25,8 @@ use tonic::{Status, Streaming};
 
 use super::Shared;
 use super::batch::{Batch, ResponseSettings};
+use crate::auth::{Access, Need};
+use crate::caller::Caller;
 use crate::rpc::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
@@ -121,8 +123,14 @@ impl Watchers {
     }
 }
 
+/// A create request that its caller may make, or the `cancel_reason`.
+type Authorized = Result<pb::WatchCreateRequest, String>;
+
 pub(super) struct Session {
     shared: Arc<Shared>,
+    caller: Caller,
+    /// A pending check of a create request. Later requests wait for it; events do not.
+    authorizing: Option<BoxFuture<'static, Authorized>>,
     /// `None` once the client has half-closed the stream. Events are still sent.
     inbound: Option<Streaming<pb::WatchRequest>>,
     stream: StreamHandle,
@@ -156,6 +164,7 @@ impl Drop for Session {
 impl Session {
     pub(super) fn new(
         shared: Arc<Shared>,
+        caller: Caller,
         inbound: Streaming<pb::WatchRequest>,
         needs_leader: bool,
     ) -> Self {
@@ -167,6 +176,8 @@ impl Session {
                     .boxed()
             }),
             shared,
+            caller,
+            authorizing: None,
             inbound: Some(inbound),
             watchers: Watchers::default(),
             taken: Vec::new(),
@@ -223,6 +234,13 @@ impl Session {
 
     fn poll_requests(&mut self, cx: &mut Context<'_>, out: &mut BytesMut) -> Result<(), Status> {
         while out.len() < CHUNK_BYTES {
+            if let Some(authorizing) = &mut self.authorizing {
+                let Poll::Ready(request) = authorizing.poll_unpin(cx) else {
+                    return Ok(());
+                };
+                self.authorizing = None;
+                self.answer_create(request, out);
+            }
             let Some(inbound) = &mut self.inbound else {
                 return Ok(());
             };
@@ -239,15 +257,10 @@ impl Session {
     fn handle(&mut self, request: pb::WatchRequest, out: &mut BytesMut) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                let head = self.create(request).unwrap_or_else(|reason| Head {
-                    revision: self.stream.hub().revision(),
-                    watch_id: INVALID_WATCH_ID,
-                    created: true,
-                    canceled: true,
-                    cancel_reason: reason,
-                    ..Head::default()
-                });
-                self.write_control(out, head);
+                self.authorizing = self.authorize(&request);
+                if self.authorizing.is_none() {
+                    self.answer_create(Ok(request), out);
+                }
             }
             Some(RequestUnion::CancelRequest(request)) => {
                 if let Some(watcher) = self.watchers.remove(request.watch_id) {
@@ -269,6 +282,42 @@ impl Session {
             // etcd also ignores unknown request types.
             None => tracing::info!("ignoring watch request of unknown type"),
         }
+    }
+
+    /// Returns `None` if the caller may read the range, and otherwise a check that is final.
+    fn authorize(
+        &self,
+        request: &pb::WatchCreateRequest,
+    ) -> Option<BoxFuture<'static, Authorized>> {
+        let member = self.shared.member.as_ref()?;
+        let need = Need::Range(Access::Read, &request.key, &request.range_end);
+        member.authorize_locally(&self.caller, need).err()?;
+        let (member, caller, request) = (Arc::clone(member), self.caller.clone(), request.clone());
+        Some(Box::pin(async move {
+            let need = Need::Range(Access::Read, &request.key, &request.range_end);
+            match member.authorize(&caller, need).await {
+                Ok(_) => Ok(request),
+                // Clients compare this text, which is how grpc-go prints a status.
+                Err(status) => Err(format!(
+                    "rpc error: code = {:?} desc = {}",
+                    status.code(),
+                    status.message()
+                )),
+            }
+        }))
+    }
+
+    fn answer_create(&mut self, request: Authorized, out: &mut BytesMut) {
+        let created = request.and_then(|request| self.create(request));
+        let head = created.unwrap_or_else(|reason| Head {
+            revision: self.stream.hub().revision(),
+            watch_id: INVALID_WATCH_ID,
+            created: true,
+            canceled: true,
+            cancel_reason: reason,
+            ..Head::default()
+        });
+        self.write_control(out, head);
     }
 
     /// Registers a watcher. The error is the `cancel_reason` for the client.

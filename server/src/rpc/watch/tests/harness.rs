@@ -77,7 +77,8 @@ impl Server {
             term: 2,
             ..RaftStatus::default()
         });
-        let service = WatchService::new(
+        let service = WatchService::from_parts(
+            None,
             hub.clone(),
             receiver,
             HeaderIds {

@@ -1,0 +1,150 @@
+//! Holds this member's copy of users, roles and simple tokens.
+//!
+//!     accounts.rs   users and roles, and the commands that change them
+//!     check.rs      what a request needs, and whether a user has it
+//!     key_set.rs    a user's permissions, merged
+//!     tokens.rs     simple tokens       jwt.rs  signed tokens       password.rs  bcrypt
+//!
+//! Promises: only apply changes users and roles. While authentication is disabled, a request costs
+//! one atomic load.
+//! Not here: finding the user of a request (`context/authorize.rs`).
+//!
+//! etcd: server/auth.
+
+mod accounts;
+mod check;
+pub mod jwt;
+mod key_set;
+pub mod password;
+pub mod tokens;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use ballast_api::error::Error;
+use ballast_api::etcdserverpb as pb;
+use ballast_storage::mvcc::WriteTxn;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+
+use crate::clock::Clock;
+use crate::command::{AuthCommand, Kind};
+use crate::lease::Lessor;
+use crate::metrics::AUTH_REVISION;
+pub use accounts::{Accounts, FIRST_REVISION};
+pub use check::{Access, Need, Principal};
+use tokens::SimpleTokens;
+
+/// The auth revision and the switch in one number, which every change of either raises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Epoch(u64);
+
+impl Epoch {
+    pub fn is_enabled(self) -> bool {
+        self.0 & 1 == 1
+    }
+
+    pub fn revision(self) -> u64 {
+        self.0 >> 1
+    }
+}
+
+/// Users, roles and simple tokens.
+#[derive(Debug)]
+pub struct AuthStore {
+    accounts: RwLock<Accounts>,
+    /// Locked after `accounts`, so that tokens and the auth revision change together.
+    tokens: Mutex<SimpleTokens>,
+    epoch: AtomicU64,
+    clock: Clock,
+}
+
+impl AuthStore {
+    pub fn new(accounts: Accounts) -> Self {
+        let store = Self {
+            accounts: RwLock::new(accounts),
+            tokens: Mutex::default(),
+            epoch: AtomicU64::default(),
+            clock: Clock::default(),
+        };
+        store.publish(&store.accounts());
+        store
+    }
+
+    fn publish(&self, accounts: &Accounts) {
+        let epoch = accounts.revision() << 1 | u64::from(accounts.is_enabled());
+        self.epoch.store(epoch, Ordering::Release);
+        AUTH_REVISION.set(accounts.revision() as i64);
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    /// The guard holds up the apply of auth commands.
+    pub fn accounts(&self) -> RwLockReadGuard<'_, Accounts> {
+        self.accounts.read()
+    }
+
+    /// Checks a committed command against the user in its header.
+    pub fn check_entry(
+        &self,
+        header: Option<&pb::RequestHeader>,
+        kind: Kind<'_>,
+        lessor: &Lessor,
+    ) -> Result<(), Error> {
+        if self.epoch().is_enabled()
+            && let Some(header) = header
+            && header.auth_revision != Principal::SERVER.revision
+        {
+            let (name, revision) = (&header.username, header.auth_revision);
+            return self
+                .accounts()
+                .check(name, revision, Need::of(kind), lessor);
+        }
+        Ok(())
+    }
+
+    /// Applies a command that passed [`Self::check_entry`].
+    pub fn apply(&self, txn: &mut WriteTxn<'_>, command: AuthCommand<'_>) -> Result<(), Error> {
+        let mut accounts = self.accounts.write();
+        accounts.apply(txn, command)?;
+        let mut tokens = self.tokens.lock();
+        match command {
+            AuthCommand::Authenticate(login) => {
+                tokens.insert(&login.simple_token, &login.name, self.clock.now());
+            }
+            AuthCommand::Disable => tokens.clear(),
+            AuthCommand::UserDelete(request) => tokens.remove_user(&request.name),
+            AuthCommand::UserChangePassword(request) => tokens.remove_user(&request.name),
+            _ => {}
+        }
+        self.publish(&accounts);
+        Ok(())
+    }
+
+    pub fn set_token_ttl(&self, ttl: Duration) {
+        self.tokens.lock().ttl = ttl;
+    }
+
+    /// Returns the user of a simple token, and restarts the token's TTL.
+    pub fn use_token(&self, digest: &str) -> Option<Principal> {
+        let accounts = self.accounts();
+        Some(Principal {
+            name: self.tokens.lock().touch(digest, self.clock.now())?,
+            revision: accounts.revision(),
+        })
+    }
+
+    /// Takes over another member's answer to [`Self::use_token`]. An answer from an older auth
+    /// revision is ignored, because the token may have been revoked since.
+    pub fn adopt_token(&self, digest: &str, user: &Principal) -> bool {
+        let accounts = self.accounts();
+        let is_current = user.revision >= accounts.revision();
+        if is_current {
+            self.tokens
+                .lock()
+                .insert(digest, &user.name, self.clock.now());
+        }
+        is_current
+    }
+}

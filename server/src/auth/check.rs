@@ -1,0 +1,239 @@
+//! Says what each request needs, and checks that against a user's roles.
+//!
+//! The same check runs when a request arrives and when its command is applied.
+//!
+//! etcd: server/etcdserver/apply/auth.go, isOpPermitted in server/auth/store.go.
+
+use ballast_api::error::Error;
+use ballast_api::etcdserverpb as pb;
+use bytes::Bytes;
+use pb::request_op::Request;
+
+use super::accounts::{Accounts, ROOT};
+use super::key_set::KeySet;
+use crate::command::{AuthCommand, Kind};
+use crate::lease::Lessor;
+use crate::loggable;
+
+/// The user that a request runs as. A command carries it in its header.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Principal {
+    /// Empty without credentials.
+    pub name: String,
+    /// The last auth revision at which the credentials are known to be valid.
+    pub revision: u64,
+}
+
+impl Principal {
+    /// The server itself, whose commands are not checked. Release 0.1.0 wrote this header for all
+    /// commands, and what it acknowledged must not be refused on replay.
+    pub const SERVER: Self = Self::anonymous(0);
+
+    pub const fn anonymous(revision: u64) -> Self {
+        Self {
+            name: String::new(),
+            revision,
+        }
+    }
+}
+
+/// What a request does with keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    Write,
+}
+
+/// What a request needs while authentication is enabled.
+#[derive(Clone, Copy, Debug)]
+pub enum Need<'a> {
+    Nothing,
+    /// Any credentials.
+    Login,
+    /// Credentials that were verified at the current auth revision.
+    FreshLogin,
+    /// The root role.
+    Admin,
+    AdminOrUser(&'a str),
+    AdminOrRole(&'a str),
+    /// A key and a range end, as in a `RangeRequest`.
+    Range(Access, &'a [u8], &'a [u8]),
+    Put(&'a pb::PutRequest),
+    Delete(&'a pb::DeleteRangeRequest),
+    /// What its compares and both of its branches need, at every depth.
+    Txn(&'a pb::TxnRequest),
+    /// Access to every key of these leases.
+    Leases(Access, &'a [i64]),
+    /// Read access to these keys, which ascend.
+    Keys(&'a [Bytes]),
+}
+
+impl<'a> Need<'a> {
+    /// What apply checks for a command.
+    pub fn of(kind: Kind<'a>) -> Self {
+        match kind {
+            Kind::Put(put) => Self::Put(put),
+            Kind::Txn(txn) => Self::Txn(txn),
+            Kind::DeleteRange(delete) => Self::Delete(delete),
+            Kind::LeaseRevoke(revoke) => {
+                Self::Leases(Access::Write, std::slice::from_ref(&revoke.id))
+            }
+            Kind::Auth(AuthCommand::Authenticate(_)) => Self::FreshLogin,
+            Kind::Auth(_) => Self::Admin,
+            // As in etcd, these are checked only on arrival, if a client can send them at all.
+            Kind::Compaction(_)
+            | Kind::LeaseGrant(_)
+            | Kind::LeaseCheckpoint(_)
+            | Kind::Alarm(_)
+            | Kind::MemberAttributes(_)
+            | Kind::ClusterVersion(_)
+            | Kind::Downgrade(_)
+            | Kind::DowngradeVersionTest
+            | Kind::Unknown => Self::Nothing,
+        }
+    }
+
+    /// Names what was asked for, without values.
+    pub fn describe(self) -> String {
+        match self {
+            Self::AdminOrUser(name) => format!("user:{name:?}"),
+            Self::AdminOrRole(name) => format!("role:{name:?}"),
+            Self::Range(_, key, range_end) => loggable::keys(key, range_end),
+            Self::Put(put) => loggable::put(put),
+            Self::Delete(delete) => loggable::delete_range(delete),
+            Self::Txn(txn) => loggable::txn(txn),
+            Self::Leases(_, [id]) => format!("lease:{id:016x}"),
+            _ => String::new(),
+        }
+    }
+}
+
+impl Accounts {
+    /// Checks a user, whose credentials were valid at the auth revision `revision`.
+    pub fn check(
+        &self,
+        name: &str,
+        revision: u64,
+        need: Need<'_>,
+        lessor: &Lessor,
+    ) -> Result<(), Error> {
+        if !self.is_enabled() {
+            return Ok(());
+        }
+        let checker = Checker {
+            accounts: self,
+            lessor,
+            name,
+            revision,
+        };
+        checker.check(need)
+    }
+}
+
+struct Checker<'a> {
+    accounts: &'a Accounts,
+    lessor: &'a Lessor,
+    name: &'a str,
+    revision: u64,
+}
+
+impl Checker<'_> {
+    fn check(&self, need: Need<'_>) -> Result<(), Error> {
+        match need {
+            Need::Nothing => Ok(()),
+            Need::Login => require(!self.name.is_empty(), Error::UserEmpty),
+            Need::FreshLogin => {
+                self.check(Need::Login)?;
+                require(
+                    self.revision >= self.accounts.revision(),
+                    Error::AuthOldRevision,
+                )
+            }
+            Need::AdminOrUser(name) if name == self.name => Ok(()),
+            Need::Admin | Need::AdminOrUser(_) => self.role(ROOT),
+            Need::AdminOrRole(role) => self.role(role).or_else(|_| self.role(ROOT)),
+            Need::Range(access, key, end) => self.keys(access, |set| set.covers(key, end)),
+            Need::Put(put) => {
+                self.write(&put.key, &[], put.prev_kv)?;
+                // Otherwise the new key would keep the lease's owner from revoking it.
+                self.lease(Access::Write, put.lease)
+            }
+            Need::Delete(delete) => self.write(&delete.key, &delete.range_end, delete.prev_kv),
+            Need::Txn(txn) => self.txn(txn),
+            Need::Leases(access, ids) => {
+                self.check(Need::Login)?;
+                ids.iter().try_for_each(|id| self.lease(access, *id))
+            }
+            Need::Keys(keys) => self.lease_keys(Access::Read, keys.iter()),
+        }
+    }
+
+    fn role(&self, role: &str) -> Result<(), Error> {
+        self.check(Need::Login)?;
+        let account = self.accounts.account(self.name)?;
+        require(account.has_role(role), Error::PermissionDenied)
+    }
+
+    fn keys(&self, access: Access, covers: impl FnOnce(&KeySet) -> bool) -> Result<(), Error> {
+        self.check(Need::FreshLogin)?;
+        let allowed = self.accounts.account(self.name).is_ok_and(|account| {
+            let granted = match access {
+                Access::Read => &account.readable,
+                Access::Write => &account.writable,
+            };
+            account.has_role(ROOT) || covers(granted)
+        });
+        require(allowed, Error::PermissionDenied)
+    }
+
+    fn write(&self, key: &[u8], range_end: &[u8], prev_kv: bool) -> Result<(), Error> {
+        if prev_kv {
+            self.check(Need::Range(Access::Read, key, range_end))?;
+        }
+        self.check(Need::Range(Access::Write, key, range_end))
+    }
+
+    fn lease(&self, access: Access, id: i64) -> Result<(), Error> {
+        if id == 0 {
+            return Ok(());
+        }
+        let checked = self
+            .lessor
+            .with_keys(id, |keys| self.lease_keys(access, keys.iter()));
+        checked.unwrap_or(Ok(()))
+    }
+
+    fn lease_keys<'k>(
+        &self,
+        access: Access,
+        keys: impl DoubleEndedIterator<Item = &'k Bytes> + Clone,
+    ) -> Result<(), Error> {
+        // As in etcd, these two cases pass at any auth revision.
+        if keys.clone().next().is_none() || self.role(ROOT).is_ok() {
+            return Ok(());
+        }
+        self.keys(access, |set| set.covers_all(keys))
+    }
+
+    fn txn(&self, txn: &pb::TxnRequest) -> Result<(), Error> {
+        for compare in &txn.compare {
+            self.check(Need::Range(Access::Read, &compare.key, &compare.range_end))?;
+        }
+        for op in txn.success.iter().chain(&txn.failure) {
+            self.check(match &op.request {
+                Some(Request::RequestRange(range)) => {
+                    Need::Range(Access::Read, &range.key, &range.range_end)
+                }
+                Some(Request::RequestPut(put)) => Need::Put(put),
+                Some(Request::RequestDeleteRange(delete)) => Need::Delete(delete),
+                Some(Request::RequestTxn(txn)) => Need::Txn(txn),
+                None => Need::Nothing,
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn require(condition: bool, error: Error) -> Result<(), Error> {
+    condition.then_some(()).ok_or(error)
+}

@@ -1,0 +1,112 @@
+//! Serves Authenticate, and keeps auth commands from members that could not apply them.
+//!
+//! etcd: Authenticate in server/etcdserver/v3_server.go.
+
+use ballast_api::error::Error;
+use ballast_api::etcdserverpb as pb;
+use tonic::Status;
+
+use crate::auth::{FIRST_REVISION, Principal, tokens};
+use crate::caller::Caller;
+use crate::clock::Clock;
+use crate::config::auth::Tokens;
+use crate::context::propose::ATTEMPTS_MAX;
+use crate::context::{Context, status};
+use crate::peer::probe;
+
+const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
+
+/// Verifies a password and returns a token.
+pub(super) async fn authenticate(
+    context: &Context,
+    caller: &Caller,
+    login: &pb::AuthenticateRequest,
+) -> Result<String, Status> {
+    let settings = &context.auth_settings;
+    if settings.ignored {
+        return Err(Error::AuthNotEnabled.into());
+    }
+    context
+        .raft
+        .read_barrier()
+        .await
+        .map_err(status::from_propose)?;
+    let deny = |refusal| {
+        context.deny(caller, caller.method, refusal, || {
+            format!("user:{:?}", login.name)
+        })
+    };
+    // A token is issued for a revision at which the user had the hash that was verified.
+    let mut verified = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let (hash, revision) = {
+            let accounts = context.auth.accounts();
+            (accounts.password_hash(&login.name), accounts.revision())
+        };
+        let hash = match hash {
+            Ok(Some(hash)) => hash,
+            Ok(None) => return Err(deny(Status::unknown(NO_PASSWORD))),
+            Err(Error::AuthNotEnabled) => return Err(Error::AuthNotEnabled.into()),
+            Err(error) => return Err(deny(error.into())),
+        };
+        if verified.as_ref() != Some(&hash) {
+            if !settings
+                .passwords
+                .matches(&login.password, hash.clone())
+                .await?
+            {
+                return Err(deny(Error::AuthFailed.into()));
+            }
+            verified = Some(hash);
+            continue;
+        }
+        let name = login.name.clone();
+        match issue(context, Principal { name, revision }).await {
+            Err(status) if status.message() == Error::AuthOldRevision.text() => {}
+            token => return token,
+        }
+    }
+    Err(Error::AuthOldRevision.into())
+}
+
+async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
+    match &context.auth_settings.tokens {
+        Tokens::None => Err(Error::AuthFailed.into()),
+        Tokens::Jwt(jwt) => jwt.issue(&user, Clock::default().wall()),
+        Tokens::Simple(_) => {
+            require_support(context).await?;
+            let token = tokens::generate();
+            let request = pb::InternalAuthenticateRequest {
+                name: user.name.clone(),
+                password: String::new(),
+                simple_token: tokens::digest(token.as_bytes()),
+            };
+            context.propose_once(user, request).await?;
+            Ok(token)
+        }
+    }
+}
+
+/// Fails while a member runs a release without auth commands. A member whose release is unknown
+/// holds up only the cluster's first auth command, so that an outage does not stop logins.
+pub(super) async fn require_support(context: &Context) -> Result<(), Status> {
+    let is_first = context.auth.epoch().revision() == FIRST_REVISION;
+    let check = |member: pb::Member| async move {
+        let problem = match probe::supports_auth(context.raft.peers(), member.id, is_first).await {
+            Some(false) => "runs a release without authentication; upgrade it first",
+            // A member has a name once it has started.
+            None if is_first && !member.name.is_empty() => {
+                "is unreachable, and may run a release without authentication; start or remove it first"
+            }
+            _ => return Ok(()),
+        };
+        Err(Status::failed_precondition(format!(
+            "ballast: member {:x} {problem}",
+            member.id
+        )))
+    };
+    let mut others = context.cluster.members();
+    others.retain(|member| member.id != context.cluster.member_id);
+    futures::future::try_join_all(others.into_iter().map(check)).await?;
+    Ok(())
+}
