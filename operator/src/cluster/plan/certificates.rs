@@ -1,7 +1,7 @@
 //! Plans a store's Secrets: issues and renews certificates, and rotates the authority.
 //!
 //! ```text
-//! trust both authorities -> overlap -> reissue every certificate -> overlap -> distrust the old one
+//! trust both authorities -> overlap -> reissue all certificates -> overlap -> distrust the old
 //! ```
 //!
 //! A phase ends only when every running member reports that it has loaded its files. Members are
