@@ -9,6 +9,7 @@ use http::Uri;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
+const PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
 
 /// The path after the prefix, the service, the method.
 const PATHS: &[(&str, &str, &str)] = &[
@@ -60,6 +61,13 @@ const PATHS: &[(&str, &str, &str)] = &[
     ("auth/role/delete", "Auth", "RoleDelete"),
     ("auth/role/grant", "Auth", "RoleGrantPermission"),
     ("auth/role/revoke", "Auth", "RoleRevokePermission"),
+    ("lock/lock", "Lock", "Lock"),
+    ("lock/unlock", "Lock", "Unlock"),
+    ("election/campaign", "Election", "Campaign"),
+    ("election/proclaim", "Election", "Proclaim"),
+    ("election/leader", "Election", "Leader"),
+    ("election/observe", "Election", "Observe"),
+    ("election/resign", "Election", "Resign"),
 ];
 
 #[derive(Debug)]
@@ -72,7 +80,9 @@ pub(super) struct Route {
 static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(ballast_api::DESCRIPTORS).expect("the build wrote them");
     let route = |&(path, service, name)| {
-        let service = pool.get_service_by_name(&format!("etcdserverpb.{service}"))?;
+        let service = PACKAGES
+            .iter()
+            .find_map(|package| pool.get_service_by_name(&format!("{package}.{service}")))?;
         let method = service.methods().find(|method| method.name() == name)?;
         let grpc_path = format!("/{}/{name}", service.full_name()).parse().ok()?;
         Some((path, Route { method, grpc_path }))
@@ -104,7 +114,7 @@ mod tests {
         let mut without = Vec::new();
         for service in pool
             .services()
-            .filter(|service| service.package_name() == "etcdserverpb")
+            .filter(|service| PACKAGES.contains(&service.package_name()))
         {
             let missing = service
                 .methods()

@@ -64,7 +64,7 @@ const HANDLING_BUCKETS: [f64; 11] = [
 ];
 
 /// Services and their methods. A method is unary unless it is listed in [`STREAMS`].
-const SERVICES: [(&str, &[&str]); 7] = [
+const SERVICES: [(&str, &[&str]); 9] = [
     (
         "etcdserverpb.KV",
         &[
@@ -87,6 +87,11 @@ const SERVICES: [(&str, &[&str]); 7] = [
         ],
     ),
     ("etcdserverpb.Watch", &["Watch"]),
+    ("v3lockpb.Lock", &["Lock", "Unlock"]),
+    (
+        "v3electionpb.Election",
+        &["Campaign", "Proclaim", "Leader", "Observe", "Resign"],
+    ),
     (
         "etcdserverpb.Cluster",
         &[
@@ -135,9 +140,10 @@ const SERVICES: [(&str, &[&str]); 7] = [
     ("grpc.health.v1.Health", &["Check", "List", "Watch"]),
 ];
 
-const STREAMS: [(&str, Kind); 4] = [
+const STREAMS: [(&str, Kind); 5] = [
     ("RangeStream", Kind::ServerStream),
     ("LeaseKeepAlive", Kind::BidiStream),
+    ("Observe", Kind::ServerStream),
     ("Snapshot", Kind::ServerStream),
     ("Watch", Kind::BidiStream),
 ];

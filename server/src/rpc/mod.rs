@@ -2,6 +2,7 @@
 //!
 //! - Services: `kv.rs`, `watch.rs`, `lease.rs`, `cluster.rs`, `maintenance.rs`, `auth.rs`,
 //!   `peer.rs`. A handler validates its request, then proposes it or reads from the store.
+//! - `lock.rs` and `election.rs` are built on the KV service, through `lock_queue.rs`.
 //! - Around every client call: `mux.rs` routes it, applying `gzip.rs`, `limit.rs`, `deadline.rs`
 //!   and `require_leader.rs`.
 //! - Parts of handlers: `check.rs`, `quota.rs`, `members.rs`, `range_stream.rs`, `snapshot.rs`,
@@ -16,10 +17,13 @@ pub mod auth;
 pub mod check;
 pub mod cluster;
 pub mod deadline;
+pub mod election;
 mod gzip;
 pub mod kv;
 pub mod lease;
 pub mod limit;
+pub mod lock;
+mod lock_queue;
 mod login;
 pub mod maintenance;
 pub mod members;

@@ -13,9 +13,10 @@ use ballast_api::etcdserverpb::cluster_server::ClusterServer;
 use ballast_api::etcdserverpb::kv_server::KvServer;
 use ballast_api::etcdserverpb::lease_server::LeaseServer;
 use ballast_api::etcdserverpb::maintenance_server::MaintenanceServer;
+use ballast_api::v3electionpb::election_server::ElectionServer;
+use ballast_api::v3lockpb::lock_server::LockServer;
 use futures::TryFutureExt;
 use http::{Request, Response};
-use hyper::body::Incoming;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -24,9 +25,11 @@ use tower::Service;
 
 use super::auth::AuthService;
 use super::cluster::ClusterService;
+use super::election::ElectionService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::limit::LimitedBody;
+use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
 use super::{deadline, gzip};
@@ -51,7 +54,7 @@ pub(super) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
-pub type RequestBody = http_body_util::Either<Incoming, Body>;
+pub type RequestBody = http_body_util::Either<hyper::body::Incoming, Body>;
 
 /// All gRPC services for clients.
 #[derive(Debug)]
@@ -59,6 +62,8 @@ pub struct Mux {
     kv: KvServer<KvService>,
     watch: WatchService,
     lease: LeaseServer<LeaseService>,
+    lock: LockServer<LockService>,
+    election: ElectionServer<ElectionService>,
     cluster: ClusterServer<ClusterService>,
     maintenance: MaintenanceServer<MaintenanceService>,
     auth: AuthServer<AuthService>,
@@ -77,6 +82,8 @@ impl Mux {
             kv: KvServer::new(KvService(share())).max_decoding_message_size(any),
             watch: WatchService::new(context),
             lease: LeaseServer::new(LeaseService(share())).max_decoding_message_size(any),
+            lock: LockServer::new(LockService(share())).max_decoding_message_size(any),
+            election: ElectionServer::new(ElectionService(share())).max_decoding_message_size(any),
             cluster: ClusterServer::new(ClusterService(share())).max_decoding_message_size(any),
             maintenance: MaintenanceServer::new(MaintenanceService(share()))
                 .max_decoding_message_size(any),
@@ -163,6 +170,8 @@ impl Mux {
             "etcdserverpb.KV" => self.kv.clone().call(request),
             "etcdserverpb.Lease" => self.lease.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
+            "v3lockpb.Lock" => self.lock.clone().call(request),
+            "v3electionpb.Election" => self.election.clone().call(request),
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
             "etcdserverpb.Auth" => self.auth.clone().call(request),

@@ -8,6 +8,7 @@
 //! - `watcher_set.rs` finds the watchers of a key; `mailbox.rs` queues events for one stream.
 //! - `commit.rs` and `ring.rs` hold the shared events; `frame.rs` encodes a response.
 //! - `read_progress.rs` triggers progress notifications after a read.
+//! - `local.rs` is a watch for services inside the server.
 //!
 //! Promises: a watcher receives every event of its range from its start revision on, once and in
 //! order (invariant 4), or is cancelled as compacted. A commit never waits for a watcher. Each
@@ -21,6 +22,7 @@ mod catch_up;
 mod commit;
 pub(crate) mod frame;
 mod hub;
+mod local;
 mod mailbox;
 mod metrics;
 mod read_progress;
@@ -31,6 +33,7 @@ pub(crate) use commit::Commit;
 pub use frame::HeaderIds;
 pub use hub::Hub;
 pub(crate) use hub::{CreateWatch, StreamHandle};
+pub(crate) use local::{LocalWatch, WatchEnd};
 pub(crate) use mailbox::{Delivery, Events};
 pub use metrics::WatchMetrics;
 pub(crate) use watcher_set::{KeyRange, WatcherId};

@@ -22,6 +22,7 @@ mod harness;
 mod http;
 mod kv;
 mod lease;
+mod locks;
 mod maintenance;
 mod memory;
 mod observe;

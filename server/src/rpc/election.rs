@@ -1,0 +1,198 @@
+//! Implements the Election service: the leader is the key at the front of a `lock_queue.rs` queue.
+//!
+//! Promises: an observer sees every leader and every proclaimed value in order, unless it falls
+//! behind a compaction; it then continues with the current leader.
+//!
+//! etcd: server/etcdserver/api/v3election.
+
+use std::sync::Arc;
+
+use ballast_api::error::Error;
+use ballast_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use ballast_api::etcdserverpb::request_op::Request as Op;
+use ballast_api::etcdserverpb::{Compare, PutRequest};
+use ballast_api::mvccpb::KeyValue;
+use ballast_api::v3electionpb as pb;
+use ballast_storage::mvcc::EventKind;
+use futures::stream::{self, BoxStream};
+use pb::election_server::Election;
+use tonic::{Request, Response, Status};
+
+use super::lock_queue::{Queue, conditional, delete, only};
+use super::require_leader;
+use crate::caller::Caller;
+use crate::context::{Access, Context};
+use crate::watch::{LocalWatch, WatchEnd};
+
+/// The Election service.
+#[derive(Clone, Debug)]
+pub struct ElectionService(pub Arc<Context>);
+
+#[tonic::async_trait]
+impl Election for ElectionService {
+    async fn campaign(
+        &self,
+        request: Request<pb::CampaignRequest>,
+    ) -> Result<Response<pb::CampaignResponse>, Status> {
+        let (caller, request) = Caller::split(request);
+        let queue = Queue::new(&self.0, caller, &request.name);
+        let mut contender = queue.join(request.lease, request.value).await?;
+        if contender.reach_front().await?.is_none() {
+            return Err(Status::unknown("election: session is expired"));
+        }
+        Ok(Response::new(pb::CampaignResponse {
+            header: Some(contender.joined),
+            leader: Some(pb::LeaderKey {
+                name: request.name,
+                key: contender.key.clone(),
+                rev: contender.create_revision,
+                lease: contender.lease,
+            }),
+        }))
+    }
+
+    async fn proclaim(
+        &self,
+        request: Request<pb::ProclaimRequest>,
+    ) -> Result<Response<pb::ProclaimResponse>, Status> {
+        let (caller, request) = Caller::split(request);
+        let leader = request.leader.ok_or_else(missing_leader)?;
+        let queue = Queue::new(&self.0, caller, &leader.name);
+        let put = Op::RequestPut(PutRequest {
+            key: leader.key.clone(),
+            value: request.value,
+            lease: queue.lease_or_default(leader.lease).await?,
+            ..Default::default()
+        });
+        let written = queue.txn(conditional(still_leads(leader), put)).await?;
+        if !written.succeeded {
+            return Err(Status::unknown("election: not leader"));
+        }
+        Ok(Response::new(pb::ProclaimResponse {
+            header: written.header,
+        }))
+    }
+
+    async fn leader(
+        &self,
+        request: Request<pb::LeaderRequest>,
+    ) -> Result<Response<pb::LeaderResponse>, Status> {
+        let (caller, request) = Caller::split(request);
+        match Queue::new(&self.0, caller, &request.name).front(0).await? {
+            (_, None) => Err(Status::unknown("election: no leader")),
+            (header, kv) => Ok(Response::new(pb::LeaderResponse {
+                header: Some(header),
+                kv,
+            })),
+        }
+    }
+
+    type ObserveStream = BoxStream<'static, Result<pb::LeaderResponse, Status>>;
+
+    async fn observe(
+        &self,
+        request: Request<pb::LeaderRequest>,
+    ) -> Result<Response<Self::ObserveStream>, Status> {
+        let needs_raft_leader = require_leader::is_requested(request.metadata().as_ref());
+        let (caller, request) = Caller::split(request);
+        let observer = Observer::at(Queue::new(&self.0, caller, &request.name), 0).await?;
+        let responses = stream::try_unfold(observer, move |mut observer| async move {
+            let context = &observer.queue.context;
+            let lost = require_leader::lost(context.raft.changes(), context.watch.election_timeout);
+            let response = tokio::select! {
+                response = observer.next() => response?,
+                () = lost, if needs_raft_leader => return Err(Status::from(Error::NoLeader)),
+            };
+            Ok(Some((response, observer)))
+        });
+        Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn resign(
+        &self,
+        request: Request<pb::ResignRequest>,
+    ) -> Result<Response<pb::ResignResponse>, Status> {
+        let (caller, request) = Caller::split(request);
+        let leader = request.leader.ok_or_else(missing_leader)?;
+        let queue = Queue::new(&self.0, caller, &leader.name);
+        let delete = Op::RequestDeleteRange(delete(leader.key.clone()));
+        let header = queue
+            .txn(conditional(still_leads(leader), delete))
+            .await?
+            .header;
+        Ok(Response::new(pb::ResignResponse { header }))
+    }
+}
+
+fn missing_leader() -> Status {
+    Status::unknown(r#""leader" field must be provided"#)
+}
+
+fn still_leads(leader: pb::LeaderKey) -> Compare {
+    Compare {
+        key: leader.key,
+        target: CompareTarget::Create.into(),
+        target_union: Some(TargetUnion::CreateRevision(leader.rev)),
+        ..Default::default()
+    }
+}
+
+/// Follows the leader of one election.
+struct Observer {
+    queue: Queue,
+    /// Watches the leader's key, or the whole queue while it is empty.
+    watch: LocalWatch,
+    has_leader: bool,
+    /// A revision and its leader that have not been reported yet.
+    unsent: Option<(i64, KeyValue)>,
+}
+
+impl Observer {
+    /// Starts at `revision`, or at the current one if that is 0 or compacted.
+    async fn at(queue: Queue, mut revision: i64) -> Result<Self, Status> {
+        let (header, leader) = match queue.front(revision).await {
+            Err(status) if status.message() == Error::Compacted.text() => {
+                revision = 0;
+                queue.front(0).await?
+            }
+            front => front?,
+        };
+        if revision == 0 {
+            revision = header.revision;
+        }
+        let keys = leader.as_ref().map_or_else(|| queue.keys.clone(), only);
+        Ok(Self {
+            watch: LocalWatch::after(&queue.context.hub, revision, &[keys]),
+            has_leader: leader.is_some(),
+            unsent: leader.map(|kv| (revision, kv)),
+            queue,
+        })
+    }
+
+    async fn next(&mut self) -> Result<pb::LeaderResponse, Status> {
+        let (revision, kv) = loop {
+            if let Some(unsent) = self.unsent.take() {
+                break unsent;
+            }
+            let changed_at = match self.watch.next().await {
+                Ok(event) if self.has_leader && event.kind == EventKind::Put => {
+                    let Queue {
+                        context, caller, ..
+                    } = &self.queue;
+                    context
+                        .require_range(caller, Access::Read, &event.kv.key, &[])
+                        .await?;
+                    break (event.kv.mod_revision, event.kv);
+                }
+                Ok(event) => event.kv.mod_revision,
+                Err(WatchEnd::Compacted) => 0,
+                Err(WatchEnd::Stopped) => return Err(Error::Stopped.into()),
+            };
+            *self = Self::at(self.queue.clone(), changed_at).await?;
+        };
+        Ok(pb::LeaderResponse {
+            header: Some(self.queue.context.headers.at(revision)),
+            kv: Some(kv),
+        })
+    }
+}

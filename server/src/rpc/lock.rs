@@ -1,0 +1,50 @@
+//! Implements the Lock service on the queue of `lock_queue.rs`.
+//!
+//! etcd: server/etcdserver/api/v3lock.
+
+use std::sync::Arc;
+
+use ballast_api::etcdserverpb::kv_server::Kv;
+use ballast_api::v3lockpb as pb;
+use bytes::Bytes;
+use pb::lock_server::Lock;
+use tonic::{Request, Response, Status};
+
+use super::kv::KvService;
+use super::lock_queue::{Queue, delete, etcd_code};
+use crate::caller::Caller;
+use crate::context::Context;
+
+/// The Lock service.
+#[derive(Clone, Debug)]
+pub struct LockService(pub Arc<Context>);
+
+#[tonic::async_trait]
+impl Lock for LockService {
+    async fn lock(
+        &self,
+        request: Request<pb::LockRequest>,
+    ) -> Result<Response<pb::LockResponse>, Status> {
+        let (caller, request) = Caller::split(request);
+        let queue = Queue::new(&self.0, caller, &request.name);
+        let mut contender = queue.join(request.lease, Bytes::new()).await?;
+        let header = contender.reach_front().await?;
+        if header.is_none() {
+            return Err(Status::unknown("mutex: session is expired"));
+        }
+        Ok(Response::new(pb::LockResponse {
+            header,
+            key: contender.key.clone(),
+        }))
+    }
+
+    async fn unlock(
+        &self,
+        request: Request<pb::UnlockRequest>,
+    ) -> Result<Response<pb::UnlockResponse>, Status> {
+        let request = request.map(|request| delete(request.key));
+        let deleted = KvService(Arc::clone(&self.0)).delete_range(request).await;
+        let header = deleted.map_err(etcd_code)?.into_inner().header;
+        Ok(Response::new(pb::UnlockResponse { header }))
+    }
+}
