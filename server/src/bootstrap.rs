@@ -9,6 +9,9 @@
 //!
 //! etcd: server/etcdserver/bootstrap.go, server/etcdserver/cluster_util.go.
 
+mod dns;
+mod registry;
+
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,6 +29,7 @@ use tokio::task::{JoinError, spawn_blocking};
 
 use crate::cluster::{self, has_run};
 use crate::config::Config;
+use crate::config::discovery::Discovery;
 use crate::config::initial_cluster::{self, Members};
 use crate::net::url::Url;
 use crate::peer::{Dial, channel};
@@ -43,6 +47,8 @@ pub enum BootstrapError {
     Storage(#[from] StorageError),
     #[error("{0}")]
     InitialCluster(String),
+    #[error("discovery failed: {0}")]
+    Discovery(String),
     #[error("resolving the names of --initial-cluster: {0}")]
     Resolving(#[from] JoinError),
     #[error("{path} holds entries but no cluster and member id")]
@@ -89,9 +95,7 @@ pub async fn identity(
             path: path.to_owned(),
         });
     }
-    let initial_cluster = config.initial_cluster.clone();
-    let listed = spawn_blocking(move || initial_cluster.members()).await?;
-    let listed = listed.map_err(BootstrapError::InitialCluster)?;
+    let listed = initial_members(config).await?;
     let dial =
         Dial::new(Some(Arc::clone(tls)), REQUEST_TIMEOUT).bound_to(config.peer_local_address);
     let identity = if config.initial_cluster.is_new {
@@ -106,6 +110,22 @@ pub async fn identity(
         "starting local member"
     );
     Ok(identity)
+}
+
+/// The members that `--initial-cluster` lists, or that discovery finds.
+async fn initial_members(config: &Config) -> Result<Members, BootstrapError> {
+    let given = config.initial_cluster.clone();
+    let discovered = match &config.discovery {
+        Some(Discovery::Dns(records)) => dns::members(config, records).await,
+        Some(Discovery::Service(service)) if given.is_new => {
+            registry::members(&given, service).await
+        }
+        _ => {
+            let listed = spawn_blocking(move || given.members()).await?;
+            return listed.map_err(BootstrapError::InitialCluster);
+        }
+    };
+    discovered.map_err(BootstrapError::Discovery)
 }
 
 /// Saves a new member's ids and, for a founder, the initial member list. Blocking.

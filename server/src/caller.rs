@@ -13,11 +13,15 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use tonic::Request;
 
+use crate::net::account::Account;
+
 /// The sender of a request. The default has no credentials. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     /// `None` on a Unix socket.
     pub address: Option<SocketAddr>,
+    /// The memory account of the connection.
+    pub account: Account,
     /// The common name of the verified client certificate.
     pub common_name: Option<Arc<str>>,
     pub scope: Scope,
@@ -131,6 +135,7 @@ impl LimitedNames {
         };
         Caller {
             address,
+            account: Account::default(),
             common_name: common_name.map(Arc::from),
             scope,
             ..Caller::default()

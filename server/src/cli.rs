@@ -150,7 +150,6 @@ fn usage() -> String {
         let note = match flag.effect {
             Effect::Used => "",
             Effect::Ignored => "  (accepted, has no effect)",
-            Effect::Unsupported(_) => "  (not supported: default only)",
         };
         text.push_str(&format!("  --{} '{}'{note}\n", flag.name, flag.default));
     }

@@ -9,6 +9,7 @@ mod advertise;
 pub mod auth;
 pub mod auto_defrag;
 mod default_route;
+pub mod discovery;
 mod file;
 pub mod flags;
 pub mod gates;
@@ -31,7 +32,9 @@ use ballast_storage::backend::Kind;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::caller::LimitedNames;
-use crate::config::options::{CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig};
+use crate::config::options::{
+    ClientLimits, CorruptionChecks, GRPC_OVERHEAD_BYTES, HttpAccess, WatchConfig,
+};
 use crate::logging::{LogFormat, Rotation, Target};
 use crate::net::url::Url;
 use crate::spans::Tracing;
@@ -71,6 +74,8 @@ pub struct Config {
     pub peer_local_address: Option<IpAddr>,
     pub initial_cluster: InitialCluster,
     pub initial_cluster_token: String,
+    /// If set, `initial_cluster` lists only this member.
+    pub discovery: Option<discovery::Discovery>,
     /// Refuse membership changes that would leave the running members without a quorum.
     pub strict_reconfig_check: bool,
     pub learners_max: usize,
@@ -113,6 +118,7 @@ pub struct Config {
     pub txn_ops_max: usize,
     pub request_bytes_max: usize,
     pub concurrent_streams_max: u32,
+    pub client_limits: ClientLimits,
     /// None when pings are switched off.
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
@@ -148,6 +154,7 @@ pub struct Config {
     pub detailed_exit_status: bool,
     /// Create an empty `member/snap/db`.
     pub snap_db_placeholder: bool,
+    pub pprof: bool,
     /// To be logged once logging works.
     pub warnings: Vec<String>,
 }

@@ -2,6 +2,7 @@
 //!
 //!     routes.rs   path -> method          objects.rs    splits a body into JSON objects
 //!     json.rs     JSON <-> protobuf       websocket.rs  the same calls over a WebSocket
+//!     shape.rs    checks a request        encoder.rs    converts a large response in pieces
 //!
 //! Promises: a call goes through [`Mux::answer`] like any other, so every gRPC check, limit and
 //! metric applies to it.
@@ -9,9 +10,11 @@
 //!
 //! etcd: grpc-gateway, as registerGateway in server/embed/serve.go sets it up.
 
+mod encoder;
 mod json;
 mod objects;
 mod routes;
+mod shape;
 pub mod websocket;
 
 use std::convert::Infallible;
@@ -32,6 +35,7 @@ use crate::context::call::within_budget;
 use crate::rpc::deadline::{self, TIMEOUT};
 use crate::rpc::messages::{Part, Reader, recode};
 use crate::rpc::mux::{Mux, RequestBody};
+use encoder::{Encoder, PIECE_BYTES};
 use objects::Objects;
 pub use routes::covers;
 
@@ -73,7 +77,10 @@ impl Gateway {
         }
         let method = &route.method;
         let metadata = metadata(&head.headers)?;
-        let body = requests(Objects::new(body, self.json_bytes_max), method);
+        let body = requests(
+            Objects::new(body, self.json_bytes_max, &caller.account),
+            method,
+        );
         let mut call = Request::new(RequestBody::Right(body.await?));
         *call.method_mut() = Method::POST;
         *call.uri_mut() = route.grpc_path.clone();
@@ -86,16 +93,16 @@ impl Gateway {
             method,
         };
         // The first message decides the HTTP status, even for a stream.
-        let first = match check_status(&head.headers) {
-            Ok(()) => responses.next().await,
-            Err(status) => Err(status),
-        };
+        let accepted = check_status(&head.headers);
         if method.is_server_streaming() {
+            let first = match accepted {
+                Ok(()) => responses.next().await,
+                Err(status) => Err(status),
+            };
             return Ok(responses.into_stream(first));
         }
-        let json =
-            first?.ok_or_else(|| Status::internal("ballast: the call ended without a response"))?;
-        let mut response = full_response(Code::Ok, json);
+        accepted?;
+        let mut response = responses.into_single().await?;
         *response.extensions_mut() = head.extensions;
         Ok(within_budget(response))
     }
@@ -109,8 +116,7 @@ async fn requests(mut objects: Objects, method: &'static MethodDescriptor) -> Re
         })
     };
     if !method.is_client_streaming() {
-        let object = objects.next().await?.unwrap_or(Bytes::from_static(b"{}"));
-        objects.discard_rest().await;
+        let object = objects.only().await?;
         return Ok(Body::new(Full::new(encode(object).await?)));
     }
     let frames = stream::try_unfold(objects, move |mut objects| async move {
@@ -166,16 +172,40 @@ struct JsonResponses {
 
 impl JsonResponses {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let method = self.method;
+        let (method, Some(message)) = (self.method, self.next_message().await?) else {
+            return Ok(None);
+        };
+        recode(message, |message| json::from_grpc(message, method))
+            .await
+            .map(Some)
+    }
+
+    async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         match self.reader.next().await? {
-            Some(Part::Message { bytes, .. }) => {
-                recode(bytes, |bytes| json::from_grpc(bytes, method))
-                    .await
-                    .map(Some)
-            }
+            Some(Part::Message { bytes, .. }) => Ok(Some(bytes)),
             Some(Part::Trailers(trailers)) => check_status(&trailers).map(|()| None),
             None => Ok(None),
         }
+    }
+
+    /// Sends the response of a unary call.
+    async fn into_single(mut self) -> Result<Response<Body>, Status> {
+        let message = self.next_message().await?;
+        let message = message
+            .ok_or_else(|| Status::internal("ballast: the call ended without a response"))?;
+        if message.len() <= PIECE_BYTES {
+            return Ok(full_response(
+                Code::Ok,
+                json::from_grpc(message, self.method)?,
+            ));
+        }
+        let pieces = stream::iter(Encoder::new(self.method.output(), message));
+        let frames = pieces.then(|piece| async {
+            // Lets other calls run between the pieces.
+            tokio::task::yield_now().await;
+            piece.map(Frame::data)
+        });
+        Ok(respond(Code::Ok, Body::new(StreamBody::new(frames))))
     }
 
     /// Sends each message as one line in a chunk of its own. An error becomes the last line.

@@ -88,7 +88,7 @@ pub struct Node {
 impl Node {
     /// Opens the data and starts the member. Returns once it serves clients.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        let connection_limit = ConnectionLimit::for_clients()?;
+        let connection_limit = ConnectionLimit::for_clients(config.client_limits.connections_max)?;
         let listeners = Listeners::bind(&config)?;
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;

@@ -3,20 +3,22 @@
 //! etcd: server/embed/{etcd,serve}.go.
 
 mod authority;
+mod charged;
 mod route;
 mod tcp;
 
-use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
@@ -28,6 +30,7 @@ use crate::net::stream::{Security, Socket, Stream};
 use crate::net::url::{Endpoint, Url};
 use crate::tasks::Tasks;
 use authority::AnyAuthority;
+use charged::ChargedBody;
 use route::Client;
 pub use route::{Routes, Served};
 
@@ -47,6 +50,10 @@ const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 const PENDING_RESETS_MAX: usize = 100_000;
 /// The pause after a failed accept, which usually means too many open files.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Each listener keeps this many connections over the limit open for one request, to tell their
+/// clients why they are refused. Further ones are closed at once.
+const OVER_LIMIT_CONNECTIONS_MAX: usize = 8;
+const OVER_LIMIT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// An open listener.
 #[derive(Debug)]
@@ -86,32 +93,40 @@ impl Listener {
         tasks: Tasks,
         stop: CancellationToken,
     ) {
-        loop {
-            let accepted = tokio::select! {
-                () = stop.cancelled() => return,
-                accepted = async { (limit.acquire().await, self.accept().await) } => accepted,
-            };
-            match accepted {
-                (permit, Ok(socket)) => {
-                    let (served, security) = (served.clone(), security.clone());
-                    let stop = stop.clone();
-                    tasks.spawn(async move {
-                        let _permit = permit;
-                        let remote = socket.remote();
-                        let opened = tokio::select! {
-                            () = stop.cancelled() => return,
-                            opened = Stream::open(socket, security) => opened,
-                        };
-                        if let Some(stream) = opened {
-                            connection(stream, remote, served, settings, stop).await;
-                        }
-                    });
-                }
-                (_, Err(error)) => {
+        let spare = Arc::new(Semaphore::new(OVER_LIMIT_CONNECTIONS_MAX));
+        while let Some(accepted) = stop.run_until_cancelled(self.accept()).await {
+            let socket = match accepted {
+                Ok(socket) => socket,
+                Err(error) => {
                     tracing::warn!(error = %error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+                    continue;
                 }
-            }
+            };
+            let permit = limit.try_acquire();
+            let over_limit = permit.is_none();
+            let Some(permit) = permit.or_else(|| Arc::clone(&spare).try_acquire_owned().ok())
+            else {
+                continue;
+            };
+            let serving = connection(
+                socket,
+                security.clone(),
+                served.clone(),
+                settings,
+                over_limit,
+                stop.child_token(),
+            );
+            // Boxed, because each future that wraps this large one would hold another copy of it.
+            let serving = Box::pin(serving);
+            tasks.spawn(async move {
+                let _permit = permit;
+                if over_limit {
+                    let _ = tokio::time::timeout(OVER_LIMIT_TIME_MAX, serving).await;
+                } else {
+                    serving.await;
+                }
+            });
         }
     }
 
@@ -127,13 +142,7 @@ impl Listener {
     }
 }
 
-async fn connection(
-    stream: Stream,
-    remote: Option<SocketAddr>,
-    served: Served,
-    settings: ConnectionSettings,
-    stop: CancellationToken,
-) {
+fn http_builder(settings: ConnectionSettings, is_peer: bool) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -150,27 +159,54 @@ async fn connection(
         .max_local_error_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(settings.keepalive_interval)
         .keep_alive_timeout(settings.keepalive_timeout);
-    let is_peer = matches!(served, Served::Peer(_));
     if is_peer {
         builder.http2().max_frame_size(PEER_FRAME_BYTES);
     } else {
         builder.http2().max_header_list_size(METADATA_BYTES_MAX);
     }
+    builder
+}
+
+/// Serves one connection. `stop` belongs to it alone, and ends it gracefully.
+async fn connection(
+    socket: Socket,
+    security: Security,
+    served: Served,
+    settings: ConnectionSettings,
+    over_limit: bool,
+    stop: CancellationToken,
+) {
+    let remote = socket.remote();
+    let opening = Box::pin(Stream::open(socket, security));
+    let Some(stream) = stop.run_until_cancelled(opening).await.flatten() else {
+        return;
+    };
+    let is_peer = matches!(served, Served::Peer(_));
+    let builder = http_builder(settings, is_peer);
     let client = Client {
         caller: served.caller(remote, stream.common_name()),
         secure: stream.is_secure(),
+        over_limit,
         upgrade: Arc::default(),
     };
+    let account = client.caller.account.clone();
     let upgrade = Arc::clone(&client.upgrade);
     let ping_min_time = settings
         .keepalive_min_time
         .filter(|_| served.limits_pings(&client));
-    let service = service_fn(move |request| served.answer(request, &client));
+    let service = service_fn(|request| {
+        if over_limit {
+            stop.cancel();
+        }
+        let call = charged::call(&request, &account);
+        let answer = served.answer(request, &client);
+        answer.map_ok(|response| response.map(|body| ChargedBody { body, call }))
+    });
     let mut stream = CoalescingWriter::new(stream);
     let ping_limited = PingLimiter::new(stream.clone(), Clock::default(), ping_min_time);
-    let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer));
+    let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
-    let outcome = coalesce::drive(stream.clone(), async {
+    let serving = coalesce::drive(stream.clone(), async {
         tokio::pin!(connection);
         let outcome = tokio::select! {
             outcome = connection.as_mut() => outcome,
@@ -186,8 +222,17 @@ async fn connection(
             stream.shutdown().await?;
         }
         outcome
-    })
-    .await;
+    });
+    let outcome = tokio::select! {
+        outcome = serving => outcome,
+        held_bytes = account.evicted() => {
+            tracing::warn!(
+                "remote-addr" = remote.map(tracing::field::display), held_bytes,
+                "client connections exceed --connection-memory-bytes; closing the largest"
+            );
+            return;
+        }
+    };
     if let Err(error) = outcome {
         // Clients may disconnect at any time.
         tracing::debug!(error = %error, "connection closed with an error");

@@ -1,6 +1,6 @@
 //! Loads the TLS files for clients or peers, and builds the rustls configurations from them.
 //!
-//! Promises: certificates, keys and CAs are reread for each handshake, so a renewal needs no
+//! Promises: all files are reread for each handshake, so a renewal needs no
 //! restart. Missing or mismatched files are an error at startup. Later they cause a warning, and
 //! the last good files stay in use. With a trusted CA file or client certificate authentication,
 //! every incoming connection must present a certificate.
@@ -19,6 +19,7 @@ mod keys;
 pub mod names;
 pub mod options;
 pub(crate) mod pem;
+mod revoked;
 pub mod suites;
 mod verify;
 
@@ -38,6 +39,7 @@ use tokio_rustls::{TlsConnector, client};
 use crate::tls::options::{Side, TlsOptions};
 use chain::Certificate;
 use keys::Key;
+use revoked::Revoked;
 use verify::Verifier;
 
 /// The ALPN protocols that a listener offers, in order of preference.
@@ -100,6 +102,7 @@ struct Files {
     /// A separate certificate for outgoing connections.
     own_client: Option<Pair>,
     authorities: Option<File>,
+    revoked: Option<File>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -229,6 +232,7 @@ impl Files {
                 read("client-key-file", &options.client_key_file)?,
             ),
             authorities: read("trusted-ca-file", &options.trusted_ca_file)?,
+            revoked: read("crl-file", &options.crl_file)?,
         })
     }
 }
@@ -278,7 +282,11 @@ impl Pair {
 impl Loaded {
     fn new(options: &TlsOptions, files: Files) -> Result<Self, TlsError> {
         let trusted = files.authorities.as_ref().map(File::certificates);
-        let verifier = Arc::new(Verifier::new(options, trusted.transpose()?));
+        let revoked = match &files.revoked {
+            Some(file) => Revoked::parse(&file.bytes).map_err(|why| file.unusable(why))?,
+            None => Revoked::default(),
+        };
+        let verifier = Arc::new(Verifier::new(options, trusted.transpose()?, revoked));
         let own = files.own.as_ref().map(Pair::load).transpose()?;
         let own_client = files.own_client.as_ref().map(Pair::load).transpose()?;
         let client = client_config(options, own_client.or(own.clone()), Arc::clone(&verifier))?;

@@ -146,11 +146,9 @@ fn re_exec() -> ! {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
     // This is always the running binary, even if an upgrade has replaced its file.
-    let error = std::process::Command::new("/proc/self/exe")
-        .arg0(name)
-        .args(args)
-        .env(REEXECED, "1")
-        .exec();
+    let mut command = std::process::Command::new("/proc/self/exe");
+    command.arg0(name).args(args).env(REEXECED, "1");
+    let error = crate::http::pprof::without_sampler(|| command.exec());
     tracing::error!(%error, "failed to restart after installing a snapshot; start this member again");
     std::process::exit(1)
 }

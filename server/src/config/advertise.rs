@@ -4,10 +4,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::default_route;
 use super::flags::{self, Flag};
 use super::initial_cluster::{self, InitialCluster};
 use super::values::Values;
+use super::{default_route, discovery};
 use crate::net::url::Url;
 
 const CLIENTS: &Flag = flags::ADVERTISE_CLIENT_URLS;
@@ -53,7 +53,7 @@ pub(super) fn to_peers(
     };
     let is_alone = is_default && (name != flags::NAME.default || routed.is_some());
     let advertised = routed.unwrap_or(given);
-    if is_alone {
+    if is_alone || discovery::is_requested(values) {
         let parts = advertised.iter().map(|url| format!("{name}={url}"));
         text = parts.collect::<Vec<_>>().join(",");
     }

@@ -4,12 +4,9 @@
 //! `--help`. To use the value, add a field to `Config` and set it in `config/validate.rs`. Update
 //! docs/configuration.md too; a test compares it with this table.
 //!
-//! A flag for a feature that this release lacks is accepted only at its default, so that an
-//! administrator never relies on protection that is not there.
-//!
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 
-use Effect::{Ignored, Unsupported, Used};
+use Effect::{Ignored, Used};
 use Form::{AutoDefrag, AutoUint, Bool, Choice, Duration, Gates, Int, Text, Uint, Uint32, Urls};
 
 /// Declares a constant for each row and lists them in [`FLAGS`]. Code refers to a flag by its
@@ -69,22 +66,22 @@ flags! {
     STRICT_RECONFIG_CHECK = flag("strict-reconfig-check", "true", Bool, Used);
     PRE_VOTE = flag("pre-vote", "true", Bool, Ignored);
     MAX_LEARNERS = flag("max-learners", "1", Int, Used);
-    DISCOVERY_TOKEN = flag("discovery-token", "", Text, NO_DISCOVERY);
-    DISCOVERY_ENDPOINTS = flag("discovery-endpoints", "", Text, NO_DISCOVERY);
-    DISCOVERY_DIAL_TIMEOUT = flag("discovery-dial-timeout", "2s", Duration, Ignored);
-    DISCOVERY_REQUEST_TIMEOUT = flag("discovery-request-timeout", "5s", Duration, Ignored);
+    DISCOVERY_TOKEN = flag("discovery-token", "", Text, Used);
+    DISCOVERY_ENDPOINTS = flag("discovery-endpoints", "", Text, Used);
+    DISCOVERY_DIAL_TIMEOUT = flag("discovery-dial-timeout", "2s", Duration, Used);
+    DISCOVERY_REQUEST_TIMEOUT = flag("discovery-request-timeout", "5s", Duration, Used);
     DISCOVERY_KEEPALIVE_TIME = flag("discovery-keepalive-time", "2s", Duration, Ignored);
     DISCOVERY_KEEPALIVE_TIMEOUT = flag("discovery-keepalive-timeout", "6s", Duration, Ignored);
-    DISCOVERY_INSECURE_TRANSPORT = flag("discovery-insecure-transport", "true", Bool, Ignored);
+    DISCOVERY_INSECURE_TRANSPORT = flag("discovery-insecure-transport", "true", Bool, Used);
     DISCOVERY_INSECURE_SKIP_TLS_VERIFY =
-        flag("discovery-insecure-skip-tls-verify", "false", Bool, Ignored);
-    DISCOVERY_CERT = flag("discovery-cert", "", Text, NO_DISCOVERY);
-    DISCOVERY_KEY = flag("discovery-key", "", Text, NO_DISCOVERY);
-    DISCOVERY_CACERT = flag("discovery-cacert", "", Text, NO_DISCOVERY);
-    DISCOVERY_USER = flag("discovery-user", "", Text, NO_DISCOVERY);
-    DISCOVERY_PASSWORD = flag("discovery-password", "", Text, NO_DISCOVERY);
-    DISCOVERY_SRV = flag("discovery-srv", "", Text, NO_DISCOVERY);
-    DISCOVERY_SRV_NAME = flag("discovery-srv-name", "", Text, NO_DISCOVERY);
+        flag("discovery-insecure-skip-tls-verify", "false", Bool, Used);
+    DISCOVERY_CERT = flag("discovery-cert", "", Text, Used);
+    DISCOVERY_KEY = flag("discovery-key", "", Text, Used);
+    DISCOVERY_CACERT = flag("discovery-cacert", "", Text, Used);
+    DISCOVERY_USER = flag("discovery-user", "", Text, Used);
+    DISCOVERY_PASSWORD = flag("discovery-password", "", Text, Used);
+    DISCOVERY_SRV = flag("discovery-srv", "", Text, Used);
+    DISCOVERY_SRV_NAME = flag("discovery-srv-name", "", Text, Used);
     DISCOVERY_FALLBACK = flag("discovery-fallback", "exit", Choice(&["exit"]), Ignored);
     AUTO_COMPACTION_RETENTION = flag("auto-compaction-retention", "0", Text, Used);
     AUTO_COMPACTION_MODE = flag("auto-compaction-mode", "periodic", Text, Used);
@@ -97,7 +94,7 @@ flags! {
     CLIENT_CERT_FILE = flag("client-cert-file", "", Text, Used);
     CLIENT_KEY_FILE = flag("client-key-file", "", Text, Used);
     CLIENT_CERT_AUTH = flag("client-cert-auth", "false", Bool, Used);
-    CLIENT_CRL_FILE = flag("client-crl-file", "", Text, NO_CRL);
+    CLIENT_CRL_FILE = flag("client-crl-file", "", Text, Used);
     CLIENT_CERT_ALLOWED_HOSTNAME = flag("client-cert-allowed-hostname", "", Text, Used);
     TRUSTED_CA_FILE = flag("trusted-ca-file", "", Text, Used);
     AUTO_TLS = flag("auto-tls", "false", Bool, Used);
@@ -110,7 +107,7 @@ flags! {
     PEER_CERT_ALLOWED_CN = flag("peer-cert-allowed-cn", "", Text, Used);
     PEER_CERT_ALLOWED_HOSTNAME = flag("peer-cert-allowed-hostname", "", Text, Used);
     PEER_AUTO_TLS = flag("peer-auto-tls", "false", Bool, Used);
-    PEER_CRL_FILE = flag("peer-crl-file", "", Text, NO_CRL);
+    PEER_CRL_FILE = flag("peer-crl-file", "", Text, Used);
     PEER_SKIP_CLIENT_SAN_VERIFICATION =
         flag("peer-skip-client-san-verification", "false", Bool, Used);
     SELF_SIGNED_CERT_VALIDITY = flag("self-signed-cert-validity", "1", Uint, Used);
@@ -126,7 +123,7 @@ flags! {
     AUTH_TOKEN_TTL = flag("auth-token-ttl", "300", Uint, Used);
 
     // Observability.
-    ENABLE_PPROF = flag("enable-pprof", "false", Bool, Ignored);
+    ENABLE_PPROF = flag("enable-pprof", "false", Bool, Used);
     METRICS = flag("metrics", "basic", Choice(&["basic", "extensive"]), Used);
     LOGGER = flag("logger", "zap", Choice(&["zap"]), Ignored);
     LOG_OUTPUTS = flag("log-outputs", "default", Text, Used);
@@ -175,6 +172,9 @@ flags! {
     SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
     VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used);
     RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used);
+    CONNECTION_MEMORY_BYTES = flag("connection-memory-bytes", AUTO, AutoUint, Used);
+    MAX_CLIENT_CONNECTIONS = flag("max-client-connections", AUTO, AutoUint, Used);
+    REQUEST_RECEIVE_TIMEOUT = flag("request-receive-timeout", "30s", Duration, Used);
     AUTO_DEFRAG = flag("auto-defrag", "size=100MiB,free=45%,interval=10m", AutoDefrag, Used);
     STORAGE_ENGINE = flag("storage-engine", "redb", Choice(&["redb", "sled"]), Used);
 }
@@ -184,9 +184,6 @@ pub const AUTO: &str = "auto";
 
 const LOG_ROTATION_DEFAULT: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
-
-const NO_CRL: Effect = Unsupported("this release has no certificate revocation lists");
-const NO_DISCOVERY: Effect = Unsupported("this release has no discovery service");
 
 /// Flags of very old etcd releases. Like etcd, the server accepts and ignores them.
 pub const OBSOLETE: &[&str] = &[
@@ -246,8 +243,6 @@ pub enum Effect {
     Used,
     /// Accepted for compatibility, but without effect.
     Ignored,
-    /// Any value but the default is refused, with this reason.
-    Unsupported(&'static str),
 }
 
 /// One row of the table.

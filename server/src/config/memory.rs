@@ -22,6 +22,16 @@ pub fn response_budget_default(limit: u64) -> u64 {
     (limit / 4).clamp(64 * MIB, 4096 * MIB)
 }
 
+/// The default of `--connection-memory-bytes`. The floor is high, because exceeding it disconnects.
+pub fn connection_budget_default(limit: u64) -> u64 {
+    (limit / 4).clamp(256 * MIB, 4096 * MIB)
+}
+
+/// The default of `--max-client-connections`: a quarter of the memory, at 64 KiB each.
+pub fn connections_default(limit: u64) -> u64 {
+    (limit / 4 / (64 * 1024)).max(2048)
+}
+
 /// Bytes that this process may use.
 pub fn limit() -> u64 {
     limit_below(Path::new("/"))

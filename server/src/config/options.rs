@@ -17,6 +17,15 @@ pub struct WatchConfig {
     pub election_timeout: Duration,
 }
 
+/// The bounds on client connections.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientLimits {
+    pub connections_max: usize,
+    /// What all connections together may hold (`net/account.rs`).
+    pub memory_bytes: usize,
+    pub receive_timeout: Duration,
+}
+
 /// Which corruption checks run, and how often.
 #[derive(Clone, Copy, Debug)]
 pub struct CorruptionChecks {

@@ -216,13 +216,6 @@ mod tests {
                 "serve",
                 Stop::BadConfig("\"serve\" is not a valid flag".to_owned()),
             ),
-            (
-                "--peer-crl-file=/c",
-                Stop::BadFlag(
-                    "--peer-crl-file is not supported: this release has no certificate revocation lists"
-                        .to_owned(),
-                ),
-            ),
         ] {
             assert_eq!(args(line), Err(expected), "{line}");
         }
@@ -273,22 +266,10 @@ mod tests {
                     file::parse(file.as_bytes()),
                 ]
             };
-            let refused = matches!(flag.effect, Effect::Unsupported(_)) && sample != flag.default;
             for (form, got) in ["line", "environment", "file"].iter().zip(read(&sample)) {
-                match got {
-                    Ok(values) => {
-                        assert!(!refused, "{form}: {} is not refused", flag.name);
-                        assert_eq!(values.text(flag), sample, "{form}: {}", flag.name);
-                        assert!(values.is_given(flag));
-                    }
-                    Err(why) => {
-                        assert!(refused, "{form}: {why}");
-                        assert!(
-                            why.contains(flag.name) && why.contains("not supported"),
-                            "{why}"
-                        );
-                    }
-                }
+                let values = got.expect(form);
+                assert_eq!(values.text(flag), sample, "{form}: {}", flag.name);
+                assert!(values.is_given(flag));
             }
             for got in bad.map(read).into_iter().flatten() {
                 let why = got.unwrap_err();
@@ -326,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_and_backslashes_in_a_variable_are_refused_or_warned_of() {
+    fn r18_quotes_and_backslashes_in_a_variable_are_refused_or_warned_of() {
         let read = |name, value| run("").complete(&env(&[(name, value)]));
         for (name, value) in [
             ("ETCD_LISTEN_CLIENT_URLS", "\"http://h:1\""),

@@ -216,7 +216,7 @@ fn manual_rows(heading: &str) -> Vec<Vec<String>> {
 #[test]
 fn the_manual_lists_every_flag_with_its_default_and_effect() {
     let mut undocumented: BTreeSet<&str> = FLAGS.iter().map(|flag| flag.name).collect();
-    for heading in ["Flags", "Flags without effect", "Refused flags"] {
+    for heading in ["Flags", "Flags without effect"] {
         for row in manual_rows(heading) {
             let name = row[0].trim_start_matches('-');
             assert!(undocumented.remove(name), "--{name} is unknown or repeated");
@@ -224,7 +224,6 @@ fn the_manual_lists_every_flag_with_its_default_and_effect() {
             let section = match flag.effect {
                 Effect::Used => "Flags",
                 Effect::Ignored => "Flags without effect",
-                Effect::Unsupported(_) => "Refused flags",
             };
             assert_eq!(heading, section, "the section of --{name}");
             assert_eq!(row[1], flag.default, "the default of --{name}");

@@ -20,6 +20,7 @@ struct SideFlags {
     client_cert_file: &'static Flag,
     client_key_file: &'static Flag,
     trusted_ca_file: &'static Flag,
+    crl_file: &'static Flag,
     client_cert_auth: &'static Flag,
     auto_tls: &'static Flag,
     allowed_cn: &'static Flag,
@@ -33,6 +34,7 @@ const CLIENT: SideFlags = SideFlags {
     client_cert_file: flags::CLIENT_CERT_FILE,
     client_key_file: flags::CLIENT_KEY_FILE,
     trusted_ca_file: flags::TRUSTED_CA_FILE,
+    crl_file: flags::CLIENT_CRL_FILE,
     client_cert_auth: flags::CLIENT_CERT_AUTH,
     auto_tls: flags::AUTO_TLS,
     allowed_cn: flags::CLIENT_ALLOWED_CN,
@@ -46,6 +48,7 @@ const PEER: SideFlags = SideFlags {
     client_cert_file: flags::PEER_CLIENT_CERT_FILE,
     client_key_file: flags::PEER_CLIENT_KEY_FILE,
     trusted_ca_file: flags::PEER_TRUSTED_CA_FILE,
+    crl_file: flags::PEER_CRL_FILE,
     client_cert_auth: flags::PEER_CLIENT_CERT_AUTH,
     auto_tls: flags::PEER_AUTO_TLS,
     allowed_cn: flags::PEER_CERT_ALLOWED_CN,
@@ -96,12 +99,14 @@ fn side_from_values(
         client_cert_file,
         client_key_file,
         trusted_ca_file: values.path(names.trusted_ca_file),
+        crl_file: values.path(names.crl_file),
         client_cert_auth: values.bool(names.client_cert_auth),
         allowed_cns,
         allowed_hostnames,
         refused_cns: Vec::new(),
         skip_client_san_verification: side == Side::Client
             || values.bool(flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
+        skip_server_verification: false,
         auto_validity_years: values.u64(flags::SELF_SIGNED_CERT_VALIDITY),
         versions,
     };
@@ -144,6 +149,15 @@ pub fn from_values(
     let limited = limited_names(values)?;
     peer.refused_cns = [limited.maintenance, limited.backup].concat();
     for (options, names) in [(&client, CLIENT), (&peer, PEER)] {
+        if options.crl_file.is_some()
+            && options.trusted_ca_file.is_none()
+            && !options.client_cert_auth
+        {
+            let flag = names.crl_file.name;
+            warnings.push(format!(
+                "--{flag} rejects no incoming connection, because certificates are not required"
+            ));
+        }
         if values.bool(names.auto_tls) && !options.auto {
             let side = options.side.name();
             warnings.push(format!("ignoring {side} auto TLS since certs given"));

@@ -15,9 +15,11 @@ use super::flags::{self, Flag};
 use super::gates::{self, Gate};
 use super::initial_cluster::InitialCluster;
 use super::memory::{self, response_budget_default, value_cache_default};
-use super::options::{CorruptionChecks, HttpAccess};
+use super::options::{ClientLimits, CorruptionChecks, HttpAccess};
 use super::syntax::parse_duration;
-use super::{AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, tls};
+use super::{
+    AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, discovery, tls,
+};
 use crate::logging::{self, LogFormat, Rotation, Target};
 use crate::net::url::Url;
 use crate::spans::{SAMPLING_RATE_MAX, Tracing};
@@ -58,7 +60,8 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         advertise_client_urls: addresses.advertise_client,
         peer_local_address: addresses.peer_local,
         initial_cluster: addresses.initial_cluster,
-        initial_cluster_token: values.text(flags::INITIAL_CLUSTER_TOKEN).to_owned(),
+        initial_cluster_token: discovery::cluster_token(values),
+        discovery: discovery::from_values(values)?,
         strict_reconfig_check: values.bool(flags::STRICT_RECONFIG_CHECK),
         learners_max: values.i64(flags::MAX_LEARNERS).max(0) as usize,
         force_new_cluster: values.bool(flags::FORCE_NEW_CLUSTER),
@@ -95,6 +98,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         txn_ops_max: values.u64(flags::MAX_TXN_OPS) as usize,
         request_bytes_max: request_bytes_max(values, warnings),
         concurrent_streams_max: values.positive_u64(flags::MAX_CONCURRENT_STREAMS) as u32,
+        client_limits: client_limits(values),
         keepalive_interval: keepalive_interval(values),
         keepalive_timeout: values.duration(flags::GRPC_KEEPALIVE_TIMEOUT),
         keepalive_min_time: values.positive_duration(flags::GRPC_KEEPALIVE_MIN_TIME),
@@ -114,6 +118,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         log_rotation,
         http_access: HttpAccess::new(values.text(flags::CORS), values.text(flags::HOST_WHITELIST)),
         grpc_gateway: values.bool(flags::ENABLE_GRPC_GATEWAY),
+        pprof: values.bool(flags::ENABLE_PPROF),
         warnings: Vec::new(),
     })
 }
@@ -129,9 +134,6 @@ fn initial_warnings(values: &Values) -> Vec<String> {
         warnings.push(
             "it isn't recommended to use default name, please set a value for --name".to_owned(),
         );
-    }
-    if values.bool(flags::ENABLE_PPROF) {
-        warnings.push("--enable-pprof has no effect: there is no Go runtime; use perf".to_owned());
     }
     warnings
 }
@@ -254,6 +256,21 @@ fn bootstrap_defrag_bytes(values: &Values) -> Option<u64> {
 /// The flag's value, or for "auto" a share of the memory limit.
 fn memory_size(values: &Values, flag: &Flag, share: fn(u64) -> u64) -> u64 {
     values.bytes(flag).unwrap_or_else(|| share(memory::limit()))
+}
+
+fn client_limits(values: &Values) -> ClientLimits {
+    let limit = |flag, default| match memory_size(values, flag, default) {
+        0 => usize::MAX,
+        limit => limit as usize,
+    };
+    ClientLimits {
+        connections_max: limit(flags::MAX_CLIENT_CONNECTIONS, memory::connections_default),
+        memory_bytes: limit(
+            flags::CONNECTION_MEMORY_BYTES,
+            memory::connection_budget_default,
+        ),
+        receive_timeout: values.positive_duration(flags::REQUEST_RECEIVE_TIMEOUT),
+    }
 }
 
 /// None when the interval or the timeout is 0.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::flags::{self, AUTO, DEPRECATED, Effect, Flag, Form};
+use super::flags::{self, AUTO, DEPRECATED, Flag, Form};
 use super::syntax::{parse_bool, parse_duration, parse_int, parse_uint};
 use crate::net::url::Url;
 
@@ -127,11 +127,6 @@ impl Values {
         };
         check(flag, value)
             .map_err(|why| format!("invalid value \"{value}\" for flag -{}: {why}", flag.name))?;
-        if let Effect::Unsupported(why) = flag.effect
-            && value != flag.default
-        {
-            return Err(format!("--{} is not supported: {why}", flag.name));
-        }
         let deprecated = DEPRECATED.iter().find(|(old, _)| *old == flag);
         if self.given.insert(flag.name, value.to_owned()).is_none()
             && let Some((_, warning)) = deprecated

@@ -58,6 +58,10 @@ impl Budget {
         }
     }
 
+    pub fn used_bytes(&self) -> u64 {
+        (u64::from(self.units_max) - self.units.available_permits() as u64) * UNIT_BYTES
+    }
+
     /// Waits until the budget has room for a response of this size.
     pub async fn take(&self, response_bytes: u64) -> Result<Share, Status> {
         let units = response_bytes.saturating_mul(COPIES) / UNIT_BYTES;
@@ -80,11 +84,11 @@ pub struct Share(#[expect(dead_code, reason = "held, not read")] Arc<OwnedSemaph
 #[derive(Debug)]
 pub struct HeldBody {
     held: Arc<Mutex<Held>>,
-    source: Option<Body>,
 }
 
 #[derive(Debug)]
 struct Held {
+    source: Option<Body>,
     /// Encoded and not yet handed to the connection.
     data: Bytes,
     trailers: Option<HeaderMap>,
@@ -101,6 +105,7 @@ impl HeldBody {
 
     fn with_stall_timeout(source: Body, share: Share, stall_max: Duration) -> Self {
         let held = Arc::new(Mutex::new(Held {
+            source: Some(source),
             data: Bytes::new(),
             trailers: None,
             share: Some(share),
@@ -108,10 +113,7 @@ impl HeldBody {
             stalled: false,
         }));
         tokio::spawn(drop_when_stalled(Arc::downgrade(&held), stall_max));
-        Self {
-            held,
-            source: Some(source),
-        }
+        Self { held }
     }
 }
 
@@ -130,6 +132,7 @@ async fn drop_when_stalled(held: std::sync::Weak<Mutex<Held>>, stall_max: Durati
                 "client stopped reading a large response; dropping the response"
             );
             held.stalled = true;
+            held.source = None;
             held.data = Bytes::new();
             held.share = None;
             return;
@@ -142,44 +145,38 @@ impl http_body::Body for HeldBody {
     type Error = Status;
 
     fn poll_frame(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
+        let mut held = self.held.lock();
         loop {
-            {
-                let mut held = this.held.lock();
-                if held.stalled {
-                    this.source = None;
-                    return Poll::Ready(Some(Err(Status::cancelled(
-                        "ballast: the client did not read the response in time",
-                    ))));
-                }
-                held.last_read = Clock::default().now();
-                if !held.data.is_empty() {
-                    let length = held.data.len().min(CHUNK_BYTES);
-                    let chunk = held.data.split_to(length);
-                    return Poll::Ready(Some(Ok(Frame::data(chunk))));
-                }
-                if let Some(trailers) = held.trailers.take() {
-                    held.share = None;
-                    return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
-                }
+            if held.stalled {
+                return Poll::Ready(Some(Err(Status::cancelled(
+                    "ballast: the client did not read the response in time",
+                ))));
             }
-            let Some(source) = &mut this.source else {
+            held.last_read = Clock::default().now();
+            if !held.data.is_empty() {
+                let length = held.data.len().min(CHUNK_BYTES);
+                // A slice queued for a stalled client would keep the whole response alive.
+                let chunk = Bytes::copy_from_slice(&held.data.split_to(length));
+                return Poll::Ready(Some(Ok(Frame::data(chunk))));
+            }
+            if let Some(trailers) = held.trailers.take() {
+                held.share = None;
+                return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+            }
+            let Some(source) = &mut held.source else {
                 return Poll::Ready(None);
             };
             match Pin::new(source).poll_frame(context) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(None) => this.source = None,
+                Poll::Ready(None) => held.source = None,
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                Poll::Ready(Some(Ok(frame))) => {
-                    let mut held = this.held.lock();
-                    match frame.into_data() {
-                        Ok(data) => held.data = data,
-                        Err(frame) => held.trailers = frame.into_trailers().ok(),
-                    }
-                }
+                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
+                    Ok(data) => held.data = data,
+                    Err(frame) => held.trailers = frame.into_trailers().ok(),
+                },
             }
         }
     }

@@ -8,10 +8,10 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
-use http::header::{SEC_WEBSOCKET_PROTOCOL, UPGRADE};
-use http::{HeaderValue, Method, Request, Response};
+use futures::stream::SplitSink;
+use futures::{SinkExt, Stream, StreamExt};
+use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::upgrade::Upgraded;
@@ -53,8 +53,8 @@ pub fn accept(
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     // Browsers send a token as the subprotocols `Bearer, <token>`, and fail the handshake unless
     // the server selects one.
-    let protocols = request.headers().get(SEC_WEBSOCKET_PROTOCOL);
-    if protocols.is_some_and(|value| value.as_bytes().starts_with(b"Bearer")) {
+    if let Some(token) = subprotocol_token(request.headers()) {
+        request.headers_mut().insert(AUTHORIZATION, token);
         response
             .headers_mut()
             .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
@@ -67,6 +67,12 @@ pub fn accept(
         }
     };
     Ok((response, Box::pin(session)))
+}
+
+fn subprotocol_token(headers: &HeaderMap) -> Option<HeaderValue> {
+    let protocols = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    let mut rest = protocols.strip_prefix("Bearer")?.split([',', ' ']);
+    rest.find(|token| !token.is_empty())?.parse().ok()
 }
 
 async fn serve(
@@ -82,6 +88,7 @@ async fn serve(
     let socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config));
     let (outbound, inbound) = socket.await.split();
+    let inbound = inbound.inspect(|_| caller.account.clear_unparsed());
     let outbound = Mutex::new(outbound);
 
     let streams =
@@ -101,7 +108,7 @@ async fn serve(
 
 /// Reads until the client closes, even when the call takes no more requests.
 async fn receive(
-    mut inbound: SplitStream<Socket>,
+    mut inbound: impl Stream<Item = Result<Message, Error>> + Unpin,
     outbound: &Outbound,
     requests: mpsc::Sender<Bytes>,
 ) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 mod access;
 mod health;
 mod metrics;
+pub mod pprof;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -227,8 +228,8 @@ fn json(status: StatusCode, body: String) -> Reply {
     reply(status, "application/json", body)
 }
 
-fn reply(status: StatusCode, content_type: &'static str, body: String) -> Reply {
-    let mut reply = Response::new(Body::new(Full::<Bytes>::from(body)));
+fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
+    let mut reply = Response::new(Body::new(Full::new(body.into())));
     *reply.status_mut() = status;
     let headers = reply.headers_mut();
     headers.insert(

@@ -23,6 +23,10 @@ const DIRECT_BYTES: usize = 32 * 1024;
 /// The buffer capacity that an idle connection may keep.
 const IDLE_CAPACITY_MAX: usize = 4 * 1024;
 
+/// How much is read while the socket accepts no output. Each request that is read adds a response
+/// to h2's queue, which has no bound of its own.
+const BLOCKED_READ_BYTES_MAX: usize = 256 * 1024;
+
 /// A stream with buffered writes. Clones share the stream: hyper has one and [`drive`] another.
 #[derive(Debug)]
 pub struct CoalescingWriter<S>(Arc<Mutex<Inner<S>>>);
@@ -41,6 +45,8 @@ struct Inner<S> {
     sent: usize,
     /// The stream needs a flush, because TLS buffers the bytes that the socket did not accept.
     unflushed: bool,
+    /// The bytes read since a write had to wait. `None` while writes make progress.
+    read_while_blocked: Option<usize>,
 }
 
 /// Runs a connection over `stream`, and sends the buffer after each poll.
@@ -79,6 +85,7 @@ impl<S> CoalescingWriter<S> {
             out: Vec::new(),
             sent: 0,
             unflushed: false,
+            read_while_blocked: None,
         })))
     }
 }
@@ -88,7 +95,8 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         while self.sent < self.out.len() {
             let left = &self.out[self.sent..];
             self.unflushed = true;
-            let sent = ready!(Pin::new(&mut self.stream).poll_write(cx, left))?;
+            let written = Pin::new(&mut self.stream).poll_write(cx, left);
+            let sent = ready!(self.note_write(cx, written))?;
             if sent == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -106,6 +114,15 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         Poll::Ready(Ok(()))
     }
 
+    fn note_write<T>(&mut self, cx: &Context<'_>, written: Poll<T>) -> Poll<T> {
+        if written.is_pending() {
+            self.read_while_blocked.get_or_insert(0);
+        } else if self.read_while_blocked.take() >= Some(BLOCKED_READ_BYTES_MAX) {
+            cx.waker().wake_by_ref();
+        }
+        written
+    }
+
     /// Returns the free space in the buffer. A full buffer is sent first.
     fn poll_reserve(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.out.len() >= BUFFER_BYTES_MAX {
@@ -121,7 +138,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for CoalescingWriter<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().stream).poll_read(cx, buffer)
+        let mut inner = self.0.lock();
+        if inner.read_while_blocked >= Some(BLOCKED_READ_BYTES_MAX) {
+            // `note_write` wakes the task.
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut inner.stream).poll_read(cx, buffer))?;
+        if let Some(read) = &mut inner.read_while_blocked {
+            *read += buffer.filled().len() - before;
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -143,7 +170,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<S> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         if inner.out.is_empty() && bytes >= DIRECT_BYTES {
             inner.unflushed = true;
-            return Pin::new(&mut inner.stream).poll_write_vectored(cx, slices);
+            let written = Pin::new(&mut inner.stream).poll_write_vectored(cx, slices);
+            return inner.note_write(cx, written);
         }
         let free = ready!(inner.poll_reserve(cx))?;
         let mut taken = 0;

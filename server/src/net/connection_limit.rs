@@ -1,16 +1,18 @@
-//! Limits the number of client connections, to reserve file descriptors for the member itself.
+//! Limits the number of client connections, to bound their memory and to reserve file descriptors.
 //!
-//! Without a descriptor for the next WAL segment, the member would refuse writes or stop.
-//! Connections over the limit wait until others close. Peer connections are few and are not
-//! limited.
+//! Without a descriptor for the next WAL segment, the member would refuse writes or stop. Peer
+//! connections are few and are not limited.
+//! Not here: the refusal that a connection over the limit receives (`serve.rs`).
 //!
 //! etcd: the LimitListener of server/embed/etcd.go.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::clock::Clock;
+use crate::logging::Limit;
 
 /// Descriptors for the database, the WAL, snapshots and peers (etcd: reservedInternalFDNum).
 const FILES_RESERVED: u64 = 150;
@@ -19,7 +21,7 @@ const FILES_RESERVED: u64 = 150;
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit {
     free: Arc<Semaphore>,
-    warned: Arc<AtomicBool>,
+    max: usize,
 }
 
 /// The file descriptor limit leaves none for clients.
@@ -32,9 +34,9 @@ pub struct TooFewFiles {
 }
 
 impl ConnectionLimit {
-    /// The file descriptor limit less the reserve. First raises the soft limit to the hard limit,
-    /// as Go programs do.
-    pub fn for_clients() -> Result<Self, TooFewFiles> {
+    /// At most `max`, and the file descriptor limit less the reserve. First raises the soft limit
+    /// to the hard limit, as Go programs do.
+    pub fn for_clients(max: usize) -> Result<Self, TooFewFiles> {
         let limits = getrlimit(Resource::Nofile);
         let highest = Rlimit {
             current: limits.maximum,
@@ -50,7 +52,7 @@ impl ConnectionLimit {
             return Err(TooFewFiles { limit });
         }
         let connections = usize::try_from(limit - FILES_RESERVED).unwrap_or(usize::MAX);
-        Ok(Self::new(connections))
+        Ok(Self::new(connections.min(max)))
     }
 
     /// No limit, for peer connections.
@@ -62,18 +64,23 @@ impl ConnectionLimit {
         let connections = connections.min(Semaphore::MAX_PERMITS);
         Self {
             free: Arc::new(Semaphore::new(connections)),
-            warned: Arc::default(),
+            max: connections,
         }
     }
 
-    /// Waits until one more connection is allowed. Hold the permit while it is open.
-    pub(crate) async fn acquire(&self) -> OwnedSemaphorePermit {
-        if self.free.available_permits() == 0 && !self.warned.swap(true, Ordering::Relaxed) {
+    /// Admits one more connection. Hold the permit while it is open.
+    pub(crate) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+        static REFUSALS: Limit<1> = Limit::new();
+        let permit = Arc::clone(&self.free).try_acquire_owned().ok();
+        if permit.is_none()
+            && let Some(suppressed) = REFUSALS.pass(Clock::default().now())
+        {
             tracing::warn!(
-                "client connections have reached the file descriptor limit; new ones wait until others close (raise ulimit -n)"
+                limit = self.max,
+                suppressed,
+                "too many client connections; refusing new ones"
             );
         }
-        let permit = Arc::clone(&self.free).acquire_owned().await;
-        permit.expect("the semaphore is never closed")
+        permit
     }
 }

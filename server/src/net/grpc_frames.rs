@@ -15,6 +15,10 @@ pub struct FrameFollower {
 }
 
 impl FrameFollower {
+    pub fn is_between_messages(&self) -> bool {
+        self.message_left == 0 && self.header_len == 0
+    }
+
     /// Calls `on_message` with the length of each message whose header ends in `data`.
     pub fn follow(&mut self, data: &[u8], mut on_message: impl FnMut(usize)) {
         let followed = self.try_follow(data, |length| {

@@ -161,7 +161,7 @@ fn log_rejection(side: Side, remote: Option<SocketAddr>, server_name: &str, erro
         return;
     }
     match side {
-        Side::Client | Side::Tool => tracing::warn!(
+        Side::Client | Side::Tool | Side::Discovery => tracing::warn!(
             "remote-addr" = %remote, "server-name" = server_name, error = %error_text,
             "rejected connection on client endpoint"
         ),

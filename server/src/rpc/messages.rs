@@ -5,6 +5,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 use http_body_util::BodyExt;
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -13,6 +14,9 @@ use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 
 /// A larger message is recoded on a blocking thread, so that it does not delay other calls.
 const INLINE_BYTES_MAX: usize = 16 * 1024;
+
+/// Recoding takes several times the size of a message, so few large ones are recoded at once.
+static RECODING: Semaphore = Semaphore::const_new(8);
 
 /// One element of a gRPC body.
 #[derive(Debug)]
@@ -102,6 +106,11 @@ pub async fn recode(
     if message.len() <= INLINE_BYTES_MAX {
         return work(message);
     }
-    let done = tokio::task::spawn_blocking(move || work(message)).await;
+    let permit = RECODING.acquire().await;
+    let done = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        work(message)
+    })
+    .await;
     done.map_err(|_| ballast_api::error::Error::Stopped)?
 }

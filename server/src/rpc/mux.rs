@@ -38,6 +38,7 @@ use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
 use crate::context::call::{Call, Handling};
 use crate::metrics::grpc::Kind;
+use crate::net::receive::ReceivedBody;
 use crate::raft::RaftStatus;
 use crate::{metrics, test_seams};
 
@@ -54,7 +55,7 @@ pub(super) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
-pub type RequestBody = http_body_util::Either<hyper::body::Incoming, Body>;
+pub type RequestBody = http_body_util::Either<ReceivedBody, Body>;
 
 /// All gRPC services for clients.
 #[derive(Debug)]

@@ -8,6 +8,8 @@
 //! Promises: frames that need no change are inspected in place, not copied. At most
 //! [`BLOCK_BYTES_MAX`] are buffered. Input that violates the protocol is passed on unchanged, so
 //! that h2 closes the connection with the right error.
+//!
+//! Only this layer sees an incomplete preface or header block, so it also times and charges them.
 
 mod hpack;
 
@@ -20,7 +22,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::METADATA_BYTES_MAX;
+use crate::net::account::{Account, Charge};
 use crate::net::http2_frames::{CONTINUATION, FRAME_HEADER_BYTES, Frame, HEADERS, PREFACE, frame};
+use crate::net::receive::ReceiveTimer;
 use hpack::Table;
 
 const END_HEADERS: u8 = 0x4;
@@ -39,6 +43,9 @@ pub(super) struct AnyAuthority<S> {
     filter: Filter,
     /// Filtered bytes that h2 has not read yet.
     ready: Bytes,
+    /// For the input that the filter holds.
+    charge: Charge,
+    timer: ReceiveTimer,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +63,10 @@ struct Filter {
 }
 
 impl Filter {
+    fn awaits_preface(&self) -> bool {
+        self.active && self.preface_seen < PREFACE.len()
+    }
+
     /// Returns how many leading bytes of `data` pass unchanged, and the output that follows them.
     fn feed(&mut self, data: &[u8]) -> io::Result<(usize, Bytes)> {
         let unchanged = if self.held.is_empty() {
@@ -178,7 +189,7 @@ fn belongs(frame: Frame, first: Frame, offset: usize) -> bool {
 
 impl<S> AnyAuthority<S> {
     /// If `active` is false, all input passes uninspected.
-    pub(super) fn new(io: S, active: bool) -> Self {
+    pub(super) fn new(io: S, active: bool, account: &Account) -> Self {
         let filter = Filter {
             active,
             ..Filter::default()
@@ -187,6 +198,8 @@ impl<S> AnyAuthority<S> {
             io,
             filter,
             ready: Bytes::new(),
+            charge: account.charge(0),
+            timer: account.receive_timer(),
         }
     }
 }
@@ -200,12 +213,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
         let this = self.get_mut();
         let before = buf.filled().len();
         while this.ready.is_empty() {
-            ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
+            if Pin::new(&mut this.io).poll_read(cx, buf)?.is_pending() {
+                if !this.filter.awaits_preface() && this.filter.held.is_empty() {
+                    return Poll::Pending;
+                }
+                let expired = ready!(this.timer.poll_expired(cx));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, expired)));
+            }
             let read = &buf.filled()[before..];
             if read.is_empty() {
                 return Poll::Ready(Ok(()));
             }
             let (unchanged, ready) = this.filter.feed(read)?;
+            this.charge.set(this.filter.held.len());
+            if !this.filter.active {
+                this.charge.account().add_unparsed(read.len());
+            }
+            if !this.filter.awaits_preface() && unchanged + ready.len() > 0 {
+                this.timer.reset();
+            }
             this.ready = ready;
             buf.set_filled(before + unchanged);
             if unchanged > 0 {

@@ -21,7 +21,10 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::context::call::Handling;
 use crate::gateway::{self, Gateway, websocket};
-use crate::http::{Endpoints, Http};
+use crate::http::{Endpoints, Http, pprof};
+use crate::metrics::grpc::{self, Kind};
+use crate::net::account::Accounts;
+use crate::net::receive::ReceivedBody;
 use crate::net::url::Url;
 use crate::rpc::mux::{Mux, RequestBody};
 use crate::rpc::peer::PeerMux;
@@ -43,6 +46,8 @@ pub enum Served {
 pub struct Routes {
     grpc: Arc<Mux>,
     http: Arc<Http>,
+    accounts: Arc<Accounts>,
+    pprof: bool,
     /// HTTP has listeners of its own.
     split: bool,
     /// None with `--enable-grpc-gateway=false`.
@@ -58,6 +63,8 @@ pub struct Routes {
 pub(super) struct Client {
     pub(super) caller: Caller,
     pub(super) secure: bool,
+    /// The connection exceeds the limit on connections.
+    pub(super) over_limit: bool,
     /// Set when the connection is upgraded to a WebSocket.
     pub(super) upgrade: Arc<Mutex<Option<websocket::Session>>>,
 }
@@ -75,6 +82,11 @@ impl Routes {
             limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
+            accounts: Accounts::new(
+                config.client_limits.memory_bytes,
+                config.client_limits.receive_timeout,
+            ),
+            pprof: config.pprof,
             split,
         })
     }
@@ -97,13 +109,23 @@ impl Routes {
                     let answer = |request| routes.client_http(request, &client);
                     routes.http.guard(request, client.secure, answer).await
                 }
-                Endpoints::Metrics => routes.http.answer_operator(request).await,
+                Endpoints::Metrics => {
+                    let request =
+                        request.map(|body| ReceivedBody::new(body, &client.caller.account, false));
+                    routes.http.answer_operator(request).await
+                }
                 Endpoints::Peer => routes.http.serve(request, endpoints).await,
             })
         })
     }
 
     async fn client_http(&self, request: Request<Incoming>, client: &Client) -> Response<Body> {
+        if self.pprof && request.uri().path().starts_with(pprof::PATH) {
+            return self
+                .http
+                .pprof(request.uri(), self.accounts.bytes() as u64)
+                .await;
+        }
         let gateway = match &self.gateway {
             Some(gateway) if gateway::covers(request.uri().path()) => gateway,
             _ => return self.http.serve(request, Endpoints::Client).await,
@@ -145,7 +167,9 @@ impl Served {
     ) -> Caller {
         match self {
             Served::Grpc(routes) | Served::HttpOnly(routes, _) => {
-                routes.limited.caller(address, common_name)
+                let mut caller = routes.limited.caller(address, common_name);
+                caller.account = routes.accounts.open();
+                caller
             }
             Served::Peer(_) => Caller::default(),
         }
@@ -156,9 +180,22 @@ impl Served {
         request: Request<Incoming>,
         client: &Client,
     ) -> Either<Handling, ResponseFuture> {
+        if let Err(status) = self.admit(client) {
+            let refusal = if is_grpc(&request) {
+                status.into_http()
+            } else {
+                gateway::refusal(&status)
+            };
+            return Either::Right(std::future::ready(Ok(refusal)).boxed());
+        }
         Either::Right(match self {
             Served::Grpc(routes) if is_grpc(&request) => {
-                let request = request.map(RequestBody::Left);
+                let (account, is_stream) = (
+                    &client.caller.account,
+                    streams_requests(request.uri().path()),
+                );
+                let request = request
+                    .map(|body| RequestBody::Left(ReceivedBody::new(body, account, is_stream)));
                 return Either::Left(routes.grpc.answer(request, &client.caller));
             }
             Served::Grpc(routes) if routes.split => {
@@ -172,12 +209,29 @@ impl Served {
         })
     }
 
+    fn admit(&self, client: &Client) -> Result<(), Status> {
+        // A flood of clients must not fail the member's health probes.
+        if client.over_limit && !matches!(self, Served::HttpOnly(_, Endpoints::Metrics)) {
+            return Err(Status::unavailable(
+                "ballast: too many client connections (--max-client-connections, ulimit -n)",
+            ));
+        }
+        client.caller.account.admit()
+    }
+
     /// Whether `--grpc-keepalive-min-time` applies. In etcd only grpc-go's own transport limits
     /// pings; a TLS port that is shared with HTTP belongs to Go's HTTP server, and clients rely on
     /// pinging freely there.
     pub(super) fn limits_pings(&self, client: &Client) -> bool {
         matches!(self, Served::Grpc(routes) if routes.split || !client.secure)
     }
+}
+
+/// Whether a gRPC method may take more than one request.
+fn streams_requests(path: &str) -> bool {
+    let names = path.trim_start_matches('/').split_once('/');
+    let method = names.and_then(|(service, name)| grpc::method(service, name));
+    method.is_none_or(|method| method.kind == Kind::BidiStream)
 }
 
 fn is_grpc<B>(request: &Request<B>) -> bool {

@@ -11,14 +11,18 @@ pub enum Side {
     Peer,
     /// A command-line tool that connects to a member, with etcdctl's flags.
     Tool,
+    /// The connection to a discovery service.
+    Discovery,
 }
 
 impl Side {
     /// This side's equivalent of the client flag `name`, for messages.
     pub fn flag(self, name: &str) -> String {
         match self {
+            Side::Client if name == "crl-file" => "--client-crl-file".to_owned(),
             Side::Client => format!("--{name}"),
             Side::Peer => format!("--peer-{name}"),
+            Side::Discovery => Side::Tool.flag(name).replace("--", "--discovery-"),
             Side::Tool => match name {
                 "client-cert-file" => "--cert".to_owned(),
                 "client-key-file" => "--key".to_owned(),
@@ -34,12 +38,14 @@ impl Side {
             Side::Client => "client",
             Side::Peer => "peer",
             Side::Tool => "tool",
+            Side::Discovery => "discovery",
         }
     }
 }
 
 /// A side's files and rules.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub struct TlsOptions {
     pub side: Side,
     pub cert_file: Option<PathBuf>,
@@ -48,6 +54,7 @@ pub struct TlsOptions {
     pub client_cert_file: Option<PathBuf>,
     pub client_key_file: Option<PathBuf>,
     pub trusted_ca_file: Option<PathBuf>,
+    pub crl_file: Option<PathBuf>,
     pub client_cert_auth: bool,
     /// The common names allowed in the remote certificate. Empty allows any.
     pub allowed_cns: Vec<String>,
@@ -55,6 +62,7 @@ pub struct TlsOptions {
     /// The common names refused in the remote certificate, even if they are allowed.
     pub refused_cns: Vec<String>,
     pub skip_client_san_verification: bool,
+    pub skip_server_verification: bool,
     /// Generate a self-signed certificate. False if a certificate file is given.
     pub auto: bool,
     pub auto_validity_years: u64,
@@ -80,11 +88,13 @@ impl TlsOptions {
             client_cert_file: cert,
             client_key_file: key,
             trusted_ca_file: cacert,
+            crl_file: None,
             client_cert_auth: false,
             allowed_cns: Vec::new(),
             allowed_hostnames: Vec::new(),
             refused_cns: Vec::new(),
             skip_client_san_verification: true,
+            skip_server_verification: false,
             auto: false,
             auto_validity_years: 0,
             versions: suites::versions("", "", "", &mut Vec::new())?,

@@ -1,4 +1,4 @@
-//! Reads certificates and private keys from PEM files, including pasted and concatenated ones.
+//! Reads certificates, keys and revocation lists from PEM files, even pasted or concatenated ones.
 //!
 //! Text around the blocks and blocks of other types are skipped. An error says what the file
 //! contains instead.
@@ -6,7 +6,7 @@
 use openssl::pkey::{PKey, Private, Public};
 use openssl::x509::X509;
 use rustls::pki_types::pem::{Error, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::chain::Certificate;
 use crate::text_file;
@@ -49,6 +49,21 @@ pub(crate) fn public_key(bytes: &[u8]) -> Result<PKey<Public>, String> {
     PKey::public_key_from_pem_passphrase(text.as_bytes(), b"")
         .or_else(|_| X509::from_pem(text.as_bytes())?.public_key())
         .map_err(|_| missing("public key", bytes, &text))
+}
+
+/// All revocation lists of a file, at least one, as concatenated DER.
+pub(super) fn revocation_lists(bytes: &[u8]) -> Result<Vec<u8>, String> {
+    let text = normalize(bytes);
+    let mut found = Vec::new();
+    for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
+        found.extend_from_slice(
+            &der.map_err(|error| format!("is damaged: {}", describe_error(error)))?,
+        );
+    }
+    if found.is_empty() {
+        return Err(missing("revocation list in DER or", &[], &text));
+    }
+    Ok(found)
 }
 
 fn normalize(bytes: &[u8]) -> String {

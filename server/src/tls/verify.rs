@@ -15,6 +15,7 @@ use rustls::{
 use super::chain::{self, Certificate, Usage};
 use super::keys;
 use super::names::Names;
+use super::revoked::Revoked;
 use crate::tls::options::TlsOptions;
 
 /// The subjects must fit one handshake message, of at most 64 KiB.
@@ -25,6 +26,7 @@ const HINT_BYTES_MAX: usize = 60_000;
 pub(super) struct Verifier {
     /// The CAs of the trusted CA file, or else the system's, which are loaded on first use.
     trusted: OnceLock<Vec<Certificate>>,
+    revoked: Revoked,
     /// The subjects in the CA file. A client uses them to choose among its certificates.
     hints: Vec<DistinguishedName>,
     /// With `--peer-auto-tls`, peer certificates are self-signed and cannot be verified.
@@ -35,14 +37,19 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    pub(super) fn new(options: &TlsOptions, trusted: Option<Vec<Certificate>>) -> Self {
+    pub(super) fn new(
+        options: &TlsOptions,
+        trusted: Option<Vec<Certificate>>,
+        revoked: Revoked,
+    ) -> Self {
         let subjects = trusted.iter().flatten().map(|each| &each.subject);
         let bytes: usize = subjects.clone().map(|subject| 2 + subject.len()).sum();
         let subjects = subjects.filter(|_| bytes <= HINT_BYTES_MAX);
         Self {
             hints: subjects.cloned().map(DistinguishedName::from).collect(),
             trusted: trusted.map(OnceLock::from).unwrap_or_default(),
-            accepts_any_server: options.auto,
+            revoked,
+            accepts_any_server: options.auto || options.skip_server_verification,
             allowed_common_names: options.allowed_cns.clone(),
             allowed_hosts: options.allowed_hostnames.clone(),
             refused_common_names: options.refused_cns.clone(),
@@ -88,6 +95,7 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         chain::verify(leaf, intermediates, self.trusted(), Usage::Client, now)?;
+        self.revoked.check(leaf, intermediates)?;
         self.check_allowed(&Names::of(leaf).ok_or(CertificateError::BadEncoding)?)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -124,6 +132,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        self.revoked.check(leaf, intermediates)?;
         if self.accepts_any_server {
             return Ok(ServerCertVerified::assertion());
         }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 pub(crate) struct Authority {
     dir: TempDir,
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    pub(crate) issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Authority {

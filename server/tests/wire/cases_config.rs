@@ -198,10 +198,10 @@ fn p27_invalid_configuration_exits_with_an_error_that_names_it() {
         ),
         (
             &[],
-            &[("ETCD_CLIENT_CRL_FILE", "/c")],
+            &[("ETCD_DISCOVERY_TOKEN", "t")],
             "",
-            2,
-            "--client-crl-file is not supported",
+            1,
+            "both --discovery-token and --discovery-endpoints must be set",
         ),
         (
             &by_file,
@@ -270,7 +270,7 @@ fn member(dir: &Path, peer_url: &str) -> Command {
 }
 
 #[tokio::test]
-async fn a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_once() {
+async fn r21_a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_once() {
     let first = Server::start_with(&["--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}"]);
     let url = local_url(free_port());
     let mut cluster = first.cluster().await;

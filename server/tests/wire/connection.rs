@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ballast_api::etcdserverpb::kv_client::KvClient;
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::listen_flags;
-use ballast_testkit::wait::TIMEOUT;
+use ballast_testkit::wait::{TIMEOUT, eventually};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tonic::transport::Channel;
 
@@ -36,7 +36,7 @@ struct Frame {
 /// A client's side of a connection, after the preface.
 struct Connection<S = TcpStream>(S);
 
-fn connect(server: &Server) -> TcpStream {
+pub(crate) fn connect(server: &Server) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
@@ -327,13 +327,16 @@ async fn clients_cannot_exhaust_the_members_file_descriptors() {
     let idle_clients: Vec<TcpStream> = (0..300)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap())
         .collect();
-    server.wait_for_log("new ones wait").await.unwrap();
+    server.wait_for_log("refusing new ones").await.unwrap();
     // More than one log segment, so that the member has to open new files.
     for _ in 0..80 {
         let value = vec![7; 1 << 20];
         early.put(put("k", value)).await.unwrap();
     }
     drop(idle_clients);
-    let mut late = KvClient::new(channel.connect().await.unwrap());
-    late.put(put("k", "w")).await.unwrap();
+    eventually("a new client is served", || async {
+        let mut late = KvClient::new(channel.connect().await.ok()?);
+        late.put(put("k", "w")).await.ok()
+    })
+    .await;
 }

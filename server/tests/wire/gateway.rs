@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::{ClientRequestBuilder, Message};
 
 use crate::authority::Authority;
 use crate::harness::{Server, put};
@@ -69,7 +69,7 @@ async fn no_watch_is_left(server: &Server) {
 
 /// patroni/patroni#3382.
 #[tokio::test]
-async fn one_client_takes_a_leader_key_and_keeps_its_lease() {
+async fn r06_one_client_takes_a_leader_key_and_keeps_its_lease() {
     let server = Server::start();
     let (_, granted) = post(&server, "lease/grant", r#"{"TTL":600}"#).await;
     let id = granted[0]["ID"].as_str().unwrap();
@@ -186,6 +186,7 @@ async fn bad_json_is_refused_with_its_cause_and_changes_nothing() {
         ("key=k", "invalid character 'k'"),
         (r#"{"key":"aw==""#, "unexpected EOF"),
         (r#"{"key":"aw==","key":"bA=="}"#, r#"duplicate field "key""#),
+        (r#"{"prev_kv":true,"prevKv":false}"#, "duplicate field"),
         (r#"{"key":"not base64!"}"#, "invalid base64"),
         ("{\"key\":\"aw==\",\n\"lease\":true}", "at line 2"),
         (&deep, "recursion limit"),
@@ -252,4 +253,60 @@ async fn a_plain_http_url_does_not_bypass_client_certificates() {
             .0,
         200
     );
+}
+
+#[tokio::test]
+async fn a_response_that_is_converted_in_pieces_has_the_same_json() {
+    let server = Server::start();
+    crate::cases_revisions::fill(&server, 0..5000).await;
+    let range = json!({"key": "AA==", "range_end": "AA==", "limit": 4999});
+    let (_, whole) = post(&server, "kv/range", &range.to_string()).await;
+    let txn = json!({"success": [{"request_range": range}, {"request_txn": {}}]});
+    let (_, nested) = post(&server, "kv/txn", &txn.to_string()).await;
+    assert_eq!(nested[0]["succeeded"], true);
+    assert!(nested[0]["responses"][1]["response_txn"].is_object());
+    for found in [&whole[0], &nested[0]["responses"][0]["response_range"]] {
+        assert_eq!(
+            (&found["count"], &found["more"]),
+            (&json!("5000"), &json!(true))
+        );
+        assert_eq!(found["header"]["revision"], "51");
+        let keys = found["kvs"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|kv| kv["key"].as_str().unwrap());
+        assert!(keys.eq((0..4999).map(|n| BASE64_STANDARD.encode(format!("p/{n:04}")))));
+    }
+}
+
+#[tokio::test]
+async fn a_websocket_takes_its_token_from_the_subprotocols() {
+    let server = Server::start_with(&["--bcrypt-cost=4"]);
+    let root = r#"{"name":"root","password":"p"}"#;
+    post(&server, "auth/user/add", root).await;
+    post(
+        &server,
+        "auth/user/grant",
+        r#"{"user":"root","role":"root"}"#,
+    )
+    .await;
+    post(&server, "auth/enable", "").await;
+    let (_, login) = post(&server, "auth/authenticate", root).await;
+    for (token, expected) in [
+        (login[0]["token"].as_str().unwrap(), "revision"),
+        ("forged", "invalid auth token"),
+    ] {
+        let request = ClientRequestBuilder::new("ws://127.0.0.1/v3/kv/put".parse().unwrap());
+        let request = request.with_sub_protocol("Bearer").with_sub_protocol(token);
+        let stream = TcpStream::connect(("127.0.0.1", server.port))
+            .await
+            .unwrap();
+        let (mut socket, _) = tokio_tungstenite::client_async(request, stream)
+            .await
+            .unwrap();
+        socket.send(KEY.into()).await.unwrap();
+        let response = socket.next().await.unwrap().unwrap().to_string();
+        assert!(response.contains(expected), "{response}");
+    }
 }

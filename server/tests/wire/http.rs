@@ -120,3 +120,28 @@ async fn before_the_first_leader_the_storage_version_is_unknown() {
         "{version}"
     );
 }
+
+/// `e2e/tests/wire_pprof.rs` reads the profiles with Go's tool.
+#[tokio::test]
+async fn profiles_are_served_only_with_enable_pprof() {
+    let mut server = Server::start();
+    assert_eq!(http_get(&server, "/debug/pprof/").await.0, 404);
+    server.restart_with(&["--enable-pprof"]);
+    for (path, status, text) in [
+        ("", 200, "CPU profile"),
+        ("heap?debug=1", 200, "bytes  value cache"),
+        ("profile?seconds=-1", 400, "seconds must be from 1 to 300"),
+        ("goroutine", 404, "Unknown profile"),
+    ] {
+        let response = http_get(&server, &format!("/debug/pprof/{path}")).await;
+        assert!(
+            response.0 == status && response.1.contains(text),
+            "{response:?}"
+        );
+    }
+    let profile = || Box::pin(http_get(&server, "/debug/pprof/profile?seconds=300"));
+    let (refused, _) = futures::future::select(profile(), profile())
+        .await
+        .factor_first();
+    assert_eq!(refused, (500, "cpu profiling already in use\n".to_owned()));
+}

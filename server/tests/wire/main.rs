@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod abuse;
 mod auth;
 #[path = "../common/authority.rs"]
 mod authority;
@@ -11,11 +12,13 @@ mod authority;
 mod binary;
 mod cases_config;
 mod cases_maintenance;
+mod cases_revisions;
 mod cases_watch;
 mod clients;
 mod compaction;
 mod connection;
 mod defrag;
+mod discovery;
 mod effects;
 mod gateway;
 mod harness;

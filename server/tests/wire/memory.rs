@@ -10,7 +10,7 @@ const LISTS: usize = 16;
 const BUDGET: &str = "--response-memory-bytes=67108864";
 
 /// The peak resident memory of the process, in MiB.
-fn peak_mib(server: &Server) -> u64 {
+pub(crate) fn peak_mib(server: &Server) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
     let line = status
         .lines()

@@ -20,11 +20,7 @@ fn stderr(output: &Output) -> String {
 
 #[test]
 fn bad_flags_exit_with_code_2_and_are_named() {
-    for args in [
-        &["--nmae", "x"][..],
-        &["--max-txn-ops=many"],
-        &["--client-crl-file=/c"],
-    ] {
+    for args in [&["--nmae", "x"][..], &["--max-txn-ops=many"]] {
         let output = run(args);
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         let flag = args[0].trim_start_matches('-').split('=').next().unwrap();

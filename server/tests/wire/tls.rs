@@ -1,5 +1,7 @@
 //! TLS on client and peer ports: serving, client authentication, renewal and logged rejections.
 
+mod revocation;
+
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ fn config(text: &str) -> Config {
 }
 
 #[test]
-fn a_scalar_is_read_by_the_form_of_its_option() {
+fn r16_a_scalar_is_read_by_the_form_of_its_option() {
     for (name, typed, expected) in [
         ("force-new-cluster", "Yes", "true"),
         ("force-new-cluster", "on", "true"),
@@ -57,7 +57,7 @@ fn strings_that_look_like_other_types_stay_as_written() {
 }
 
 #[test]
-fn the_last_of_two_options_wins_and_the_first_is_not_checked() {
+fn r16_the_last_of_two_options_wins_and_the_first_is_not_checked() {
     let values = values(
         "max-wals: TODO\nMax-Wals: 7\nsocket-options: {reuse-port: yes}\nsocket-options: {reuse-address: yes}",
     );
@@ -83,7 +83,7 @@ auto-compaction-retention: ''\nself-signed-cert-validity: 0\npeer-transport-secu
 }
 
 #[test]
-fn a_skipped_option_causes_a_warning() {
+fn r14_a_skipped_option_causes_a_warning() {
     for (line, expected) in [
         ("proxy: 'off'", "unknown option \"proxy\" is ignored"),
         ("discovery:", "\"discovery\" is ignored"),
@@ -92,7 +92,6 @@ fn a_skipped_option_causes_a_warning() {
             "discovery-fallback: proxy",
             "\"discovery-fallback: proxy\" is ignored",
         ),
-        ("enable-pprof: true", "--enable-pprof has no effect"),
         ("data_dir: /d", "write \"data-dir\""),
         (
             "experimental-initial-corrupt-check: true",
@@ -159,7 +158,7 @@ fn encoding_and_line_endings_do_not_matter() {
 }
 
 #[test]
-fn a_wrong_file_is_refused_with_the_cause() {
+fn r19_a_wrong_file_is_refused_with_the_cause() {
     let (deep, huge) = ("[".repeat(1000), vec![b'#'; 2 << 20]);
     for (bytes, expected) in [
         (&b"- a"[..], "not a mapping of option names"),
@@ -174,11 +173,10 @@ fn a_wrong_file_is_refused_with_the_cause() {
         (b"socket-options:\n\xc2\xa0reuse-port: on", "no-break space"),
         (b"socket-options: 5", "socket-options: not a mapping"),
         (b"max-txn-ops: 1.5", "\"1.5\" for flag -max-txn-ops"),
-        (b"client-crl-file: /x", "not supported"),
-        (b"discovery-config: {token: x}", "no discovery service"),
+        (b"discovery-config: {token: x}", "both --discovery-token"),
         (
             b"discovery-config: {client: {endpoints: [x]}}",
-            "no discovery service",
+            "both --discovery-token",
         ),
         (b"a: &a [*a]", "limit exceeded"),
         (deep.as_bytes(), "limit exceeded"),

@@ -27,6 +27,7 @@ use super::Shared;
 use super::batch::{Batch, ResponseSettings};
 use crate::auth::{Access, Need};
 use crate::caller::Caller;
+use crate::net::account::Charge;
 use crate::rpc::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
@@ -42,6 +43,8 @@ const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Progress requests that may be pending on one stream.
 const PROGRESS_REQUESTS_MAX: u32 = 16;
+/// An estimate of the memory of a watcher, here and in the hub, without its keys.
+const WATCHER_BYTES: usize = 512;
 /// The watch id of stream-wide progress notifications and of rejected create requests.
 const INVALID_WATCH_ID: i64 = -1;
 
@@ -65,6 +68,7 @@ pub(super) struct Watcher {
     compacted: bool,
     /// Scratch space for `Batch::new`.
     pub(super) last_link: u32,
+    _charge: Charge,
 }
 
 /// A stream's watchers by slot and by the client's id.
@@ -338,6 +342,14 @@ impl Session {
         if range.is_empty() {
             return Err("mvcc: watcher range is empty".to_owned());
         }
+        self.caller
+            .account
+            .admit()
+            .map_err(|status| status.message().to_owned())?;
+        let charge = self
+            .caller
+            .account
+            .charge(WATCHER_BYTES + range.key.len() + range.end.len());
         let Some(watch_id) = self.watchers.choose_id(request.watch_id) else {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         };
@@ -371,6 +383,7 @@ impl Session {
                 idle: true,
                 compacted: false,
                 last_link: u32::MAX,
+                _charge: charge,
             },
         );
         if request.progress_notify && self.ticker.is_none() {

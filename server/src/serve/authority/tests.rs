@@ -14,7 +14,7 @@ const SETTINGS: u8 = 4;
 
 /// The filter's output when `frames` arrive in chunks of `cut` bytes.
 fn filtered(frames: &[u8], cut: usize) -> io::Result<Vec<u8>> {
-    let mut filter = AnyAuthority::new((), true).filter;
+    let mut filter = AnyAuthority::new((), true, &Account::default()).filter;
     let mut out = Vec::new();
     for piece in [PREFACE, frames].concat().chunks(cut) {
         let (unchanged, more) = filter.feed(piece)?;
@@ -29,7 +29,10 @@ fn ordinary_requests_and_http1_pass_in_place() {
     let headers = frame(HEADERS, END_HEADERS, 1, b"\x83\x41\x06a:2379");
     let http2 = [PREFACE, &headers, &frame(DATA, 0, 1, b"\x81")].concat();
     for sent in [&http2[..], b"PUT / HTTP/1.1\r\n\r\n"] {
-        let fed = AnyAuthority::new((), true).filter.feed(sent).unwrap();
+        let fed = AnyAuthority::new((), true, &Account::default())
+            .filter
+            .feed(sent)
+            .unwrap();
         assert_eq!(fed, (sent.len(), Bytes::new()));
     }
 }
@@ -163,7 +166,7 @@ async fn h2_decodes_all_other_fields_as_the_client_sent_them() {
         seen.try_send(request.into_parts().0).unwrap();
         std::future::ready(io::Result::Ok(http::Response::new(String::new())))
     });
-    let server = TokioIo::new(AnyAuthority::new(server, true));
+    let server = TokioIo::new(AnyAuthority::new(server, true, &Account::default()));
     let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     tokio::spawn(builder.serve_connection(server, service));
     let (mut answers, mut client) = tokio::io::split(client);

@@ -219,6 +219,11 @@ impl Store {
             .is_some_and(|value| value == auth::ON)
     }
 
+    /// The current size of the value cache.
+    pub fn value_cache_bytes(&self) -> u64 {
+        self.shared.values.cached_bytes()
+    }
+
     pub fn sizes(&self) -> Sizes {
         self.shared.sizes()
     }

@@ -104,6 +104,10 @@ impl Values {
         self.cache.insert(revision, kv);
     }
 
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.cache.weight()
+    }
+
     pub(super) fn remove(&self, revision: Revision) {
         self.cache.remove(&revision);
     }

@@ -1,0 +1,254 @@
+//! Accounts for the memory that each client connection holds, and evicts the largest holder.
+//!
+//! A connection is charged for open calls, watchers, partly received requests and unsent responses.
+//! Above half of `--connection-memory-bytes` it may start nothing new. When all connections
+//! together exceed the limit, the largest is closed. Making clients wait instead would let one that
+//! never reads block all others.
+//!
+//! Promises: a charge touches shared state only when its connection crosses a multiple of
+//! [`UNIT_BYTES`], so small requests do not contend.
+//! Not here: large reads, which wait for memory before they run (`context/budget.rs`).
+//!
+//! etcd has no such bound.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::receive::ReceiveTimer;
+
+/// Connections count in whole units. The remainder is part of a connection's fixed cost.
+const UNIT_BYTES: usize = 32 * 1024;
+
+/// The accounts of all client connections.
+#[derive(Debug)]
+pub struct Accounts {
+    bytes_max: usize,
+    receive_timeout: Duration,
+    units: AtomicUsize,
+    next_id: AtomicUsize,
+    open: Mutex<HashMap<usize, Weak<State>>>,
+}
+
+/// One connection's account. The default has no limits. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Account(Option<Arc<State>>);
+
+#[derive(Debug)]
+struct State {
+    all: Arc<Accounts>,
+    id: usize,
+    bytes: AtomicUsize,
+    /// The part of `bytes` that was read from the socket and has not reached a handler.
+    unparsed: AtomicUsize,
+    evicted: CancellationToken,
+}
+
+/// Bytes that count against an account until this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    account: Account,
+    bytes: usize,
+}
+
+impl Accounts {
+    pub fn new(bytes_max: usize, receive_timeout: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            bytes_max,
+            receive_timeout,
+            units: AtomicUsize::new(0),
+            next_id: AtomicUsize::new(0),
+            open: Mutex::default(),
+        })
+    }
+
+    pub fn open(self: &Arc<Self>) -> Account {
+        let state = Arc::new(State {
+            all: Arc::clone(self),
+            id: self.next_id.fetch_add(1, Relaxed),
+            bytes: AtomicUsize::new(0),
+            unparsed: AtomicUsize::new(0),
+            evicted: CancellationToken::new(),
+        });
+        self.open.lock().insert(state.id, Arc::downgrade(&state));
+        Account(Some(state))
+    }
+
+    /// The sum of all charges.
+    pub fn bytes(&self) -> usize {
+        self.states()
+            .iter()
+            .map(|state| state.bytes.load(Relaxed))
+            .sum()
+    }
+
+    /// Returns a copy, because dropping the last reference to a state takes the lock.
+    fn states(&self) -> Vec<Arc<State>> {
+        self.open
+            .lock()
+            .values()
+            .filter_map(Weak::upgrade)
+            .collect()
+    }
+
+    fn evict_largest(&self) {
+        let mut states = self.states();
+        // The memory of an evicted connection is about to be freed.
+        states.retain(|state| state.units() > 0 && !state.evicted.is_cancelled());
+        let units: usize = states.iter().map(|state| state.units()).sum();
+        if units > self.bytes_max / UNIT_BYTES
+            && let Some(largest) = states.iter().max_by_key(|state| state.units())
+        {
+            largest.evicted.cancel();
+        }
+    }
+}
+
+impl State {
+    fn units(&self) -> usize {
+        self.bytes.load(Relaxed) / UNIT_BYTES
+    }
+
+    fn add(&self, bytes: usize) {
+        let before = self.bytes.fetch_add(bytes, Relaxed);
+        let units = (before + bytes) / UNIT_BYTES - before / UNIT_BYTES;
+        // The total wraps for a moment if another thread's `subtract` overtakes this addition. That
+        // is harmless, because eviction counts again.
+        if units > 0
+            && self.all.units.fetch_add(units, Relaxed).wrapping_add(units)
+                > self.all.bytes_max / UNIT_BYTES
+        {
+            self.all.evict_largest();
+        }
+    }
+
+    fn subtract(&self, bytes: usize) {
+        let before = self.bytes.fetch_sub(bytes, Relaxed);
+        let units = before / UNIT_BYTES - (before - bytes) / UNIT_BYTES;
+        if units > 0 {
+            self.all.units.fetch_sub(units, Relaxed);
+        }
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        self.all.units.fetch_sub(self.units(), Relaxed);
+        self.all.open.lock().remove(&self.id);
+    }
+}
+
+impl Account {
+    pub fn charge(&self, bytes: usize) -> Charge {
+        let mut charge = Charge {
+            account: self.clone(),
+            bytes: 0,
+        };
+        charge.set(bytes);
+        charge
+    }
+
+    /// Charges a response, but at most a quarter of the limit, so that any single response can be
+    /// delivered.
+    pub fn charge_response(&self, bytes: usize) -> Charge {
+        self.charge(
+            self.0
+                .as_ref()
+                .map_or(0, |state| bytes.min(state.all.bytes_max / 4)),
+        )
+    }
+
+    /// Fails if the connection holds too much to start another call or watcher.
+    pub fn admit(&self) -> Result<(), Status> {
+        match &self.0 {
+            Some(state) if state.bytes.load(Relaxed) > state.all.bytes_max / 2 => {
+                Err(Status::resource_exhausted(
+                    "ballast: this connection's calls, watchers and unread responses hold over half of --connection-memory-bytes",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Charges bytes that an HTTP/1 or WebSocket parser buffers, until [`Self::clear_unparsed`].
+    pub fn add_unparsed(&self, bytes: usize) {
+        if let Some(state) = &self.0 {
+            state.add(bytes);
+            state.unparsed.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    /// Records that the parser has delivered a request, a chunk or a message.
+    pub fn clear_unparsed(&self) {
+        if let Some(state) = &self.0
+            && state.unparsed.load(Relaxed) > 0
+        {
+            state.subtract(state.unparsed.swap(0, Relaxed));
+        }
+    }
+
+    pub fn receive_timer(&self) -> ReceiveTimer {
+        ReceiveTimer::new(self.0.as_ref().map(|state| state.all.receive_timeout))
+    }
+
+    /// Resolves, to the bytes that it holds, when the connection must be closed.
+    pub async fn evicted(&self) -> usize {
+        let Some(state) = &self.0 else {
+            return std::future::pending().await;
+        };
+        state.evicted.cancelled().await;
+        state.bytes.load(Relaxed)
+    }
+}
+
+impl Charge {
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    pub fn add(&mut self, bytes: usize) {
+        self.set(self.bytes + bytes);
+    }
+
+    pub fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        match &self.account.0 {
+            Some(state) if bytes > before => state.add(bytes - before),
+            Some(state) if bytes < before => state.subtract(before - bytes),
+            _ => {}
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn only_the_largest_holder_is_refused_and_then_evicted() {
+        let all = Accounts::new(10 * UNIT_BYTES, Duration::MAX);
+        let (large, small) = (all.open(), all.open());
+        let (held, mut growing) = (large.charge(7 * UNIT_BYTES), small.charge(3 * UNIT_BYTES));
+        assert!(large.admit().is_err() && small.admit().is_ok());
+        assert_eq!(large.evicted().now_or_never(), None);
+        growing.add(UNIT_BYTES);
+        small.add_unparsed(UNIT_BYTES);
+        assert_eq!(large.evicted().now_or_never(), Some(7 * UNIT_BYTES));
+        assert_eq!(small.evicted().now_or_never(), None);
+        drop((large, small, held, growing));
+        assert_eq!((all.units.load(Relaxed), all.open.lock().len()), (0, 0));
+    }
+}

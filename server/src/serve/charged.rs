@@ -1,0 +1,80 @@
+//! Charges each open call, and each response chunk until it is written, to its connection.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{Buf, Bytes};
+use http::Request;
+use http_body::{Frame, SizeHint};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::net::account::{Account, Charge};
+
+/// An estimate of a call's task, handler and HTTP/2 stream.
+const CALL_BYTES: usize = 8 * 1024;
+/// An estimate of the bookkeeping for one header or one queued chunk.
+const ITEM_BYTES: usize = 128;
+
+/// The charge for a call that has just arrived.
+pub(super) fn call<B>(request: &Request<B>, account: &Account) -> Charge {
+    account.clear_unparsed();
+    let headers = request.headers().iter();
+    let metadata: usize = headers
+        .map(|(name, value)| ITEM_BYTES + name.as_str().len() + value.len())
+        .sum();
+    account.charge(CALL_BYTES + metadata)
+}
+
+/// A response body that keeps its call charged.
+pub(super) struct ChargedBody {
+    pub(super) body: Body,
+    pub(super) call: Charge,
+}
+
+/// hyper drops a chunk once it has written it.
+pub(super) struct Chunk {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl http_body::Body for ChargedBody {
+    type Data = Chunk;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Chunk>, Status>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let account = self.call.account();
+        polled.map_ok(|frame| {
+            frame.map_data(|bytes| Chunk {
+                _charge: account.charge_response(ITEM_BYTES + bytes.len()),
+                bytes,
+            })
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}

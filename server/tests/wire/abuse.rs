@@ -1,0 +1,278 @@
+//! Clients that connect too often, never read, send slowly, nest deeply or stream for ever.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use ballast_api::etcdserverpb as pb;
+use ballast_server::rpc::messages::framed;
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::wait::eventually;
+use futures::{Stream, StreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper_util::rt::TokioExecutor;
+use prost::Message as _;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tonic::{Code, Status};
+
+use crate::connection::connect;
+use crate::harness::{Server, WatchStream, get, put};
+use crate::memory::peak_mib;
+
+const SMALL_BUDGET: &str = "--connection-memory-bytes=16777216";
+const EVICTED: &str = "closing the largest";
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+fn request(
+    server: &Server,
+    path: &str,
+    chunks: impl Stream<Item = Vec<u8>> + Send + 'static,
+) -> http::Request<tonic::body::Body> {
+    let body = StreamBody::new(
+        chunks.map(|chunk| Ok::<_, Status>(Frame::data(bytes::Bytes::from(chunk)))),
+    );
+    let kind = if path.starts_with("/v3/") {
+        "application/json"
+    } else {
+        "application/grpc"
+    };
+    let request =
+        http::Request::post(format!("{}{path}", server.url())).header("content-type", kind);
+    request.body(tonic::body::Body::new(body)).unwrap()
+}
+
+/// Sends a body to a gRPC or JSON path, and returns the status message or the JSON.
+async fn outcome(
+    server: &Server,
+    path: &str,
+    chunks: impl Stream<Item = Vec<u8>> + Send + 'static,
+) -> String {
+    let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+        .http2_only(true)
+        .build_http();
+    let (head, body) = client
+        .request(request(server, path, chunks))
+        .await
+        .unwrap()
+        .into_parts();
+    let body = body.collect().await.unwrap();
+    match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
+        Some(status) => status.message().to_owned(),
+        None => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
+    }
+}
+
+async fn wait_for_eviction(server: &Server) {
+    eventually("an eviction", || async {
+        server.log().contains(EVICTED).then_some(())
+    })
+    .await;
+}
+
+#[track_caller]
+fn assert_peak_below(server: &Server, mib: u64) {
+    let peak = peak_mib(server);
+    assert!(peak < mib, "the peak was {peak} MiB, and {mib} are allowed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_thousand_connections_are_refused_while_earlier_clients_and_probes_are_served() {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).unwrap();
+    let metrics = local_url(free_port());
+    let server = Server::start_with(&[
+        "--max-client-connections=1000",
+        &format!("--listen-metrics-urls={metrics}"),
+    ]);
+    let mut early = server.kv().await;
+    early.put(put("k", "v")).await.unwrap();
+    let before = peak_mib(&server);
+    let open = |_| {
+        let mut stream = connect(&server);
+        // Leaves no port in TIME_WAIT. A refused connection may be closed already.
+        let _ = socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+        let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+        stream
+    };
+    let mut flood: Vec<TcpStream> = (0..10_000).map(open).collect();
+    early.put(put("k", "v")).await.unwrap();
+    let health = ballast_testkit::http::get(&format!("{metrics}/health")).await;
+    assert_eq!(health.unwrap().0, 200);
+    assert_peak_below(&server, before + 100);
+
+    let late_put = || async {
+        let mut client = ballast_testkit::client::Client::at(&server.url()).unwrap();
+        client.kv.put(put("k", "v")).await
+    };
+    flood.truncate(2000);
+    let refusal = eventually("a refusal with its reason", || async {
+        late_put()
+            .await
+            .err()
+            .filter(|status| status.message().contains("too many client connections"))
+    })
+    .await;
+    assert_eq!(refusal.code(), Code::Unavailable);
+    drop(flood);
+    eventually("a new client is served", || async { late_put().await.ok() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_never_reads_is_disconnected_and_others_are_not() {
+    let server = Server::start_with(&[SMALL_BUDGET]);
+    let mut other = server.kv().await;
+    other.put(put("k", vec![7; 900_000])).await.unwrap();
+    let mut watch = WatchStream::open(&server).await;
+    let before = peak_mib(&server);
+    // Unbounded, the responses would take 1.8 GB.
+    let mut unread = Vec::new();
+    for _ in 0..4 {
+        let channel = server.channel().await;
+        let calls = (0..500).map(|_| {
+            let range = stream::iter([framed(false, &get("k").encode_to_vec()).to_vec()]);
+            tower::ServiceExt::oneshot(
+                channel.clone(),
+                request(&server, "/etcdserverpb.KV/Range", range),
+            )
+        });
+        unread.push((futures::future::join_all(calls).await, channel));
+    }
+    wait_for_eviction(&server).await;
+    assert!(
+        !watch
+            .create(pb::WatchCreateRequest::default())
+            .await
+            .canceled
+    );
+    assert_peak_below(&server, before + 300);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_requests_cannot_fill_the_memory() {
+    let body = "POST /v3/kv/put HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n{\"key\":\"";
+    for start in ["GET / HTTP/1.1\r\nLong: ", body] {
+        let server = Server::start_with(&[SMALL_BUDGET]);
+        let unfinished = [start.as_bytes(), &vec![b'A'; 900_000]].concat();
+        let mut streams: Vec<_> = (0..25).map(|_| connect(&server)).collect();
+        for stream in &mut streams {
+            // Fails if this connection is the one that is evicted.
+            let _ = stream.write_all(&unfinished);
+        }
+        wait_for_eviction(&server).await;
+        server.kv().await.put(put("k", "v")).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_trickles_in_times_out_but_an_idle_stream_does_not() {
+    let server = Server::start_with(&["--request-receive-timeout=3s"]);
+    let mut idle = WatchStream::open(&server).await;
+    idle.create(pb::WatchCreateRequest::default()).await;
+    let half_a_header =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x09\x01\x04\0\0\0\x01";
+    let stalled = [&b""[..], b"PRI *", half_a_header].map(|sent| {
+        let mut stream = connect(&server);
+        stream.write_all(sent).unwrap();
+        stream
+    });
+    let long_message = &[0, 0, 1, 0, 0][..];
+    let calls = [
+        (PUT, long_message),
+        ("/etcdserverpb.Watch/Watch", long_message),
+        ("/v3/kv/put", b" "),
+        ("/v3/kv/put", b"{}"),
+        ("/v3/watch", b"{"),
+    ];
+    let calls = calls.map(|(path, start)| {
+        let trickle = stream::repeat(())
+            .then(|()| tokio::time::sleep(Duration::from_millis(100)))
+            .map(|()| vec![b' ']);
+        outcome(&server, path, stream::iter([start.to_vec()]).chain(trickle))
+    });
+    for message in futures::future::join_all(calls).await {
+        assert!(message.contains("did not arrive within 3s"), "{message}");
+    }
+    for mut stream in stalled {
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    }
+    assert!(
+        !idle
+            .create(pb::WatchCreateRequest::default())
+            .await
+            .canceled
+    );
+}
+
+#[tokio::test]
+async fn deep_and_wide_requests_are_refused() {
+    let server = Server::start();
+    let mut nested = Vec::new();
+    // `RequestOp.request_txn` inside `TxnRequest.success`.
+    for tag in [4, 2].repeat(5_000) {
+        prost::encoding::bytes::encode(tag, &std::mem::take(&mut nested), &mut nested);
+    }
+    let deep = r#"{"success":[{"request_txn":"#.repeat(5_000) + "{}" + &"}]}".repeat(5_000);
+    let wide = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(300_000));
+    for (path, body, cause) in [
+        (
+            "/etcdserverpb.KV/Txn",
+            framed(false, &nested).to_vec(),
+            "recursion limit",
+        ),
+        ("/v3/kv/txn", deep.into_bytes(), "recursion limit"),
+        (
+            "/v3/kv/txn",
+            wide.into_bytes(),
+            "more than 250000 JSON values",
+        ),
+    ] {
+        let message = outcome(&server, path, stream::iter([body])).await;
+        assert!(message.contains(cause), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn endless_bodies_watchers_and_streams_are_refused() {
+    let server = Server::start_with(&[
+        "--connection-memory-bytes=8000000",
+        "--max-request-bytes=1000",
+    ]);
+    for (path, start) in [
+        ("/v3/kv/put", "{"),
+        ("/v3/kv/put", "{}"),
+        ("/v3/watch", " "),
+    ] {
+        let endless = stream::iter([start.into()]).chain(stream::repeat(vec![b' '; 16_000]));
+        let message = outcome(&server, path, endless).await;
+        assert!(message.contains("JSON request is larger than"), "{message}");
+    }
+
+    let mut watch = WatchStream::open(&server).await;
+    let create = pb::WatchCreateRequest {
+        key: vec![7; 100_000].into(),
+        ..Default::default()
+    };
+    let mut reason = String::new();
+    for _ in 0..50 {
+        reason = watch.create(create.clone()).await.cancel_reason;
+    }
+    assert!(reason.contains("--connection-memory-bytes"), "{reason}");
+    drop(watch);
+
+    let mut client = server.client().await;
+    let mut streams = Vec::new();
+    for _ in 0..500 {
+        streams.push(client.watch.watch(stream::empty()).await);
+    }
+    assert_eq!(
+        streams.pop().unwrap().unwrap_err().code(),
+        Code::ResourceExhausted
+    );
+    drop(streams);
+    eventually("the connection is usable again", || async {
+        client.check_health().await.ok()
+    })
+    .await;
+}
