@@ -1,6 +1,8 @@
 //! TLS on client and peer ports: serving, client authentication, renewal and logged rejections.
 
+mod cases;
 mod revocation;
+mod rotation;
 
 use std::fs;
 use std::path::Path;
