@@ -174,5 +174,11 @@ nemesis: build ## MINUTES of faults on three members under load, to docs/failure
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture
 
+FUZZ_SCALE ?= 50
+.PHONY: fuzz
+fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, with a random seed
+	BALLAST_FUZZ_SCALE=$(FUZZ_SCALE) BALLAST_FUZZ_SEED=$${BALLAST_FUZZ_SEED:-$$RANDOM} \
+		cargo test --workspace --locked --test wire fuzz:: -- --nocapture
+
 planted: build ## check that tests catch each bug in e2e/planted, to docs/planted.md
 	$(E2E) planted --report docs/planted.md

@@ -20,6 +20,7 @@ mod connection;
 mod defrag;
 mod discovery;
 mod effects;
+mod fuzz;
 mod gateway;
 mod harness;
 mod http;
