@@ -20,6 +20,8 @@ pub mod status {
     pub const RELEASE: &str = "ballast-release";
     /// `true` while a defragmentation runs, otherwise `false`.
     pub const DEFRAGMENTING: &str = "ballast-defragmenting";
+    /// `true` while the write-ahead log has no room on its disk, otherwise `false`.
+    pub const DISK_FULL: &str = "ballast-disk-full";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.

@@ -4,6 +4,7 @@ use ballast_api::supervision::status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::context::Context;
+use crate::raft::DiskFault;
 
 pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     let mut metadata = MetadataMap::new();
@@ -14,6 +15,8 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     set(status::RELEASE, env!("CARGO_PKG_VERSION"));
     let defragmenting = context.defragmenter.is_running();
     set(status::DEFRAGMENTING, &defragmenting.to_string());
+    let disk_full = context.raft.disk_fault() == Some(DiskFault::LogFull);
+    set(status::DISK_FULL, &disk_full.to_string());
     if let Some(tls) = &context.client_tls
         && let Some(digests) = tls.digests().await
     {
