@@ -912,9 +912,11 @@ spec:
                     properties:
                       group:
                         description: API group of an external issuer.
+                        maxLength: 253
                         type: string
                       kind:
                         description: Issuer (the default) or ClusterIssuer.
+                        maxLength: 253
                         type: string
                       name:
                         description: Name of the issuer.

@@ -79,9 +79,11 @@ pub struct IssuerRef {
     pub name: String,
     /// Issuer (the default) or ClusterIssuer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
     pub kind: Option<String>,
     /// API group of an external issuer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
     pub group: Option<String>,
 }
 

@@ -131,6 +131,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         quota: status.db_size_quota,
         release: extra(metadata::RELEASE),
         defragmenting: extra(metadata::DEFRAGMENTING).map(|value| value == "true"),
+        disk_full: extra(metadata::DISK_FULL).is_some_and(|value| value == "true"),
         certificate: extra(metadata::CERT_SHA256),
         trust: extra(metadata::CA_SHA256),
     })

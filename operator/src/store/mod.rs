@@ -55,6 +55,7 @@ pub struct MemberReport {
     /// Release 0.1 reports neither this nor the fields below.
     pub release: Option<String>,
     pub defragmenting: Option<bool>,
+    pub disk_full: bool,
     /// Digest of the certificate that the member serves.
     pub certificate: Option<String>,
     /// Digest of the authorities that the member trusts.

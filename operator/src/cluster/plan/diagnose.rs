@@ -131,6 +131,10 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
 }
 
 fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
+    if slot.report().is_some_and(|report| report.disk_full) {
+        let why = "no space left for the write-ahead log";
+        return Some(failing(view, slot, Some(exit::DISK_FULL), why));
+    }
     if slot.healthy && (pod.state == PodState::Ready || slot.is_learner()) {
         return None;
     }
@@ -151,6 +155,21 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
     }
     if let Some(wait) = blocker(pod.presence, "Pod", || name.clone()) {
         return Some(wait);
+    }
+    if let (PodState::Unschedulable(why), Some(volume)) = (&pod.state, &slot.volume)
+        && why.contains("unbound immediate")
+    {
+        let class = volume.class.as_deref().unwrap_or("(no default)");
+        let reason = if overdue {
+            Reason::MemberDown
+        } else {
+            Reason::PodStarting
+        };
+        return Some(reason.wait(format!(
+            "{name} waits for StorageClass {class} to provide volume {}; \
+             if this lasts, see `kubectl get storageclass`",
+            volume.name
+        )));
     }
     Some(match (&pod.state, &slot.response) {
         (PodState::Terminated, _) => return None,

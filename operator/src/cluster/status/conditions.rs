@@ -261,6 +261,12 @@ fn message(
     if let Some((state, _)) = by_priority.iter().find(|(_, notable)| *notable) {
         return state.message.clone();
     }
+    let backups = backup_ready(view);
+    if backups.status == Status::False
+        && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&backups.reason.as_str())
+    {
+        return format!("ready, but backups fail: {}", backups.message);
+    }
     match active_backup(view) {
         Some(backup) => format!("ready, taking backup {}", backup.name_any()),
         None if is_defragmenting(view) => "ready, defragmenting".to_owned(),
