@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
-    ballast.dev/spec-hash: 973aacce6945f7ae
+    ballast.dev/spec-hash: 1bc2a3235e88e37d
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample
@@ -28,4 +28,5 @@ spec:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample
     app.kubernetes.io/name: ballast
+    ballast.dev/serving: 'true'
   type: ClusterIP

@@ -1,6 +1,8 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
+  annotations:
+    ballast.dev/transport: tls
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/spec-hash: 3d995454876282b4
+    ballast.dev/spec-hash: c70377e78c940589
   labels:
     app.kubernetes.io/component: check
     app.kubernetes.io/managed-by: ballast-operator
@@ -31,6 +31,20 @@ spec:
   automountServiceAccountToken: false
   containers:
   - args:
+    - --name=sample-0
+    - --data-dir=/var/lib/ballast/data
+    - --listen-client-urls=http://0.0.0.0:2379
+    - --advertise-client-urls=http://sample-0.sample.default.svc:2379
+    - --listen-peer-urls=http://0.0.0.0:2380
+    - --listen-metrics-urls=http://0.0.0.0:2381
+    - --initial-advertise-peer-urls=http://sample-0.sample.default.svc:2380
+    - --initial-cluster=sample-0=http://sample-0.sample.default.svc:2380
+    - --initial-cluster-token=default-sample-11111111-2222-3333-4444-555555555555
+    - --max-learners=2
+    - --quota-backend-bytes=1073741824
+    - --auto-defrag=off
+    - --auto-compaction-mode=periodic
+    - --auto-compaction-retention=1h
     - --version
     command:
     - /usr/local/bin/ballast

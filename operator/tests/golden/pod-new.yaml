@@ -2,8 +2,11 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/needs-hash: ecaf25f4a7825612
-    ballast.dev/spec-hash: 882e6ef2d2cd3374
+    ballast.dev/checked-inputs: 9939b28e90abb1ca
+    ballast.dev/cluster-state: new
+    ballast.dev/inputs: df39acbeb073a69a
+    ballast.dev/transport: plain
+    ballast.dev/volume-size: '4294967296'
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample
@@ -20,6 +23,25 @@ metadata:
     name: sample
     uid: 11111111-2222-3333-4444-555555555555
 spec:
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+      - podAffinityTerm:
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: store
+              app.kubernetes.io/instance: sample
+              app.kubernetes.io/name: ballast
+          topologyKey: kubernetes.io/hostname
+        weight: 100
+      - podAffinityTerm:
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/component: store
+              app.kubernetes.io/instance: sample
+              app.kubernetes.io/name: ballast
+          topologyKey: topology.kubernetes.io/zone
+        weight: 100
   automountServiceAccountToken: false
   containers:
   - args:
@@ -28,21 +50,29 @@ spec:
     - --listen-client-urls=http://0.0.0.0:2379
     - --advertise-client-urls=http://sample-0.sample.default.svc:2379
     - --listen-peer-urls=http://0.0.0.0:2380
-    - --initial-cluster-state=new
+    - --listen-metrics-urls=http://0.0.0.0:2381
     - --initial-advertise-peer-urls=http://sample-0.sample.default.svc:2380
     - --initial-cluster=sample-0=http://sample-0.sample.default.svc:2380
     - --initial-cluster-token=default-sample-11111111-2222-3333-4444-555555555555
+    - --max-learners=2
     - --quota-backend-bytes=1073741824
     - --auto-defrag=off
     command:
     - /usr/local/bin/ballast
+    env:
+    - name: ETCD_INITIAL_CLUSTER_STATE
+      valueFrom:
+        fieldRef:
+          fieldPath: metadata.annotations['ballast.dev/cluster-state']
+    - name: ETCD_DETAILED_EXIT_STATUS
+      value: 'true'
     image: ballast:0.1.0
     imagePullPolicy: IfNotPresent
     livenessProbe:
       failureThreshold: 6
       httpGet:
         path: /livez
-        port: 2379
+        port: 2381
         scheme: HTTP
       periodSeconds: 10
       timeoutSeconds: 5
@@ -54,11 +84,14 @@ spec:
     - containerPort: 2380
       name: peer
       protocol: TCP
+    - containerPort: 2381
+      name: metrics
+      protocol: TCP
     readinessProbe:
       failureThreshold: 3
       httpGet:
         path: /readyz
-        port: 2379
+        port: 2381
         scheme: HTTP
       periodSeconds: 3
       timeoutSeconds: 5
@@ -69,12 +102,12 @@ spec:
         - ALL
       readOnlyRootFilesystem: true
     startupProbe:
-      failureThreshold: 900
+      failureThreshold: 1800
       httpGet:
         path: /livez
-        port: 2379
+        port: 2381
         scheme: HTTP
-      periodSeconds: 2
+      periodSeconds: 1
       timeoutSeconds: 5
     terminationMessagePolicy: FallbackToLogsOnError
     volumeMounts:

@@ -2,8 +2,11 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
-    ballast.dev/needs-hash: 3d995454876282b4
-    ballast.dev/spec-hash: 0463396cecc53ba4
+    ballast.dev/checked-inputs: 60f4a68e9ba7b0b6
+    ballast.dev/cluster-state: existing
+    ballast.dev/inputs: 1a92ae17e1ba7b91
+    ballast.dev/transport: tls
+    ballast.dev/volume-size: '4294967296'
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample
@@ -11,6 +14,7 @@ metadata:
     app.kubernetes.io/name: ballast
     ballast.dev/cluster: sample
     ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
+    ballast.dev/serving: 'true'
   name: sample-0
   namespace: default
   ownerReferences:
@@ -32,26 +36,46 @@ spec:
   - args:
     - --name=sample-0
     - --data-dir=/var/lib/ballast/data
-    - --listen-client-urls=http://0.0.0.0:2379
-    - --advertise-client-urls=http://sample-0.sample.default.svc:2379
-    - --listen-peer-urls=http://0.0.0.0:2380
-    - --initial-cluster-state=existing
-    - --initial-advertise-peer-urls=http://sample-0.sample.default.svc:2380
-    - --initial-cluster=sample-0=http://sample-0.sample.default.svc:2380
+    - --listen-client-urls=https://0.0.0.0:2379
+    - --advertise-client-urls=https://sample-0.sample.default.svc:2379
+    - --listen-peer-urls=https://0.0.0.0:2380
+    - --listen-metrics-urls=http://0.0.0.0:2381
+    - --initial-advertise-peer-urls=https://sample-0.sample.default.svc:2380
+    - --initial-cluster=sample-0=https://sample-0.sample.default.svc:2380
     - --initial-cluster-token=default-sample-11111111-2222-3333-4444-555555555555
+    - --max-learners=2
     - --quota-backend-bytes=1073741824
     - --auto-defrag=off
     - --auto-compaction-mode=periodic
     - --auto-compaction-retention=1h
+    - --cert-file=/etc/ballast/tls/tls.crt
+    - --key-file=/etc/ballast/tls/tls.key
+    - --trusted-ca-file=/etc/ballast/tls/ca.crt
+    - --client-cert-auth
+    - --peer-cert-file=/etc/ballast/tls/tls.crt
+    - --peer-key-file=/etc/ballast/tls/tls.key
+    - --peer-trusted-ca-file=/etc/ballast/tls/ca.crt
+    - --peer-client-cert-auth
+    - --peer-cert-allowed-cn=ballast-member
+    - --peer-skip-client-san-verification
+    - --maintenance-client-cn=ballast-operator
+    - --backup-client-cn=ballast-backup
     command:
     - /usr/local/bin/ballast
+    env:
+    - name: ETCD_INITIAL_CLUSTER_STATE
+      valueFrom:
+        fieldRef:
+          fieldPath: metadata.annotations['ballast.dev/cluster-state']
+    - name: ETCD_DETAILED_EXIT_STATUS
+      value: 'true'
     image: registry.example/ballast:1
     imagePullPolicy: Always
     livenessProbe:
       failureThreshold: 6
       httpGet:
         path: /livez
-        port: 2379
+        port: 2381
         scheme: HTTP
       periodSeconds: 10
       timeoutSeconds: 5
@@ -63,11 +87,14 @@ spec:
     - containerPort: 2380
       name: peer
       protocol: TCP
+    - containerPort: 2381
+      name: metrics
+      protocol: TCP
     readinessProbe:
       failureThreshold: 3
       httpGet:
         path: /readyz
-        port: 2379
+        port: 2381
         scheme: HTTP
       periodSeconds: 3
       timeoutSeconds: 5
@@ -83,17 +110,20 @@ spec:
         - ALL
       readOnlyRootFilesystem: true
     startupProbe:
-      failureThreshold: 900
+      failureThreshold: 1800
       httpGet:
         path: /livez
-        port: 2379
+        port: 2381
         scheme: HTTP
-      periodSeconds: 2
+      periodSeconds: 1
       timeoutSeconds: 5
     terminationMessagePolicy: FallbackToLogsOnError
     volumeMounts:
     - mountPath: /var/lib/ballast
       name: data
+    - mountPath: /etc/ballast/tls
+      name: tls
+      readOnly: true
   enableServiceLinks: false
   hostname: sample-0
   imagePullSecrets:
@@ -120,3 +150,6 @@ spec:
   - name: data
     persistentVolumeClaim:
       claimName: data-sample-0
+  - name: tls
+    secret:
+      secretName: sample-0-tls

@@ -4,14 +4,18 @@
 
 use std::path::Path;
 
-use crate::support::{CREATED, UID, backup, desired, desired_with, settings};
+use crate::support::{CREATED, UID, backup, desired, desired_with, healthy, settings};
 use ballast_operator::backup::build::{build_backup_pod, build_remove_pod};
 use ballast_operator::cluster::build::backup::build_scheduled_backup;
 use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
-use ballast_operator::cluster::build::pod::{Start, build_pod, pod_hash};
+use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::build::pod;
 use ballast_operator::cluster::build::service::{build_client_service, build_peer_service};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
+use ballast_operator::cluster::plan::Start;
 use ballast_operator::cluster::validate::Desired;
+use ballast_operator::cluster::view::{Transport, VolumeMarks};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde::Serialize;
 use serde_json::json;
 
@@ -49,6 +53,30 @@ fn placed() -> Desired {
     }))
 }
 
+fn build_pod(desired: &Desired, start: Start, transport: Transport) -> Pod {
+    let mut view = healthy(desired);
+    view.transport = transport;
+    view.slot_mut(0).member = None;
+    pod::build_pod(
+        &view,
+        view.volumes().next().unwrap(),
+        &PodInputs::of(desired),
+        start,
+    )
+}
+
+fn pod_hash(desired: &Desired) -> String {
+    PodInputs::of(desired).hash()
+}
+
+fn data_volume(desired: &Desired) -> PersistentVolumeClaim {
+    let marks = VolumeMarks {
+        transport: Some(Transport::Tls),
+        ..VolumeMarks::default()
+    };
+    build_data_volume(desired, desired.volume_name(0, 1), &marks)
+}
+
 fn restore() -> RestoreSource {
     RestoreSource {
         claim: "old-backup".to_owned(),
@@ -62,9 +90,9 @@ fn restore() -> RestoreSource {
 #[test]
 fn services_and_volumes_match_the_golden_files() {
     let d = desired();
-    golden("client-service.yaml", &build_client_service(&d));
+    golden("client-service.yaml", &build_client_service(&d, true));
     golden("peer-service.yaml", &build_peer_service(&d));
-    golden("data-volume.yaml", &build_data_volume(&d));
+    golden("data-volume.yaml", &data_volume(&d));
     golden(
         "backup-volume.yaml",
         &build_backup_volume(&d, d.backup.as_ref().unwrap()),
@@ -73,16 +101,26 @@ fn services_and_volumes_match_the_golden_files() {
 
 #[test]
 fn store_pods_match_the_golden_files() {
-    golden("pod-new.yaml", &build_pod(&desired(), &Start::New));
-    golden("pod-placed.yaml", &build_pod(&placed(), &Start::Existing));
+    golden(
+        "pod-new.yaml",
+        &build_pod(&desired(), Start::New, Transport::Plain),
+    );
+    golden(
+        "pod-placed.yaml",
+        &build_pod(&placed(), Start::Existing, Transport::Tls),
+    );
     golden(
         "pod-restore.yaml",
-        &build_restore_pod(&placed(), &restore()),
+        &build_restore_pod(&healthy(&placed()), "data-sample-0", &restore()),
     );
     let smaller = desired_with(json!({ "resources": { "requests": { "cpu": "500m" } } }));
-    let mut member = build_pod(&smaller, &Start::Existing);
+    let mut member = build_pod(&smaller, Start::Existing, Transport::Plain);
     member.spec.as_mut().unwrap().node_name = Some("node-1".to_owned());
-    golden("pod-check.yaml", &build_check_pod(&placed(), &member));
+    let view = healthy(&placed());
+    golden(
+        "pod-check.yaml",
+        &build_check_pod(&view, view.volumes().next().unwrap(), &member),
+    );
 }
 
 #[test]
@@ -107,10 +145,12 @@ fn backup_pods_match_the_golden_files() {
 }
 
 #[test]
-fn the_initial_cluster_state_does_not_change_the_pod_hash() {
-    let d = desired();
-    let hash = |start: &Start| build_pod(&d, start).metadata.annotations.unwrap();
-    assert_eq!(hash(&Start::New), hash(&Start::Existing));
+fn the_hash_of_unchanged_inputs_never_changes() {
+    // Another value here would restart every member when the operator is upgraded.
+    assert_eq!(
+        [desired(), placed()].each_ref().map(pod_hash),
+        ["df39acbeb073a69a", "1a92ae17e1ba7b91"]
+    );
 }
 
 #[test]
@@ -135,12 +175,11 @@ fn only_edits_that_need_a_restart_change_the_pod_hash() {
 
 #[test]
 fn a_retained_volume_has_no_owner_and_backups_never_have_one() {
-    let owners = |volume: k8s_openapi::api::core::v1::PersistentVolumeClaim| {
-        volume.metadata.owner_references.unwrap_or_default().len()
-    };
+    let owners =
+        |volume: PersistentVolumeClaim| volume.metadata.owner_references.unwrap_or_default().len();
     let retain = desired_with(json!({ "storage": { "whenDeleted": "Retain" } }));
-    assert_eq!(owners(build_data_volume(&desired())), 1);
-    assert_eq!(owners(build_data_volume(&retain)), 0);
+    assert_eq!(owners(data_volume(&desired())), 1);
+    assert_eq!(owners(data_volume(&retain)), 0);
     let backup = desired().backup.unwrap();
     assert_eq!(owners(build_backup_volume(&desired(), &backup).unwrap()), 0);
 }

@@ -17,7 +17,8 @@ fn valid_specs_are_accepted() {
     for change in [
         json!({}),
         json!({ "version": null, "image": "x" }),
-        json!({ "replicas": 3 }),
+        json!({ "replicas": 2 }),
+        json!({ "quota": "60%" }),
         json!({ "version": "v0.1.0" }),
         json!({ "storage": { "size": "0.5Gi" }, "quota": "1e8" }),
         json!({ "defragmentation": { "minSize": 0 } }),
@@ -37,7 +38,7 @@ fn valid_specs_are_accepted() {
 fn invalid_specs_are_rejected_with_a_clear_message() {
     for (change, fragment) in [
         (json!({ "version": null }), "must set version or image"),
-        (json!({ "replicas": 2 }), "must be odd"),
+        (json!({ "quota": "100%" }), "such as 60%"),
         (json!({ "version": "latest" }), "such as 0.1.0"),
         (json!({ "quota": "512MB" }), "such as 8Gi"),
         (json!({ "storage": { "size": "8gi" } }), "such as 8Gi"),
@@ -100,31 +101,16 @@ fn changes_to_immutable_fields_are_rejected() {
         ),
         (json!({}), json!({ "storage": { "size": "8Gi" } }), None),
         (json!({}), json!({ "storage": { "size": "4096Mi" } }), None),
-        (
-            json!({}),
-            json!({ "storage": { "size": "3Gi" } }),
-            Some("must not shrink"),
-        ),
-        (
-            json!({}),
-            class.clone(),
-            Some("must not be added or removed"),
-        ),
-        (
-            class.clone(),
-            json!({}),
-            Some("must not be added or removed"),
-        ),
+        (json!({}), json!({ "storage": { "size": "3Gi" } }), None),
+        (json!({}), class.clone(), None),
+        (class.clone(), json!({}), None),
         (
             class,
             json!({ "storage": { "storageClassName": "slow" } }),
-            Some("must not change"),
+            None,
         ),
-        (
-            json!({}),
-            restore.clone(),
-            Some("must not be added or removed"),
-        ),
+        (json!({}), restore.clone(), Some("must not be added")),
+        (restore.clone(), json!({}), Some("must not be removed")),
         (
             restore,
             json!({ "bootstrap": { "restore": { "backupRef": { "name": "c" } } } }),

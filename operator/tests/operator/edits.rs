@@ -1,8 +1,8 @@
 //! Tests spec edits on a running store: no mistake may stop the store or its reconciliation.
 
-use ballast_operator::store_client::StoreReport;
 use serde_json::{Value, json};
 
+use crate::support::fake_store::StoreReport;
 use crate::support::report;
 use crate::support::world::{CLAIMS, PODS, World};
 
@@ -47,9 +47,9 @@ async fn a_mistake_in_the_spec_is_reported_and_the_store_is_still_managed() {
             "invalid in mode",
         ),
         (
-            json!({ "replicas": 3 }),
-            "ReplicasNotSupported",
-            "replicas 3",
+            json!({ "fenced": ["0"] }),
+            "InvalidSpec",
+            "such as sample-0",
         ),
     ] {
         let world = World::running(json!({})).await;
@@ -160,7 +160,7 @@ async fn a_refusal_stays_in_the_conditions_while_other_work_goes_on() {
 
 #[tokio::test]
 async fn the_pod_stays_until_the_new_image_has_run() {
-    let world = World::running(json!({})).await;
+    let world = World::running(json!({ "backup": null })).await;
     let pod = world.pod("sample-0");
     world.edit(json!({ "version": "9.9.9" }));
     world.settle().await;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use ballast_operator::crd::StoreCluster;
 use ballast_operator::reconcile::reconcile;
-use ballast_operator::store_client::StoreReport;
 use kube::core::DeserializeGuard;
 use serde_json::json;
 
+use crate::support::fake_store::StoreReport;
 use crate::support::report;
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
 
@@ -59,16 +59,6 @@ async fn one_pass_changes_one_object() {
             .collect();
         assert!(objects.len() <= 1, "{objects:?}");
     }
-}
-
-#[tokio::test]
-async fn more_replicas_than_one_are_answered_with_a_condition() {
-    let world = World::new();
-    world.apply(json!({ "replicas": 3 }));
-    world.settle().await;
-    assert_eq!(world.condition("Ready")["reason"], "ReplicasNotSupported");
-    assert_eq!(world.condition("Degraded")["status"], "True");
-    assert!(world.kube.names(PODS).is_empty());
 }
 
 #[tokio::test]
@@ -165,9 +155,7 @@ async fn a_lost_pod_comes_back_on_the_same_volume_as_an_existing_member() {
     world.kube.force_delete(PODS, "sample-0");
     world.store.set_report(None);
     world.settle().await;
-    let pod = world.kube.get(PODS, "sample-0").expect("a new pod");
-    let args = pod["spec"]["containers"][0]["args"].to_string();
-    assert!(args.contains("--initial-cluster-state=existing"), "{args}");
+    assert_eq!(world.cluster_state("sample-0"), "existing");
     assert_eq!(
         world.kube.get(CLAIMS, "data-sample-0").unwrap()["metadata"]["uid"],
         claim["metadata"]["uid"]
@@ -290,8 +278,9 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
         "True",
         "reads are served"
     );
-    assert!(
-        world.store.calls().is_empty(),
+    assert_eq!(
+        world.store.calls(),
+        ["compact"],
         "neither defragmenting nor disarming would help"
     );
 
@@ -412,4 +401,79 @@ async fn the_kubectl_columns_are_human_readable() {
         status["columns"],
         json!({ "members": "1/1", "release": "0.1.0", "dbSize": "200.0 MiB", "quota": "1.0 GiB" })
     );
+}
+
+#[tokio::test]
+async fn an_object_that_is_terminating_or_has_another_owner_is_never_changed() {
+    let other = json!([{ "controller": true, "uid": "other" }]);
+    for (kind, name, metadata, reason) in [
+        (
+            SERVICES,
+            "sample",
+            json!({ "deletionTimestamp": "2026-03-01T00:10:00Z" }),
+            "ObjectTerminating",
+        ),
+        (
+            SERVICES,
+            "sample",
+            json!({ "labels": null, "ownerReferences": null }),
+            "NameTaken",
+        ),
+        (
+            CLAIMS,
+            "data-sample-0",
+            json!({ "ownerReferences": other }),
+            "NameTaken",
+        ),
+    ] {
+        let world = World::running(json!({})).await;
+        world
+            .kube
+            .change(kind, name, json!({ "metadata": metadata }));
+        let before = world.kube.get(kind, name);
+        world.settle().await;
+        assert_eq!(world.condition("Progressing")["reason"], reason);
+        assert_eq!(world.kube.get(kind, name), before);
+    }
+}
+
+/// After a node shutdown, its pods stay Succeeded or Failed permanently.
+#[tokio::test]
+async fn a_pod_that_ended_is_replaced() {
+    for phase in ["Succeeded", "Failed"] {
+        let world = World::running(json!({})).await;
+        world
+            .kube
+            .change(PODS, "sample-0", json!({ "status": { "phase": phase } }));
+        world.settle().await;
+        assert!(world.pod("sample-0")["status"].is_null(), "{phase}");
+    }
+}
+
+#[tokio::test]
+async fn the_wait_for_a_failing_pod_quotes_the_kubelet_or_the_last_log_line() {
+    let world = World::running(json!({})).await;
+    world.store.set_report(None);
+    world.image_is_missing("sample-0");
+    world.settle().await;
+    assert!(world.message().contains("no such image"));
+    let log = [
+        json!({ "msg": "starting" }),
+        json!({ "msg": "stopping", "error": "no luck" }),
+    ];
+    world.container_ends("sample-0", 1, &log.map(|line| line.to_string()).join("\n"));
+    world.settle().await;
+    assert!(world.message().contains("restarts: stopping: no luck"));
+}
+
+#[tokio::test]
+async fn a_member_of_another_cluster_is_reported_and_gets_no_clients() {
+    let world = World::running(json!({})).await;
+    world.store.set_report(Some(StoreReport {
+        cluster_id: 0xdef,
+        ..report()
+    }));
+    world.settle().await;
+    assert_eq!(world.status_and_reason("Ready"), "False WrongCluster");
+    assert!(world.pod("sample-0")["metadata"]["labels"]["ballast.dev/serving"].is_null());
 }

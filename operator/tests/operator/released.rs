@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use ballast_operator::crd::{StoreBackup, StoreCluster};
 use ballast_operator::reconcile::reconcile;
-use ballast_operator::store_client::StoreReport;
 use serde_json::{Value, json};
 
+use crate::support::fake_store::StoreReport;
 use crate::support::report;
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
 
@@ -38,7 +38,7 @@ fn released_objects_round_trip_and_pass_validation() {
 }
 
 #[tokio::test]
-async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_services() {
+async fn released_stores_are_taken_over_with_nothing_but_marks() {
     let world = World::new();
     for (kind, collection) in [
         ("StoreCluster", CLUSTERS),
@@ -57,13 +57,17 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
         }
     }
     for before in released("StoreCluster") {
-        let id = before["status"]["clusterID"].as_str();
-        world.store.set_report(id.map(|id| StoreReport {
+        // `wants-three` was refused by that release, and is now created.
+        let Some(id) = before["status"]["clusterID"].as_str() else {
+            continue;
+        };
+        world.store.state().members.clear();
+        world.store.set_report(Some(StoreReport {
             cluster_id: u64::from_str_radix(id, 16).unwrap(),
             ..report()
         }));
         let seen = Arc::new(serde_json::from_value(before.clone()).unwrap());
-        for _ in 0..4 {
+        for _ in 0..8 {
             reconcile::<StoreCluster>(Arc::clone(&seen), world.ctx.clone())
                 .await
                 .unwrap();
@@ -73,9 +77,14 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
         // BackupReady depends on today's date, and messages are not API.
         let comparable = |object: &Value| {
             let mut all = object["status"]["conditions"].as_array().unwrap().clone();
-            all.retain(|condition| condition["type"] != "BackupReady");
+            all.retain(|condition| {
+                condition["type"] != "BackupReady" && condition["type"] != "Encrypted"
+            });
             for condition in &mut all {
                 condition["message"].take();
+                if condition["type"] == "Progressing" {
+                    condition["lastTransitionTime"].take();
+                }
             }
             all
         };
@@ -85,6 +94,18 @@ async fn released_stores_are_taken_over_without_a_write_to_pods_claims_or_servic
         }
     }
     let mut writes = world.kube.writes();
-    writes.retain(|write| write.contains(" /api/v1/") || write.starts_with("DELETE"));
+    writes.retain(|write| {
+        write.starts_with("POST /api/v1/")
+            || write.contains("/policy/")
+            || write.starts_with("DELETE")
+    });
     assert_eq!(writes, Vec::<String>::new());
+    for (kind, collection) in [("Pod", PODS), ("PersistentVolumeClaim", CLAIMS)] {
+        for before in released(kind) {
+            let after = world
+                .kube
+                .get(collection, before["metadata"]["name"].as_str().unwrap());
+            assert_eq!(after.unwrap()["spec"], before["spec"]);
+        }
+    }
 }

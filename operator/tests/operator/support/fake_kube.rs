@@ -152,6 +152,11 @@ impl FakeKube {
                 if query.contains("dryRun") {
                     return success(body);
                 }
+                let mut body = body;
+                // A pod's age decides whether it is starting or down.
+                if target.collection.ends_with("/pods") {
+                    body["metadata"]["creationTimestamp"] = json!(ballast_operator::clock::now());
+                }
                 success(state.create(&target.collection, &name, body))
             }
             (Method::PATCH, Some(name)) => {

@@ -1,17 +1,22 @@
 //! Shared fixtures: a sample StoreCluster and its healthy state, which each test then changes.
 
 pub(crate) mod fake_kube;
+pub(crate) mod fake_store;
+mod kubelet;
 pub(crate) mod world;
 
-use ballast_operator::cluster::build::pod::{Start, build_pod};
-use ballast_operator::cluster::build::service::{build_client_service, build_peer_service};
-use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
-use ballast_operator::cluster::observe::{Observed, StoreView};
+use std::sync::Arc;
+
+use ballast_operator::cluster::build::volume::build_backup_volume;
 use ballast_operator::cluster::validate::{Desired, Settings, validate};
+use ballast_operator::cluster::view::{
+    MemberPod, PodMarks, PodState, Presence, Response, Transport, View, Volume, VolumeMarks,
+};
 use ballast_operator::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
-use ballast_operator::store_client::{MemberReport, StoreReport};
-use k8s_openapi::api::core::v1::Pod;
+use ballast_operator::store::Member;
 use serde_json::{Value, json};
+
+use self::fake_store::StoreReport;
 
 /// Creation time of the sample: 2026-03-01T00:00:00Z.
 pub(crate) const CREATED: i64 = 1_772_323_200;
@@ -90,53 +95,65 @@ pub(crate) fn merge(into: &mut Value, change: Value) {
 pub(crate) fn report() -> StoreReport {
     StoreReport {
         cluster_id: 0xabc,
-        member_id: 0x1,
-        leader_id: 0x1,
-        version: "3.7.3".to_owned(),
         db_size: 200 << 20,
         db_size_in_use: 190 << 20,
-        quota: 1 << 30,
-        members: vec![MemberReport {
-            id: 0x1,
-            name: "sample-0".to_owned(),
-        }],
         no_space_members: Vec::new(),
-        corrupt: false,
     }
 }
 
-/// A running, ready and up-to-date pod.
-pub(crate) fn ready_pod(desired: &Desired) -> Pod {
-    let mut pod = build_pod(desired, &Start::Existing);
-    pod.status = Some(
-        serde_json::from_value(json!({
-            "phase": "Running",
-            "podIP": "10.0.0.7",
-            "conditions": [{ "type": "Ready", "status": "True" }],
-        }))
-        .unwrap(),
-    );
-    pod
-}
-
-/// The observed state of a healthy store after its first scheduled backup.
-pub(crate) fn healthy(desired: &Desired) -> Observed {
+/// The view of a healthy single member after its first scheduled backup.
+pub(crate) fn healthy(desired: &Desired) -> View {
+    let status = StoreClusterStatus {
+        cluster_id: Some("abc".to_owned()),
+        last_schedule_time: Some(ballast_operator::clock::at(CREATED + 60)),
+        ..StoreClusterStatus::default()
+    };
+    let mut view = View::new(Arc::new(desired.clone()), status, NOW);
+    [view.peer_service, view.client_service, view.budget] = [Presence::Current; 3];
     let backup = desired.backup.as_ref();
-    Observed {
-        now: NOW,
-        client_service: Some(build_client_service(desired)),
-        peer_service: Some(build_peer_service(desired)),
-        volume: Some(build_data_volume(desired)),
-        backup_volume: backup.and_then(|b| build_backup_volume(desired, b)),
-        pod: Some(ready_pod(desired)),
-        store: StoreView::Up(report()),
-        last_status: StoreClusterStatus {
-            cluster_id: Some("abc".to_owned()),
-            last_schedule_time: Some(ballast_operator::clock::at(CREATED + 60)),
-            ..StoreClusterStatus::default()
+    view.backups.volume = backup
+        .and_then(|b| build_backup_volume(desired, b))
+        .map(Box::new);
+    view.add_volume(Volume {
+        name: desired.volume_name(0, 1),
+        serial: 1,
+        presence: Presence::Current,
+        owned: true,
+        requested: desired.storage_bytes,
+        marks: VolumeMarks {
+            cluster_id: Some(0xabc),
+            member_id: Some(1),
+            transport: Some(Transport::Plain),
+            inputs: Some(view.inputs.clone()),
+            size: Some(desired.storage_bytes),
+            class: Some(String::new()),
+            ..VolumeMarks::default()
         },
-        ..Observed::default()
-    }
+        ..Volume::default()
+    });
+    view.slot_mut(0).pod = Some(MemberPod {
+        presence: Presence::Current,
+        marks: PodMarks {
+            serving: true,
+            secret: None,
+        },
+        state: PodState::Ready,
+        claim: desired.volume_name(0, 1),
+        ..MemberPod::default()
+    });
+    answer(&mut view, &report());
+    view
+}
+
+/// Makes the view's single member answer with `report`.
+pub(crate) fn answer(view: &mut View, report: &StoreReport) {
+    let member = Member {
+        id: 1,
+        peer_url: view.desired.peer_url(0, false),
+        learner: false,
+    };
+    view.slot_mut(0).response = Response::Report(report.of_member(1, 1));
+    view.set_group(Some(report.of_group(vec![member], 1)));
 }
 
 /// A scheduled backup of the sample. `succeeded` is None for a running backup.

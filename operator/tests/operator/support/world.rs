@@ -1,18 +1,17 @@
 //! Runs the operator's reconcilers against an in-memory API server and a fake store.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::fake_kube::FakeKube;
+use crate::support::fake_store::FakeStore;
 use crate::support::{cluster_with, report, settings};
-use async_trait::async_trait;
 use ballast_operator::context::Context;
 use ballast_operator::crd::{StoreBackup, StoreCluster};
 use ballast_operator::events::Events;
 use ballast_operator::memory::Memory;
 use ballast_operator::metrics::Metrics;
 use ballast_operator::reconcile::{Reconcile, reconcile};
-use ballast_operator::store_client::{StoreClient, StoreError, StoreReport};
 use kube::core::DeserializeGuard;
 use serde_json::{Value, json};
 
@@ -21,57 +20,9 @@ pub(crate) const BACKUPS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/s
 pub(crate) const PODS: &str = "api/v1/namespaces/default/pods";
 pub(crate) const CLAIMS: &str = "api/v1/namespaces/default/persistentvolumeclaims";
 pub(crate) const SERVICES: &str = "api/v1/namespaces/default/services";
+pub(crate) const SECRETS: &str = "api/v1/namespaces/default/secrets";
+pub(crate) const BUDGETS: &str = "apis/policy/v1/namespaces/default/poddisruptionbudgets";
 pub(crate) const EVENTS: &str = "apis/events.k8s.io/v1/namespaces/default/events";
-
-/// Returns the report that the test has set, and records maintenance calls.
-#[derive(Default)]
-pub(crate) struct FakeStore {
-    report: Mutex<Option<StoreReport>>,
-    calls: Mutex<Vec<&'static str>>,
-    /// Defragmentations block while a test holds this lock.
-    pub(crate) busy: tokio::sync::Mutex<()>,
-}
-
-impl FakeStore {
-    pub(crate) fn set_report(&self, report: Option<StoreReport>) {
-        *self.report.lock().unwrap() = report;
-    }
-
-    pub(crate) fn calls(&self) -> Vec<&'static str> {
-        std::mem::take(&mut self.calls.lock().unwrap())
-    }
-}
-
-#[async_trait]
-impl StoreClient for FakeStore {
-    async fn report(&self, endpoint: &str) -> Result<StoreReport, StoreError> {
-        self.report
-            .lock()
-            .unwrap()
-            .clone()
-            .ok_or_else(|| StoreError::Connect {
-                endpoint: endpoint.to_owned(),
-                reason: "connection refused".to_owned(),
-            })
-    }
-
-    async fn defragment(&self, _: &str) -> Result<(), StoreError> {
-        self.calls.lock().unwrap().push("defragment");
-        drop(self.busy.lock().await);
-        if let Some(report) = self.report.lock().unwrap().as_mut() {
-            report.db_size = report.db_size_in_use;
-        }
-        Ok(())
-    }
-
-    async fn disarm_no_space(&self, _: &str, member: u64) -> Result<(), StoreError> {
-        self.calls.lock().unwrap().push("disarm");
-        if let Some(report) = self.report.lock().unwrap().as_mut() {
-            report.no_space_members.retain(|id| *id != member);
-        }
-        Ok(())
-    }
-}
 
 pub(crate) struct World {
     pub(crate) kube: FakeKube,
@@ -153,16 +104,20 @@ impl World {
 
     /// Makes the member's pod ready and the store reachable.
     pub(crate) fn kubelet_starts(&self) {
+        self.make_ready("sample-0");
+        self.store.set_report(Some(report()));
+    }
+
+    pub(crate) fn make_ready(&self, pod: &str) {
         self.kube.change(
             PODS,
-            "sample-0",
+            pod,
             json!({ "status": {
                 "phase": "Running",
                 "podIP": "10.0.0.7",
                 "conditions": [{ "type": "Ready", "status": "True" }],
             } }),
         );
-        self.store.set_report(Some(report()));
     }
 
     pub(crate) async fn running(change: Value) -> Self {
@@ -226,6 +181,11 @@ impl World {
                     .to_owned(),
             )
         })
+    }
+
+    /// The `--initial-cluster-state` with which the pod's container would start now.
+    pub(crate) fn cluster_state(&self, pod: &str) -> Value {
+        self.pod(pod)["metadata"]["annotations"]["ballast.dev/cluster-state"].clone()
     }
 
     pub(crate) fn volume_is_owned(&self) -> bool {

@@ -1,0 +1,250 @@
+//! Tests stores of several members through the whole pipeline, from objects to calls and status.
+
+use std::sync::Arc;
+
+use ballast_api::supervision::exit;
+use ballast_operator::crd::{StoreCluster, requests};
+use ballast_operator::reconcile::reconcile;
+use kube::runtime::controller::Action;
+use serde_json::{Value, json};
+
+use crate::support::report;
+use crate::support::world::{BUDGETS, CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, World};
+
+fn request(world: &World, kind: &str, name: &str, request: &str) {
+    world.kube.change(
+        kind,
+        name,
+        json!({ "metadata": { "annotations": { request: "" } } }),
+    );
+}
+
+fn min_available(world: &World) -> Value {
+    world.kube.get(BUDGETS, "sample").unwrap()["spec"]["minAvailable"].clone()
+}
+
+#[tokio::test]
+async fn a_new_store_is_ready_only_with_all_members_and_its_client_secret() {
+    let world = World::new();
+    world.apply(json!({ "replicas": 3, "version": "0.2.0" }));
+    world.store.set_report(Some(report()));
+    world
+        .converge_checking(|| {
+            let status = &world.cluster()["status"];
+            if world.condition("Ready")["status"] == "True" {
+                assert_eq!(status["columns"]["members"], "3/3");
+                assert_eq!(status["clientSecretName"], "sample-client");
+            } else if status.is_object() {
+                assert_eq!(world.condition("Reconciling")["status"], "True");
+            }
+            assert!(world.condition("Stalled").is_null(), "{}", world.message());
+        })
+        .await;
+    world.assert_up_to_date();
+    assert!(world.condition("Reconciling").is_null());
+    assert_eq!(world.status_and_reason("Encrypted"), "True MutualTLS");
+    let status = &world.cluster()["status"];
+    assert_eq!(
+        status["endpoints"][2],
+        "https://sample-2.sample.default.svc:2379"
+    );
+    assert_eq!(status["members"][0]["role"], "Leader");
+}
+
+#[tokio::test]
+async fn the_first_member_gets_clients_only_once_it_cannot_start_a_second_cluster() {
+    let world = World::new();
+    world.apply(json!({}));
+    world.settle().await;
+    let serving = || world.pod("sample-0")["metadata"]["labels"]["ballast.dev/serving"] == "true";
+    assert_eq!(world.cluster_state("sample-0"), "new");
+    world.store.set_report(Some(report()));
+    world
+        .converge_checking(|| {
+            if serving() {
+                assert_eq!(world.cluster()["status"]["clusterID"], "abc");
+                assert_eq!(world.cluster_state("sample-0"), "existing");
+            }
+        })
+        .await;
+    assert!(serving());
+}
+
+#[tokio::test]
+async fn scaling_leaves_no_objects_behind_and_the_budget_follows() {
+    let world = World::replicated(json!({})).await;
+    let objects = || [PODS, CLAIMS, SECRETS].map(|kind| world.kube.names(kind));
+    let (before, pods) = (objects(), world.pod_uids());
+    for (replicas, available) in [(5, 4), (3, 2)] {
+        world.edit(json!({ "replicas": replicas }));
+        world.converge().await;
+        world.assert_up_to_date();
+        assert_eq!(min_available(&world), available);
+    }
+    assert_eq!((objects(), world.pod_uids()), (before, pods));
+    world.edit(json!({ "replicas": 1 }));
+    world.converge().await;
+    assert_eq!(min_available(&world), 0);
+}
+
+#[tokio::test]
+async fn a_member_with_an_empty_volume_gets_a_new_id_and_a_retained_claim_is_not_reused() {
+    let world = World::replicated(json!({ "storage": { "whenScaled": "Retain" } })).await;
+    world
+        .kube
+        .change(PODS, "sample-1", json!({ "status": { "podIP": null } }));
+    world.container_ends("sample-1", exit::DATA_LOST.into(), "");
+    world.converge().await;
+    world.assert_up_to_date();
+    assert_eq!(world.member_ids(), [1, 3, 4]);
+    assert_eq!(
+        world.cluster()["status"]["members"][1]["volume"],
+        "data2-sample-1"
+    );
+    let retained = world.kube.get(CLAIMS, "data-sample-1").unwrap();
+    assert_eq!(retained["metadata"]["ownerReferences"], json!([]));
+
+    world.kube.change(
+        CLAIMS,
+        "data2-sample-1",
+        json!({ "metadata": { "labels": null } }),
+    );
+    world.kube.force_delete(PODS, "sample-1");
+    world.converge().await;
+    assert_eq!(
+        world.member_ids(),
+        [1, 3, 4],
+        "a claim without labels is not lost"
+    );
+}
+
+#[tokio::test]
+async fn a_store_wakes_from_hibernation_even_without_its_status() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "replicas": 0 }));
+    world.converge().await;
+    assert_eq!(world.status_and_reason("Ready"), "False Hibernated");
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+    assert!(world.kube.names(PODS).is_empty());
+    world
+        .kube
+        .change(CLUSTERS, "sample", json!({ "status": null }));
+    world.edit(json!({ "replicas": 3 }));
+    world.settle().await;
+    assert_eq!(world.cluster_state("sample-0"), "existing");
+    world.converge().await;
+    world.assert_up_to_date();
+    assert_eq!(world.member_ids(), [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn an_evicted_member_does_not_get_an_image_that_failed_its_check() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "version": "0.2.1" }));
+    world.settle().await;
+    world.image_is_missing("sample-check");
+    world.kube.force_delete(PODS, "sample-2");
+    world.settle().await;
+    world.image_is_missing("sample-check");
+    world.converge().await;
+    assert_eq!(
+        world.pod("sample-2")["spec"]["containers"][0]["image"],
+        "ballast:0.2.0"
+    );
+    assert_eq!(world.status_and_reason("Stalled"), "True UpdateCheckFailed");
+    assert_eq!(world.condition("Ready")["observedGeneration"], 1);
+}
+
+#[tokio::test]
+async fn options_reach_every_member_as_text_and_the_operators_own_are_refused() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "options": { "--cors": "$(HOME)", "force-new-cluster": "true" } }));
+    world.converge().await;
+    for pod in ["sample-0", "sample-1", "sample-2"] {
+        assert_eq!(world.flag(pod, "--cors").unwrap(), "$$(HOME)");
+        assert_eq!(world.flag(pod, "--force-new-cluster"), None);
+    }
+    assert_eq!(world.status_and_reason("Degraded"), "True InvalidSpec");
+}
+
+#[tokio::test]
+async fn metadata_reaches_every_object_without_a_restart() {
+    let world = World::replicated(json!({})).await;
+    let pods = world.pod_uids();
+    let labels = json!({ "team": "a", "not a label": "b" });
+    world.edit(json!({ "metadata": { "labels": labels, "annotations": { "note": "c d" } } }));
+    world.converge().await;
+    for kind in [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS] {
+        for name in world.kube.names(kind) {
+            let metadata = &world.kube.get(kind, &name).unwrap()["metadata"];
+            assert_eq!(metadata["labels"]["team"], "a", "{name}");
+            assert_eq!(metadata["annotations"]["note"], "c d", "{name}");
+            assert!(metadata["labels"]["not a label"].is_null());
+        }
+    }
+    assert!(world.message().contains("not a label"));
+    assert_eq!(world.pod_uids(), pods);
+}
+
+#[tokio::test]
+async fn requests_are_carried_out_once() {
+    let world = World::replicated(json!({})).await;
+    let pods = world.pod_uids();
+    request(&world, PODS, "sample-0", requests::RESTART);
+    request(&world, PODS, "sample-1", requests::DEFRAGMENT);
+    request(&world, CLAIMS, "data-sample-2", requests::REPLACE);
+    world.converge().await;
+    request(&world, PODS, "sample-2", requests::LEAD);
+    world.converge().await;
+    world.assert_up_to_date();
+    assert_ne!(world.pod_uids()[0], pods[0]);
+    assert_eq!(world.pod_uids()[1], pods[1]);
+    assert_eq!(world.store.calls(), ["defragment"]);
+    assert_eq!(world.member_ids(), [1, 2, 4]);
+    assert_eq!(world.cluster()["status"]["leader"], "sample-2");
+}
+
+#[tokio::test]
+async fn volumes_shrink_only_if_the_data_fits_and_a_quota_share_follows() {
+    let world = World::replicated(json!({ "quota": "50%" })).await;
+    let pods = world.pod_uids();
+    world.edit(json!({ "storage": { "size": "300Mi" } }));
+    world.converge().await;
+    assert!(world.message().contains("too small"), "{}", world.message());
+    assert_eq!(world.pod_uids(), pods);
+
+    world.edit(json!({ "storage": { "size": "1G" } }));
+    world
+        .converge_checking(|| assert!(world.member_ids().len() >= 3))
+        .await;
+    world.assert_up_to_date();
+    assert!(world.member_ids().iter().all(|id| *id > 3));
+    assert_eq!(
+        world.flag("sample-0", "--quota-backend-bytes").unwrap(),
+        "500000000"
+    );
+}
+
+#[tokio::test]
+async fn an_orphaning_deletion_leaves_the_pods_running() {
+    let world = World::replicated(json!({})).await;
+    let finalizers = json!({ "metadata": { "finalizers": ["ballast.dev/cluster", "orphan"] } });
+    world.kube.change(CLUSTERS, "sample", finalizers);
+    world.kube.delete(CLUSTERS, "sample");
+    world.settle().await;
+    assert_eq!(world.cluster()["metadata"]["finalizers"], json!(["orphan"]));
+    assert_eq!(world.kube.names(PODS).len(), 3);
+}
+
+#[tokio::test]
+async fn nothing_is_recreated_for_a_store_that_is_being_deleted_or_gone() {
+    let world = World::replicated(json!({})).await;
+    let cached = Arc::new(serde_json::from_value(world.cluster()).unwrap());
+    world.kube.delete(CLUSTERS, "sample");
+    world.kube.force_delete(SERVICES, "sample");
+    world.settle().await;
+    let next = reconcile::<StoreCluster>(cached, world.ctx.clone()).await;
+    assert_eq!(next.unwrap(), Action::await_change());
+    assert_eq!(world.kube.names(SERVICES), ["sample-client"]);
+    assert!(world.kube.names(PODS).is_empty());
+}

@@ -1,0 +1,212 @@
+//! A store whose members answer what the test has set, and accept every change.
+//!
+//! Certificates are really verified. The server's membership rules are modelled in `tests/sim`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::{Mutex, MutexGuard};
+
+use async_trait::async_trait;
+use ballast_operator::clock;
+use ballast_operator::cluster::names::{PEER_PORT, url};
+use ballast_operator::store::{
+    Alarm, AlarmType, Change, Group, Member, MemberReport, StoreClient, StoreError, Target,
+};
+use ballast_operator::tls::{self, Credentials};
+
+/// What all members report.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreReport {
+    pub(crate) cluster_id: u64,
+    pub(crate) db_size: i64,
+    pub(crate) db_size_in_use: i64,
+    pub(crate) no_space_members: Vec<u64>,
+}
+
+impl StoreReport {
+    pub(crate) fn of_member(&self, id: u64, leader: u64) -> MemberReport {
+        MemberReport {
+            cluster_id: self.cluster_id,
+            id,
+            leader,
+            applied: 10,
+            revision: 7,
+            version: "3.7.3".to_owned(),
+            db_size: self.db_size,
+            db_size_in_use: self.db_size_in_use,
+            quota: 1 << 30,
+            ..MemberReport::default()
+        }
+    }
+
+    pub(crate) fn of_group(&self, members: Vec<Member>, leader: u64) -> Group {
+        let alarms = self.no_space_members.iter().map(|id| Alarm {
+            member: *id,
+            kind: AlarmType::Nospace,
+        });
+        Group {
+            cluster_id: self.cluster_id,
+            leader,
+            members,
+            alarms: alarms.collect(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    report: Option<StoreReport>,
+    calls: Vec<&'static str>,
+    last_id: u64,
+    /// Empty until the first member is asked.
+    pub(crate) members: Vec<Member>,
+    pub(crate) leader: u64,
+    /// The files that the member of each host has loaded.
+    pub(crate) loaded: BTreeMap<String, Credentials>,
+}
+
+#[derive(Default)]
+pub(crate) struct FakeStore {
+    state: Mutex<State>,
+    /// Defragmentations block while a test holds this lock.
+    pub(crate) busy: tokio::sync::Mutex<()>,
+}
+
+impl FakeStore {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    /// With None, no member answers.
+    pub(crate) fn set_report(&self, report: Option<StoreReport>) {
+        self.state().report = report;
+    }
+
+    pub(crate) fn calls(&self) -> Vec<&'static str> {
+        std::mem::take(&mut self.state().calls)
+    }
+}
+
+/// Whether each side would accept the other's certificate.
+pub(crate) fn handshake(
+    client: &Credentials,
+    name: &str,
+    member: &Credentials,
+    host: &str,
+) -> anyhow::Result<()> {
+    // Signatures are slow to verify in a debug build, and most passes change no certificate.
+    static ACCEPTED: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
+    let key = BuildHasherDefault::<DefaultHasher>::default().hash_one((client, name, member, host));
+    if ACCEPTED.lock().unwrap().contains(&key) {
+        return Ok(());
+    }
+    let now = clock::now().0.as_second();
+    let seen_by = |judge: &Credentials, other: &Credentials| Credentials {
+        trust: judge.trust.clone(),
+        ..other.clone()
+    };
+    tls::verify(&seen_by(member, client), Some(name), &[], now)?;
+    tls::verify(
+        &seen_by(client, member),
+        Some(tls::MEMBER_NAME),
+        &[host.to_owned()],
+        now,
+    )?;
+    ACCEPTED.lock().unwrap().insert(key);
+    Ok(())
+}
+
+impl State {
+    fn add(&mut self, peer_url: String, learner: bool) {
+        self.last_id += 1;
+        self.members.push(Member {
+            id: self.last_id,
+            peer_url,
+            learner,
+        });
+    }
+
+    fn member(&mut self, id: u64) -> &mut Member {
+        self.members
+            .iter_mut()
+            .find(|member| member.id == id)
+            .unwrap()
+    }
+}
+
+#[async_trait]
+impl StoreClient for FakeStore {
+    async fn status(&self, target: &Target) -> Result<MemberReport, StoreError> {
+        let refused = || StoreError::Unreachable("connection refused".to_owned());
+        let mut state = self.state();
+        let report = state.report.clone().ok_or_else(refused)?;
+        if state.members.is_empty() {
+            state.add(
+                url(target.credentials.is_some(), &target.host, PEER_PORT),
+                false,
+            );
+            state.leader = state.last_id;
+        }
+        let loaded = state.loaded.get(&target.host);
+        if let Some(own) = &target.credentials {
+            handshake(
+                own,
+                tls::OPERATOR_NAME,
+                loaded.ok_or_else(refused)?,
+                &target.host,
+            )
+            .map_err(|error| StoreError::Unreachable(error.to_string()))?;
+        }
+        let member = state
+            .members
+            .iter()
+            .find(|m| m.peer_url.contains(&target.host))
+            .ok_or_else(refused)?;
+        Ok(MemberReport {
+            learner: member.learner,
+            certificate: loaded.map(|files| tls::digest(&files.certificate)),
+            trust: loaded.map(|files| tls::digest(&files.trust)),
+            ..report.of_member(member.id, state.leader)
+        })
+    }
+
+    async fn group(&self, _: &Target) -> Result<Group, StoreError> {
+        let state = self.state();
+        Ok(state
+            .report
+            .as_ref()
+            .unwrap()
+            .of_group(state.members.clone(), state.leader))
+    }
+
+    async fn change(&self, _: &Target, change: Change) -> Result<(), StoreError> {
+        let mut state = self.state();
+        match change {
+            Change::AddLearner { peer_url } => state.add(peer_url, true),
+            Change::Promote(id) => state.member(id).learner = false,
+            Change::Remove(id) => state.members.retain(|member| member.id != id),
+            Change::SetPeerUrl { id, peer_url } => state.member(id).peer_url = peer_url,
+            Change::MoveLeader(id) => state.leader = id,
+            Change::Compact(_) => state.calls.push("compact"),
+            Change::Disarm(alarm) => {
+                state.calls.push("disarm");
+                state
+                    .report
+                    .as_mut()
+                    .unwrap()
+                    .no_space_members
+                    .retain(|id| *id != alarm.member);
+            }
+        }
+        Ok(())
+    }
+
+    async fn defragment(&self, _: &Target) -> Result<(), StoreError> {
+        self.state().calls.push("defragment");
+        drop(self.busy.lock().await);
+        if let Some(report) = self.state().report.as_mut() {
+            report.db_size = report.db_size_in_use;
+        }
+        Ok(())
+    }
+}
