@@ -111,12 +111,47 @@ pub struct DefragReport {
     pub overlapped_compaction: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefragPhase {
+    Copy,
+    CatchUp,
+    /// The copy is live, and the old database is being removed.
+    CleanUp,
+}
+
+/// How far a defragmentation has come, in bytes before compression.
+#[derive(Clone, Copy, Debug)]
+pub struct DefragProgress {
+    pub phase: DefragPhase,
+    /// Never decreases, and equals `total_bytes` after the copy phase.
+    pub copied_bytes: u64,
+    /// The live bytes at the start.
+    pub total_bytes: u64,
+}
+
 impl Store {
+    /// None unless a defragmentation is running.
+    pub fn defrag_progress(&self) -> Option<DefragProgress> {
+        *self.shared.defrag_progress.lock()
+    }
+
     /// Copies the database and swaps the copy in. Blocks only the caller.
     pub fn defragment(&self, pace: Pace) -> Result<DefragReport, StorageError> {
         let shared = &self.shared;
         let _one_at_a_time = shared.defragmenting.lock();
         shared.check_current()?;
+        *shared.defrag_progress.lock() = Some(DefragProgress {
+            phase: DefragPhase::Copy,
+            copied_bytes: 0,
+            total_bytes: shared.live_bytes(),
+        });
+        let result = self.replace_database(pace);
+        *shared.defrag_progress.lock() = None;
+        result
+    }
+
+    fn replace_database(&self, pace: Pace) -> Result<DefragReport, StorageError> {
+        let shared = &self.shared;
         let started = crate::clock::now();
         let old = *shared.database.lock();
         let next = old.next(shared.options.engine);
@@ -186,6 +221,7 @@ impl Shared {
         let after_records = [Table::Key.prefix() + 1];
         self.copy(&*old, &*fresh, (b"", &upto), pace)?;
         self.copy(&*old, &*fresh, (&after_records, &[RESERVED_PREFIX]), pace)?;
+        self.finish_phase(DefragPhase::CatchUp);
         let mut left = self.converge(&*old, &*fresh, pace)?;
         self.committer.between_batches(|tracker, swap| {
             left.extend(take(tracker, dir)?);
@@ -202,6 +238,7 @@ impl Shared {
             swap(Arc::clone(&fresh));
             Ok::<_, StorageError>(())
         })?;
+        self.finish_phase(DefragPhase::CleanUp);
         // The last close of the old file frees gigabytes at once. Wait for readers, so that this
         // cost does not fall on a read.
         let deadline = crate::clock::now() + READERS_WAIT_MAX;
@@ -213,6 +250,21 @@ impl Shared {
         let readers = Arc::downgrade(&old);
         drop(old);
         Ok(readers.strong_count() == 0)
+    }
+
+    fn count_copied(&self, pairs: &[(Bytes, Bytes)]) {
+        let bytes: usize = pairs.iter().map(|(k, v)| k.len() + v.len()).sum();
+        if let Some(progress) = &mut *self.defrag_progress.lock() {
+            progress.copied_bytes =
+                (progress.copied_bytes + bytes as u64).min(progress.total_bytes);
+        }
+    }
+
+    fn finish_phase(&self, next: DefragPhase) {
+        if let Some(progress) = &mut *self.defrag_progress.lock() {
+            progress.phase = next;
+            progress.copied_bytes = progress.total_bytes;
+        }
     }
 
     /// False for offline commands, which have no requests to yield to.
@@ -286,6 +338,7 @@ impl Shared {
             next.clear();
             next.extend_from_slice(last);
             next.push(0);
+            self.count_copied(&pairs);
             let ops = pairs
                 .into_iter()
                 .map(|(key, value)| (key, Some(value)))
@@ -442,6 +495,32 @@ mod tests {
             });
             running.join().unwrap().map(drop)
         })
+    }
+
+    #[test]
+    fn progress_counts_the_copied_bytes_while_a_defragmentation_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        put(&store, "key", vec![0; 10_000]);
+        store.flush().unwrap();
+        let scratch = Kind::Redb
+            .open(&dir.path().join("scratch"), 1 << 20)
+            .unwrap();
+        with_copy_paused(&store, &dir.path().join("000002.redb.new"), || {
+            let start = store.defrag_progress().unwrap();
+            assert_eq!((start.phase, start.copied_bytes), (DefragPhase::Copy, 0));
+            // Take the paused copy's first step in its place.
+            let (old, table) = (store.shared.committer.engine(), Table::Key.prefix());
+            let copied =
+                store
+                    .shared
+                    .copy(&*old, &*scratch, (&[table], &[table + 1]), Pace::Urgent);
+            copied.unwrap();
+            let copied = store.defrag_progress().unwrap().copied_bytes;
+            assert!((10_000..start.total_bytes).contains(&copied), "{copied}");
+        })
+        .unwrap();
+        assert!(store.defrag_progress().is_none());
     }
 
     #[test]

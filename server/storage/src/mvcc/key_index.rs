@@ -19,7 +19,7 @@
 use std::sync::Arc;
 
 use crate::mvcc::revision::Revision;
-use crate::mvcc::tree::Live;
+use crate::mvcc::tree::{Live, Size};
 
 /// The newest chunk is closed when it has this many records.
 const CHUNK_MIN: usize = 16;
@@ -61,8 +61,20 @@ pub struct KeyIndex {
 /// Records in ascending order, linked to the chunk of older ones.
 #[derive(Clone, Debug)]
 struct Chunk {
-    records: Vec<Record>,
+    records: Box<[Record]>,
+    /// The sum of `bytes` over `records`.
+    bytes: u64,
     older: Option<Arc<Chunk>>,
+}
+
+impl Chunk {
+    fn new(records: Vec<Record>, older: Option<Arc<Chunk>>) -> Self {
+        Self {
+            bytes: records.iter().map(|record| u64::from(record.bytes)).sum(),
+            records: records.into(),
+            older,
+        }
+    }
 }
 
 impl Live for KeyIndex {
@@ -72,6 +84,20 @@ impl Live for KeyIndex {
 
     fn has_history(&self) -> bool {
         self.older.is_some() || self.head.is_tombstone()
+    }
+
+    fn size(&self) -> Size {
+        let bytes = self.head.bytes.into();
+        let mut size = Size {
+            records: 1,
+            bytes,
+            live_bytes: if self.is_live() { bytes } else { 0 },
+        };
+        for chunk in std::iter::successors(self.older.as_deref(), |chunk| chunk.older.as_deref()) {
+            size.records += chunk.records.len() as u32;
+            size.bytes += chunk.bytes;
+        }
+        size
     }
 }
 
@@ -131,7 +157,7 @@ impl KeyIndex {
             return Some(self.head);
         }
         let mut chunk = self.older.as_deref();
-        while let Some(Chunk { records, older }) = chunk {
+        while let Some(Chunk { records, older, .. }) = chunk {
             match records.partition_point(&holds) {
                 0 => chunk = older.as_deref(),
                 n => return Some(records[n - 1]),
@@ -144,7 +170,7 @@ impl KeyIndex {
     pub fn for_each_record(&self, mut visit: impl FnMut(&Record)) {
         visit(&self.head);
         let mut chunk = self.older.as_deref();
-        while let Some(Chunk { records, older }) = chunk {
+        while let Some(Chunk { records, older, .. }) = chunk {
             records.iter().for_each(&mut visit);
             chunk = older.as_deref();
         }
@@ -205,12 +231,7 @@ impl KeyIndex {
         dropped.extend(records[..kept_from].iter().map(Record::revision));
         let kept = &records[kept_from..];
         let (head, older) = kept.split_last()?;
-        let older = (!older.is_empty()).then(|| {
-            Arc::new(Chunk {
-                records: older.to_vec(),
-                older: None,
-            })
-        });
+        let older = (!older.is_empty()).then(|| Arc::new(Chunk::new(older.to_vec(), None)));
         Some(Self {
             head: *head,
             lease: self.lease,
@@ -231,15 +252,9 @@ fn push(top: Option<&Arc<Chunk>>, record: Record) -> Arc<Chunk> {
             let mut records = Vec::with_capacity(top.records.len() + 1);
             records.extend_from_slice(&top.records);
             records.push(record);
-            return Arc::new(Chunk {
-                records,
-                older: top.older.clone(),
-            });
+            return Arc::new(Chunk::new(records, top.older.clone()));
         }
-        _ => Chunk {
-            records: vec![record],
-            older: top.cloned(),
-        },
+        _ => Chunk::new(vec![record], top.cloned()),
     };
     // Merge as in a binary counter: older chunks are larger, so there are O(log n) of them.
     while let Some(older) = chunk.older.take() {
@@ -248,10 +263,7 @@ fn push(top: Option<&Arc<Chunk>>, record: Record) -> Arc<Chunk> {
                 let mut records = Vec::with_capacity(oldest.records.len() + older.records.len());
                 records.extend_from_slice(&oldest.records);
                 records.extend_from_slice(&older.records);
-                chunk.older = Some(Arc::new(Chunk {
-                    records,
-                    older: oldest.older.clone(),
-                }));
+                chunk.older = Some(Arc::new(Chunk::new(records, oldest.older.clone())));
             }
             _ => {
                 chunk.older = Some(older);

@@ -28,6 +28,7 @@ mod sweep;
 #[cfg(test)]
 mod testing;
 pub mod tree;
+pub mod usage;
 mod values;
 mod write;
 
@@ -36,7 +37,7 @@ pub use pages::{PageStream, Pages};
 pub use restore::{RestoreOptions, RestoreReport, restore};
 pub use snapshot::SnapshotStream;
 pub use store::{
-    Committed, Compaction, DefragReport, Event, EventKind, HashKv, IncomingSnapshot,
-    InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store, StoreOptions, Touched,
-    View, WriteTxn,
+    Committed, Compaction, DefragPhase, DefragProgress, DefragReport, Event, EventKind, HashKv,
+    IncomingSnapshot, InstallOptions, Pace, RangeOptions, RangeResult, Sizes, Span, Store,
+    StoreOptions, Touched, View, WriteTxn,
 };

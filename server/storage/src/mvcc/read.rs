@@ -19,8 +19,10 @@ use bytes::Bytes;
 use crate::committer::PendingRecord;
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::fetch::StoredRecord;
+use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
+use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 
 /// An immutable view of the key space at one revision. Cheap to clone; hold it only briefly.
@@ -122,6 +124,10 @@ impl<E: Into<ReadError>> From<E> for ReadStop {
 impl View {
     pub(super) fn new(keyspace: Arc<Keyspace>, shared: Arc<Shared>) -> Self {
         Self { keyspace, shared }
+    }
+
+    pub(super) fn tree(&self) -> &Tree<KeyIndex> {
+        &self.keyspace.tree
     }
 
     pub fn revision(&self) -> i64 {

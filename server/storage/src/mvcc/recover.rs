@@ -117,6 +117,7 @@ impl Store {
             sorter: Sorter::default(),
             hashes: StoredHashes::new(found.finished),
             defragmenting: Mutex::default(),
+            defrag_progress: Mutex::default(),
             superseded: AtomicBool::default(),
             is_receiving: Arc::default(),
             database: Mutex::new(database),

@@ -43,7 +43,7 @@ use crate::observer::StoreObserver;
 use crate::schema::{Table, auth};
 
 pub use crate::mvcc::compact::Compaction;
-pub use crate::mvcc::defrag::{DefragReport, Pace};
+pub use crate::mvcc::defrag::{DefragPhase, DefragProgress, DefragReport, Pace};
 pub use crate::mvcc::hash::HashKv;
 pub use crate::mvcc::install::{IncomingSnapshot, InstallOptions};
 pub use crate::mvcc::read::{RangeOptions, RangeResult, Span, View};
@@ -138,6 +138,7 @@ pub(super) struct Shared {
     pub(super) hashes: StoredHashes,
     /// Held during a defragmentation or a snapshot installation.
     pub(super) defragmenting: Mutex<()>,
+    pub(super) defrag_progress: Mutex<Option<DefragProgress>>,
     /// Another database has replaced this store's as the live one (install.rs).
     pub(super) superseded: AtomicBool,
     /// Whether a snapshot is being received or installed.

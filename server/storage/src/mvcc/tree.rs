@@ -1,4 +1,4 @@
-//! The key index: a persistent B-tree that keeps entry counts per subtree.
+//! The key index: a persistent B-tree that keeps entry counts and sizes per subtree.
 //!
 //!                  inner   separators | children | counts of each child
 //!                 /     \
@@ -9,16 +9,21 @@
 //! A clone shares every node. A write copies the shared nodes on its path and changes the others in
 //! place. Keys are packed, so copying a leaf is cheap and a search stays within one buffer.
 //!
-//! Promises: `clone`, `len` and `live_len` are O(1); `get`, `upsert`, `remove` and `live_before`
-//! are O(log n); a clone never changes. `get` also finds entries that are not live (deleted keys
-//! awaiting compaction). `live_from` and `with_history_from` skip whole subtrees without a match.
+//! Promises: `clone`, `len` and `live_len` are O(1); `get`, `upsert`, `remove`, `counts` and
+//! `live_before` are O(log n); a clone never changes. `get` also finds entries that are not live
+//! (deleted keys awaiting compaction). `live_from` and `with_history_from` skip whole subtrees
+//! without a match.
 //!
 //! Not here: the values (key_index.rs).
 //!
 //! etcd: server/storage/mvcc/index.go with k8s.io/utils' btree, behind a lock and without counts.
 
-use std::ops::{AddAssign, SubAssign};
+mod counts;
+
 use std::sync::Arc;
+
+use counts::count_of;
+pub use counts::{Counts, Live, Size};
 
 /// The most entries in a leaf, or children in an inner node.
 const ENTRIES_MAX: usize = 64;
@@ -26,16 +31,6 @@ const ENTRIES_MAX: usize = 64;
 const ENTRIES_MERGED_MAX: usize = 48;
 /// A node also splits when its keys exceed this size, which bounds the bytes that a write copies.
 const KEY_BYTES_MAX: usize = 16 * 1024;
-
-/// Distinguishes live entries from those kept only as history.
-pub trait Live {
-    fn is_live(&self) -> bool;
-
-    /// Whether a compaction may find garbage in this entry.
-    fn has_history(&self) -> bool {
-        !self.is_live()
-    }
-}
 
 /// An ordered map from byte keys to `V`.
 #[derive(Debug)]
@@ -53,13 +48,6 @@ impl<V> Clone for Tree<V> {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counts {
-    all: u32,
-    live: u32,
-    with_history: u32,
-}
-
 /// Which entries an iterator yields.
 #[derive(Clone, Copy, Debug)]
 enum Filter {
@@ -69,28 +57,20 @@ enum Filter {
 }
 
 impl Filter {
+    fn matches(self, value: &impl Live) -> bool {
+        match self {
+            Filter::All => true,
+            Filter::Live => value.is_live(),
+            Filter::WithHistory => value.has_history(),
+        }
+    }
+
     fn matches_any(self, counts: Counts) -> bool {
         match self {
             Filter::All => true,
             Filter::Live => counts.live > 0,
             Filter::WithHistory => counts.with_history > 0,
         }
-    }
-}
-
-impl AddAssign for Counts {
-    fn add_assign(&mut self, other: Self) {
-        self.all += other.all;
-        self.live += other.live;
-        self.with_history += other.with_history;
-    }
-}
-
-impl SubAssign for Counts {
-    fn sub_assign(&mut self, other: Self) {
-        self.all -= other.all;
-        self.live -= other.live;
-        self.with_history -= other.with_history;
     }
 }
 
@@ -285,20 +265,37 @@ impl<V: Live + Clone> Tree<V> {
 
     /// The number of live entries before `key`.
     pub fn live_before(&self, key: &[u8]) -> usize {
-        let mut node = &*self.root;
         let mut before = 0;
+        let values = self.descend(key, |counts| before += counts.live as usize);
+        before + values.iter().filter(|value| value.is_live()).count()
+    }
+
+    /// The sums over the entries from `start` up to `end`, or to the last entry.
+    pub fn counts(&self, start: &[u8], end: Option<&[u8]>) -> Counts {
+        let before = |key| {
+            let mut sum = Counts::default();
+            for value in self.descend(key, |counts| sum += *counts) {
+                sum += count_of(value);
+            }
+            sum
+        };
+        let mut counts = end.map_or(self.counts, |end| before(end.max(start)));
+        counts -= before(start);
+        counts
+    }
+
+    /// Calls `passed` for each subtree before `key`, and returns the values before it in its leaf.
+    fn descend(&self, key: &[u8], mut passed: impl FnMut(&Counts)) -> &[V] {
+        let mut node = &*self.root;
         loop {
             match node {
                 Node::Leaf(leaf) => {
                     let (Ok(i) | Err(i)) = leaf.keys.search(key);
-                    return before + leaf.values[..i].iter().filter(|v| v.is_live()).count();
+                    return &leaf.values[..i];
                 }
                 Node::Inner(inner) => {
                     let i = inner.child_of(key);
-                    before += inner.counts[..i]
-                        .iter()
-                        .map(|c| c.live as usize)
-                        .sum::<usize>();
+                    inner.counts[..i].iter().for_each(&mut passed);
                     node = &inner.children[i];
                 }
             }
@@ -348,14 +345,6 @@ impl<V> Inner<V> {
         if self.separators.len() > 0 {
             self.separators.remove(i.saturating_sub(1));
         }
-    }
-}
-
-fn count_of<V: Live>(value: &V) -> Counts {
-    Counts {
-        all: 1,
-        live: u32::from(value.is_live()),
-        with_history: u32::from(value.has_history()),
     }
 }
 
@@ -595,7 +584,7 @@ impl<'a, V: Live> Iterator for Iter<'a, V> {
             if let Some(value) = leaf.values.get(*i) {
                 let at = *i;
                 *i += 1;
-                if !self.filter.matches_any(count_of(value)) {
+                if !self.filter.matches(value) {
                     continue;
                 }
                 return Some((leaf.keys.get(at), value));

@@ -10,6 +10,14 @@ impl Live for (u32, bool) {
     fn is_live(&self) -> bool {
         self.1
     }
+
+    fn size(&self) -> Size {
+        Size {
+            records: self.0 % 7,
+            bytes: self.0.into(),
+            live_bytes: (self.0 / 2).into(),
+        }
+    }
 }
 
 type Model = BTreeMap<Vec<u8>, (u32, bool)>;
@@ -104,6 +112,8 @@ fn check_from(tree: &Tree<(u32, bool)>, model: &Model, start: &[u8]) {
         tree.live_before(start),
         model.range(..start.to_vec()).filter(live).count()
     );
+    let bytes = model.range(start.to_vec()..).map(|(_, v)| u64::from(v.0));
+    assert_eq!(tree.counts(start, None).bytes, bytes.sum::<u64>());
     assert_eq!(tree.get(start), model.get(start));
 }
 
