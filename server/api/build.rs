@@ -10,6 +10,7 @@ const FILES: &[&str] = &[
     "proto/cluster.proto",
     "proto/election.proto",
     "proto/header.proto",
+    "proto/insight.proto",
     "proto/kv.proto",
     "proto/lease.proto",
     "proto/leasepb.proto",

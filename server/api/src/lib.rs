@@ -22,7 +22,7 @@ pub const CLUSTER_VERSION: &str = "3.7.0";
 pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptor.bin"));
 
 macro_rules! generated {
-    ($(#[$doc:meta])* $name:ident) => {
+    ($(#[$doc:meta])* $name:ident $(in $parent:literal)?) => {
         $(#[$doc])*
         #[allow(
             clippy::all,
@@ -34,9 +34,17 @@ macro_rules! generated {
             reason = "generated from the .proto files"
         )]
         pub mod $name {
-            include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
+            include!(concat!(env!("OUT_DIR"), "/", $($parent, ".",)? stringify!($name), ".rs"));
         }
     };
+}
+
+/// Ballast's own API.
+pub mod ballast {
+    generated!(
+        /// The `Insight` service and its messages.
+        v1 in "ballast"
+    );
 }
 
 generated!(
