@@ -29,6 +29,10 @@ pub enum LoadError {
     },
     #[error("cannot decode a record of table Auth: the revision is not 8 bytes long")]
     AuthRevision,
+    #[error("cannot decode a record of table MemberRemoved: the ID {0} is not 8 bytes long")]
+    RemovedMember(String),
+    #[error("cannot decode the downgrade record of table Meta: {0}")]
+    Downgrade(String),
     #[error(transparent)]
     TooOld(#[from] TooOld),
 }
@@ -70,12 +74,10 @@ impl Replica {
         let removed = store
             .table(Table::MemberRemoved)?
             .into_iter()
-            .filter_map(|(id, _)| Some(u64::from_be_bytes(id[..].try_into().ok()?)))
-            .collect();
+            .map(|(id, _)| removed_id(&id))
+            .collect::<Result<_, _>>()?;
         let members = decode::<pb::Member>(&store, Table::Member)?;
-        let downgrade = meta_value(meta::DOWNGRADE)
-            .and_then(|json| serde_json::from_slice::<serde_json::Value>(json).ok())
-            .and_then(|json| Some(json.get("target-version")?.as_str()?.to_owned()));
+        let downgrade = meta_value(meta::DOWNGRADE).map_or(Ok(None), |it| downgrade_target(it))?;
         cluster.load(members, removed, version, downgrade);
         if let Some(determined) = cluster
             .version_parsed()
@@ -114,4 +116,50 @@ fn decode<M: Message + Default>(store: &Store, table: Table) -> Result<Vec<M>, L
         .into_iter()
         .map(|(_, value)| M::decode(value).map_err(|error| LoadError::Unreadable { table, error }))
         .collect()
+}
+
+fn removed_id(key: &[u8]) -> Result<u64, LoadError> {
+    let id = key.try_into().map(u64::from_be_bytes);
+    id.map_err(|_| LoadError::RemovedMember(hex::encode(key)))
+}
+
+/// None for the disabled record that etcd keeps after a downgrade.
+fn downgrade_target(json: &[u8]) -> Result<Option<String>, LoadError> {
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    struct Record {
+        target_version: String,
+        enabled: bool,
+    }
+    let record: Record =
+        serde_json::from_slice(json).map_err(|error| LoadError::Downgrade(error.to_string()))?;
+    let target = record.target_version;
+    if record.enabled && Version::parse(&target).is_none() {
+        return Err(LoadError::Downgrade(format!("{target:?} is not a version")));
+    }
+    Ok(record.enabled.then_some(target))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_removed_member_or_downgrade_record_is_an_error() {
+        assert_eq!(removed_id(&7_u64.to_be_bytes()).unwrap(), 7);
+        assert!(
+            removed_id(&[0xab, 1])
+                .unwrap_err()
+                .to_string()
+                .contains("ab01")
+        );
+        let target = |version: &str, enabled: bool| {
+            let json = format!(r#"{{"target-version":"{version}","enabled":{enabled}}}"#);
+            downgrade_target(json.as_bytes())
+        };
+        assert_eq!(target("3.6.0", true).unwrap().unwrap(), "3.6.0");
+        assert_eq!(target("", false).unwrap(), None);
+        assert!(target("soon", true).is_err());
+        assert!(downgrade_target(b"{}").is_err() && downgrade_target(b"{").is_err());
+    }
 }
