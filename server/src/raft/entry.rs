@@ -480,7 +480,7 @@ mod tests {
             InternalRaftRequest::decode(bytes.clone()).is_err(),
             "too deep for prost alone"
         );
-        assert_eq!(*decode_command(bytes, false).unwrap().0, request);
+        assert_eq!(*decode_command(bytes).unwrap().0, request);
     }
 
     #[test]
