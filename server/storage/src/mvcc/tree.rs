@@ -22,7 +22,7 @@ mod counts;
 
 use std::sync::Arc;
 
-use counts::count_of;
+pub(super) use counts::count_of;
 pub use counts::{Counts, Live, Size};
 
 /// The most entries in a leaf, or children in an inner node.

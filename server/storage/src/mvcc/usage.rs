@@ -12,7 +12,7 @@
 
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::read::{Span, View};
-use crate::mvcc::tree::{Counts, Tree};
+use crate::mvcc::tree::{Counts, Tree, count_of};
 
 /// A `/` after this many bytes of a key does not end a segment.
 pub const PREFIX_BYTES_MAX: usize = 512;
@@ -51,8 +51,10 @@ impl View {
     /// The sums over a range, given as in [`Self::range`]. O(log n).
     pub fn usage(&self, key: &[u8], end: &[u8]) -> Counts {
         let span = Span::new(key, end);
-        let next = span.single.then(|| [key, &[0]].concat());
-        self.tree().counts(key, next.as_deref().or(span.end))
+        if span.single {
+            return self.tree().get(key).map(count_of).unwrap_or_default();
+        }
+        self.tree().counts(key, span.end)
     }
 
     /// Splits the keys under `prefix` by up to `depth` further segments. The rows are ascending, so

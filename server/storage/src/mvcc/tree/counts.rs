@@ -37,7 +37,7 @@ pub struct Counts {
     pub live_bytes: u64,
 }
 
-pub(super) fn count_of<V: Live>(value: &V) -> Counts {
+pub(crate) fn count_of<V: Live>(value: &V) -> Counts {
     let size = value.size();
     Counts {
         all: 1,
