@@ -6,7 +6,7 @@
 //! Promises: a limited certificate reaches only the paths that are listed here.
 //! Not here: users and their permissions (`context/authorize.rs`).
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
@@ -65,6 +65,11 @@ impl Caller {
         }
     }
 
+    /// The IP address. An IPv4 client of a dual-stack listener has its IPv4 form.
+    pub fn host(&self) -> Option<IpAddr> {
+        self.address.map(|address| address.ip().to_canonical())
+    }
+
     /// The token as it was sent, not yet verified.
     pub fn token(&self) -> Option<&[u8]> {
         let token = self.token.as_ref()?.as_bytes();
@@ -95,6 +100,8 @@ impl Scope {
                 | "/etcdserverpb.Cluster/MemberRemove"
                 | "/etcdserverpb.Cluster/MemberUpdate"
                 | "/etcdserverpb.Cluster/MemberPromote"
+                | "/ballast.v1.Insight/DefragmentStatus"
+                | "/ballast.v1.Insight/Writers"
                 | "/etcdserverpb.KV/Compact"
                 | "/etcdserverpb.Maintenance/Alarm"
                 | "/etcdserverpb.Maintenance/Defragment"

@@ -6,6 +6,7 @@
 //!
 //! etcd: server/etcdmain, etcdutl.
 
+mod changes;
 mod check;
 mod client;
 mod defrag;
@@ -15,6 +16,7 @@ mod rebuild;
 mod server;
 mod snapshot;
 mod systemd;
+mod top;
 mod wal;
 
 use std::ffi::OsString;
@@ -57,6 +59,12 @@ const USAGE: &str = "Usage:
   ballast rebuild <the member's flags>
     Replace the data of a stopped member with the leader's.
 
+  ballast top [PREFIX] [flags]
+    Show the size and write rate of each key prefix, and the biggest writers.
+
+  ballast changes [PREFIX] [flags]
+    Follow changes to keys, leases, users, roles and members, as JSON lines.
+
   ballast wal dump DIR
     Print the write-ahead log, one JSON line per entry.
 
@@ -75,10 +83,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match args.first().map(String::as_str) {
         Some("help") => report(Stop::Help),
         Some("version") => report(Stop::Version),
+        Some("changes") => changes::run(&args[1..]),
         Some("check") => check::run(&args[1..]),
         Some("defrag") => defrag::run(&args[1..]),
         Some("rebuild") => rebuild::run(&args[1..]),
         Some("snapshot") => snapshot::run(&args[1..]),
+        Some("top") => top::run(&args[1..]),
         Some("wal") => wal::run(&args[1..]),
         _ => {
             let env: Vec<_> = std::env::vars_os().collect();

@@ -8,6 +8,7 @@
 mod advertise;
 pub mod auth;
 pub mod auto_defrag;
+pub mod client_share;
 mod default_route;
 pub mod discovery;
 mod file;
@@ -106,6 +107,7 @@ pub struct Config {
     pub quota_reported: i64,
     /// None disables automatic defragmentation.
     pub auto_defrag: Option<AutoDefrag>,
+    pub client_share: Option<client_share::ClientShare>,
     pub batch_interval: Duration,
     pub batch_limit: usize,
     pub compaction_batch_limit: usize,

@@ -13,7 +13,7 @@ mod rule;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ballast_storage::mvcc::{DefragReport, Pace, Sizes, Store};
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Cause::Asked => "asked",
             Cause::Rule => "rule",
@@ -79,6 +79,14 @@ pub struct DefragError(String);
 
 type Outcome = Result<DefragReport, DefragError>;
 
+/// A defragmentation that has ended.
+#[derive(Clone, Debug)]
+pub struct Finished {
+    pub cause: Cause,
+    pub at: Instant,
+    pub outcome: Outcome,
+}
+
 /// Runs defragmentations, one at a time.
 #[derive(Debug)]
 pub struct Defragmenter {
@@ -89,6 +97,7 @@ pub struct Defragmenter {
     run_lock: Arc<tokio::sync::Mutex<()>>,
     /// The number of runs started.
     started: AtomicU64,
+    running: Mutex<Option<(Cause, Instant)>>,
     last: Mutex<LastRun>,
     /// Wakes the background loop when the file nears the quota.
     near_quota: Notify,
@@ -96,7 +105,7 @@ pub struct Defragmenter {
 
 #[derive(Clone, Debug, Default)]
 struct LastRun {
-    outcome: Option<Outcome>,
+    finished: Option<Finished>,
     /// File bytes per thousand live bytes after the last successful run: the engine's own overhead.
     permille: Option<u64>,
 }
@@ -120,6 +129,7 @@ impl Defragmenter {
             quota_bytes,
             run_lock: Arc::default(),
             started: AtomicU64::new(0),
+            running: Mutex::default(),
             last: Mutex::default(),
             near_quota: Notify::new(),
         }
@@ -130,9 +140,9 @@ impl Defragmenter {
         let seen = self.started.load(Ordering::Acquire);
         let run_lock = Arc::clone(&self.run_lock).lock_owned().await;
         if self.started.load(Ordering::Acquire) > seen
-            && let Some(outcome) = self.last.lock().outcome.clone()
+            && let Some(finished) = self.finished()
         {
-            return outcome;
+            return finished.outcome;
         }
         self.started.fetch_add(1, Ordering::AcqRel);
         let this = Arc::clone(self);
@@ -150,7 +160,18 @@ impl Defragmenter {
         self.run_lock.try_lock().is_err()
     }
 
+    /// The cause and the start of the current run.
+    pub fn running(&self) -> Option<(Cause, Instant)> {
+        *self.running.lock()
+    }
+
+    /// The last run that ended.
+    pub fn finished(&self) -> Option<Finished> {
+        self.last.lock().finished.clone()
+    }
+
     fn run_now(&self, cause: Cause) -> Outcome {
+        *self.running.lock() = Some((cause, self.clock.now()));
         let before = self.store.sizes();
         tracing::info!(
             cause = cause.name(),
@@ -182,7 +203,12 @@ impl Defragmenter {
                 tracing::warn!(cause = cause.name(), error = %error, "failed to defragment");
             }
         }
-        last.outcome = Some(outcome.clone());
+        last.finished = Some(Finished {
+            cause,
+            at: self.clock.now(),
+            outcome: outcome.clone(),
+        });
+        *self.running.lock() = None;
         outcome
     }
 

@@ -19,6 +19,7 @@ pub mod defrag;
 pub mod fatal;
 pub mod gateway;
 pub mod http;
+pub mod insight;
 pub mod jobs;
 pub mod lease;
 pub mod loggable;

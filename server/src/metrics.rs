@@ -99,6 +99,8 @@ counters! {
     SLOW_APPLIES = "etcd_server_slow_apply_total", "The total number of slow apply requests (likely overloaded from slow disk).";
     SLOW_READ_INDEXES = "etcd_server_slow_read_indexes_total", "The total number of pending read indexes not in sync with leader's or timed out read index requests.";
     READ_INDEXES_FAILED = "etcd_server_read_indexes_failed_total", "The total number of failed read indexes seen.";
+    SHARE_DELAYED = "ballast_client_share_delayed_total", "Requests that waited for room in their --client-share.";
+    SHARE_REFUSED = "ballast_client_share_refused_total", "Requests refused because their --client-share stayed full.";
     HEALTH_SUCCESS = "etcd_server_health_success", "The total number of successful health checks.";
     HEALTH_FAILURES = "etcd_server_health_failures", "The total number of failed health checks.";
 }

@@ -122,6 +122,7 @@ impl Node {
             lease_ttl_secs_min: config.lease_ttl_secs_min(),
             slow_request: config.warn_request_after,
             slow_apply: config.warn_apply_after,
+            client_share: config.client_share,
         };
         let rules = MemberRules {
             strict: config.strict_reconfig_check,
@@ -260,6 +261,7 @@ impl Node {
         tracing::info!("stopping");
         self.context.raft.hand_over().await;
         self.context.hub.close();
+        self.context.insight.stopping.cancel();
         if !self.serving.end(DRAIN).await {
             tracing::warn!("client connections did not drain in time; closing them");
         }

@@ -12,6 +12,7 @@ use crate::apply::{Alarms, Applier};
 use crate::auth::{Accounts, AuthStore};
 use crate::bootstrap::Identity;
 use crate::cluster::Cluster;
+use crate::insight::Insight;
 use crate::lease::Lessor;
 use crate::metrics;
 use crate::version::{TooOld, Version};
@@ -46,6 +47,7 @@ pub struct Replica {
     pub auth: Arc<AuthStore>,
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
+    pub insight: Arc<Insight>,
 }
 
 impl Replica {
@@ -89,6 +91,7 @@ impl Replica {
         metrics::register(|registry| watch_metrics.register(registry));
         Ok(Self {
             hub: Hub::new(Arc::clone(&store), watch_metrics),
+            insight: Arc::default(),
             lessor: Arc::new(lessor),
             alarms: Arc::new(alarms),
             auth: Arc::new(AuthStore::new(accounts)),
@@ -106,6 +109,7 @@ impl Replica {
             auth: Arc::clone(&self.auth),
             cluster: Arc::clone(&self.cluster),
             hub: Arc::clone(&self.hub),
+            insight: Arc::clone(&self.insight),
         }
     }
 }

@@ -15,6 +15,7 @@ const LAYERS: &str = "
     context replica bootstrap
     raft
     apply auth watch lease cluster
+    insight
     peer defrag spool data_dir config
     audit metrics spans loggable command
     caller net tls logging

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use ballast_storage::mvcc::{Compaction, Store, WriteTxn};
+use ballast_storage::mvcc::{Committed, Compaction, Store, WriteTxn};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use bytes::Bytes;
 use crate::auth::AuthStore;
 use crate::cluster::Cluster;
 use crate::command::Kind;
+use crate::insight::Insight;
 use crate::lease::{GrantError, Lessor};
 use crate::watch::Hub;
 pub use alarm::Alarms;
@@ -165,11 +166,14 @@ pub struct Applier {
     pub auth: Arc<AuthStore>,
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
+    pub insight: Arc<Insight>,
 }
 
 impl Apply for Applier {
     fn apply(&self, at: LogPosition, request: &pb::InternalRaftRequest) -> Applied {
         let mut txn = self.store.begin(at);
+        let attributes = request.cluster_member_attr_set.as_ref();
+        let members_before = attributes.map(|_| self.cluster.members());
         let result = match self.run(&mut txn, request) {
             Ok(answer) => Ok(answer),
             Err(Failure::Refused(refusal)) => Err(refusal),
@@ -178,8 +182,14 @@ impl Apply for Applier {
                 unreachable!("apply reads without a size limit")
             }
         };
+        let committed = self.publish(txn);
+        if let Some(before) = members_before {
+            self.report_members(at, &committed, &before);
+        } else if result.is_ok() {
+            self.insight.applied(at.index, request, &committed);
+        }
         Applied {
-            revision: self.publish(txn),
+            revision: committed.revision,
             result,
         }
     }
@@ -191,8 +201,9 @@ impl Apply for Applier {
     fn apply_membership(&self, at: LogPosition, members: &[GroupMember], stored: Bytes) {
         let mut txn = self.store.begin(at);
         txn.table_put(Table::Meta, meta::RAFT_MEMBERSHIP, stored);
+        let before = self.cluster.members();
         cluster::set_members(&mut txn, &self.cluster, members);
-        self.publish(txn);
+        self.report_members(at, &self.publish(txn), &before);
     }
 
     fn finish_batch(&self) {
@@ -201,11 +212,17 @@ impl Apply for Applier {
 }
 
 impl Applier {
-    /// Makes the transaction visible to readers, then to watchers. Returns the new revision.
-    fn publish(&self, txn: WriteTxn<'_>) -> i64 {
+    /// Makes the transaction visible to readers, then to watchers.
+    fn publish(&self, txn: WriteTxn<'_>) -> Committed {
         let committed = txn.commit();
         self.hub.notify(&committed);
-        committed.revision
+        committed
+    }
+
+    fn report_members(&self, at: LogPosition, committed: &Committed, before: &[pb::Member]) {
+        let after = self.cluster.members();
+        self.insight
+            .members_changed(at.index, committed.revision, before, &after);
     }
 
     fn run(

@@ -23,6 +23,7 @@ use clap::{Parser, Subcommand};
 
 use super::client::ClientError;
 use crate::logging;
+pub(super) use inspect::human_bytes;
 use inspect::{StatusArgs, Verify, run_status, run_verify};
 use restore::{Restore, run_restore};
 use save::{Save, run_save};

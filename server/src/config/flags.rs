@@ -7,7 +7,9 @@
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 
 use Effect::{Ignored, Used};
-use Form::{AutoDefrag, AutoUint, Bool, Choice, Duration, Gates, Int, Text, Uint, Uint32, Urls};
+use Form::{
+    AutoDefrag, AutoUint, Bool, Choice, ClientShare, Duration, Gates, Int, Text, Uint, Uint32, Urls,
+};
 
 /// Declares a constant for each row and lists them in [`FLAGS`]. Code refers to a flag by its
 /// constant, so a misspelt name does not compile.
@@ -176,6 +178,7 @@ flags! {
     MAX_CLIENT_CONNECTIONS = flag("max-client-connections", AUTO, AutoUint, Used);
     REQUEST_RECEIVE_TIMEOUT = flag("request-receive-timeout", "30s", Duration, Used);
     AUTO_DEFRAG = flag("auto-defrag", "size=100MiB,free=45%,interval=10m", AutoDefrag, Used);
+    CLIENT_SHARE = flag("client-share", "off", ClientShare, Used);
     STORAGE_ENGINE = flag("storage-engine", "redb", Choice(&["redb", "sled"]), Used);
 }
 
@@ -235,6 +238,8 @@ pub enum Form {
     Gates,
     /// `off`, or `size=BYTES,free=PERCENT%,interval=TIME`.
     AutoDefrag,
+    /// See `config/client_share.rs`.
+    ClientShare,
 }
 
 /// How the server treats a flag.

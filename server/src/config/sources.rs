@@ -245,6 +245,7 @@ mod tests {
             Form::Choice(choices) if flag.effect == Effect::Ignored => (other(choices), None),
             Form::Choice(choices) => (other(choices), Some("neither")),
             Form::Gates => ("LeaseCheckpoint=true".to_owned(), Some("Nope=true")),
+            Form::ClientShare => ("slots=7,by=prefix:2".to_owned(), Some("slots=0")),
             Form::AutoDefrag => ("size=1GiB,free=50%".to_owned(), Some("size=lots")),
         }
     }

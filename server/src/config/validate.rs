@@ -18,7 +18,8 @@ use super::memory::{self, response_budget_default, value_cache_default};
 use super::options::{ClientLimits, CorruptionChecks, HttpAccess};
 use super::syntax::parse_duration;
 use super::{
-    AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, discovery, tls,
+    AutoCompaction, Config, REQUEST_TIMEOUT_BASE, Values, advertise, auto_defrag, client_share,
+    discovery, tls,
 };
 use crate::logging::{self, LogFormat, Rotation, Target};
 use crate::net::url::Url;
@@ -42,6 +43,7 @@ impl Config {
     }
 }
 
+// Long because it has one line for each field of `Config`.
 fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, String> {
     let gates = gates(values)?;
     let addresses = addresses(values, &gates, warnings)?;
@@ -83,6 +85,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
         quota_bytes: u64::try_from(quota).ok(),
         quota_reported: quota,
         auto_defrag: auto_defrag::parse(values.text(flags::AUTO_DEFRAG))?,
+        client_share: client_share::parse(values.text(flags::CLIENT_SHARE))?,
         batch_interval: values.positive_duration(flags::BACKEND_BATCH_INTERVAL),
         batch_limit: values.positive_u64(flags::BACKEND_BATCH_LIMIT) as usize,
         compaction_batch_limit: values.positive_u64(flags::COMPACTION_BATCH_LIMIT) as usize,

@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tonic::Status;
 
+use super::fair_share::Work;
 use super::{Context, call, status};
 use crate::audit::{Action, AuditLog, Event};
 use crate::auth::jwt::Jwt;
@@ -106,13 +107,15 @@ impl Context {
         &self,
         caller: &Caller,
         need: Need<'_>,
+        work: Work<'_>,
         read: impl FnOnce() -> F,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let epoch = self.auth.epoch();
-        self.authorize(caller, need).await?;
+        let user = self.authorize(caller, need).await?;
+        let _admission = self.wait_for_share(caller, &user.name, work).await?;
         let result = read().await?;
         if self.auth.epoch() != epoch {
             self.authorize(caller, need).await?;

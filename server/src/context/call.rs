@@ -89,6 +89,11 @@ impl Call {
         self.span.as_ref()?.child(describe)
     }
 
+    /// Exempts time that the client asked to wait from the warning about slow requests.
+    pub fn expect_wait(&mut self, time: Duration) {
+        self.slow_after = self.slow_after.saturating_add(time);
+    }
+
     pub fn is_slow(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.started) > self.slow_after
     }

@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::Status;
 
 use crate::clock::Clock;
+use crate::config::client_share::ClientShare;
 
 /// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
 const FULL_SCANS_MAX: usize = 8;
@@ -32,6 +33,7 @@ pub struct Limits {
     /// `--warning-unary-request-duration` and `--warning-apply-duration`.
     pub slow_request: Duration,
     pub slow_apply: Duration,
+    pub client_share: Option<ClientShare>,
 }
 
 /// The rules for membership changes, from the flags.

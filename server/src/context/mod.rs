@@ -3,6 +3,7 @@
 mod authorize;
 pub mod budget;
 pub mod call;
+pub mod fair_share;
 pub mod header;
 mod limits;
 pub mod propose;
@@ -24,8 +25,10 @@ use crate::cluster::Cluster;
 use crate::config::auth::Tokens;
 use crate::config::options::WatchConfig;
 use crate::context::budget::Budget;
+use crate::context::fair_share::FairShares;
 use crate::context::header::Headers;
 use crate::defrag::Defragmenter;
+use crate::insight::Insight;
 use crate::lease::Lessor;
 use crate::raft::RaftNode;
 use crate::replica::Replica;
@@ -46,6 +49,7 @@ pub struct Context {
     pub auth_settings: AuthSettings,
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
+    pub insight: Arc<Insight>,
     pub headers: Headers,
     pub ids: Arc<RequestIds>,
     pub limits: Limits,
@@ -55,6 +59,7 @@ pub struct Context {
     pub large_ranges: LargeRangeLimit,
     pub defragmenter: Arc<Defragmenter>,
     pub full_scans: FullScanLimit,
+    fair_shares: Option<Arc<FairShares>>,
     /// None in the simulation.
     pub client_tls: Option<Arc<Tls>>,
 }
@@ -76,6 +81,7 @@ impl Context {
             auth,
             cluster,
             hub,
+            insight,
         } = replica;
         if let Tokens::Simple(ttl) = auth_settings.tokens {
             auth.set_token_ttl(ttl);
@@ -88,6 +94,9 @@ impl Context {
             budget: Budget::new(limits.response_memory_bytes),
             large_ranges: LargeRangeLimit::default(),
             full_scans: FullScanLimit::default(),
+            fair_shares: limits
+                .client_share
+                .map(|config| FairShares::new(config, limits.request_timeout)),
             defragmenter: Arc::new(defragmenter),
             store,
             raft,
@@ -97,6 +106,7 @@ impl Context {
             auth_settings,
             cluster,
             hub,
+            insight,
             limits,
             rules,
             watch,

@@ -16,6 +16,7 @@ use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::command::Kind;
 use crate::context::call::{self, Stats};
+use crate::context::fair_share::{Admission, Work};
 use crate::context::{Context, status};
 use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
@@ -140,7 +141,7 @@ impl Context {
         request: P,
     ) -> Result<P::Response, Status> {
         let command = self.command(user, request.into_command())?;
-        self.respond::<P>(self.replicate(&command).await?)
+        self.respond::<P>(self.replicate(&command, None).await?)
     }
 
     /// Replicates the request of a caller that `authorize` has admitted as `user`. If a change of
@@ -154,7 +155,15 @@ impl Context {
         let mut command = self.command(user, request.into_command())?;
         let mut attempts = 1;
         loop {
-            let applied = self.replicate(&command).await?;
+            let name = command.header.as_ref().map_or("", |it| &it.username);
+            let mut admission = None;
+            if self.fair_shares.is_some()
+                && let Some(work) = Work::of(Kind::of(&command))
+            {
+                admission = self.wait_for_share(caller, name, work).await?;
+            }
+            self.insight.proposed(caller, name, &command);
+            let applied = self.replicate(&command, admission).await?;
             if attempts == ATTEMPTS_MAX || !matches!(applied.result, Err(ApplyError::Denied(_))) {
                 return self.respond::<P>(applied);
             }
@@ -197,12 +206,26 @@ impl Context {
         })
     }
 
-    async fn replicate(&self, request: &Arc<pb::InternalRaftRequest>) -> Result<Applied, Status> {
+    async fn replicate(
+        &self,
+        request: &Arc<pb::InternalRaftRequest>,
+        admission: Option<Admission>,
+    ) -> Result<Applied, Status> {
         let clock = Clock::default();
         let started = clock.now();
         let _span = call::child(|| spans::proposal(request));
         let pending = PendingProposal::count();
-        let outcome = self.raft.propose(Arc::clone(request)).await;
+        let outcome = if let Some(admission) = admission {
+            // Cancelling does not withdraw a proposal, so it must not free its slots either.
+            let (raft, request) = (Arc::clone(&self.raft), Arc::clone(request));
+            let task = tokio::spawn(async move {
+                let _admission = admission;
+                raft.propose(request).await
+            });
+            task.await.unwrap_or(Err(ProposeError::Stopping))
+        } else {
+            self.raft.propose(Arc::clone(request)).await
+        };
         drop(pending);
         let now = clock.now();
         metrics::timed::requested(Kind::of(request).op(), outcome.is_ok(), now - started);

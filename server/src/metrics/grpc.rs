@@ -64,7 +64,7 @@ const HANDLING_BUCKETS: [f64; 11] = [
 ];
 
 /// Services and their methods. A method is unary unless it is listed in [`STREAMS`].
-const SERVICES: [(&str, &[&str]); 9] = [
+const SERVICES: [(&str, &[&str]); 10] = [
     (
         "etcdserverpb.KV",
         &[
@@ -138,9 +138,14 @@ const SERVICES: [(&str, &[&str]); 9] = [
         ],
     ),
     ("grpc.health.v1.Health", &["Check", "List", "Watch"]),
+    (
+        "ballast.v1.Insight",
+        &["Usage", "Writers", "Changes", "DefragmentStatus"],
+    ),
 ];
 
-const STREAMS: [(&str, Kind); 5] = [
+const STREAMS: [(&str, Kind); 6] = [
+    ("Changes", Kind::ServerStream),
     ("RangeStream", Kind::ServerStream),
     ("LeaseKeepAlive", Kind::BidiStream),
     ("Observe", Kind::ServerStream),

@@ -19,6 +19,7 @@ use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
 use crate::context::budget::Share;
+use crate::context::fair_share::Work;
 use crate::context::{Context, call, status};
 use crate::spans;
 
@@ -58,7 +59,8 @@ impl Kv for KvService {
         check::range(&request)?;
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         let read = || self.0.range(&request);
-        let (response, share) = self.0.read_as(&caller, need, read).await?;
+        let work = Work::Range(&request);
+        let (response, share) = self.0.read_as(&caller, need, work, read).await?;
         Ok(with_share(response, share))
     }
 
@@ -79,15 +81,14 @@ impl Kv for KvService {
                 .await
                 .map_err(status::from_propose)?;
         }
-        self.0
-            .require_range(&caller, Access::Read, &request.key, &request.range_end)
-            .await?;
+        let need = Need::Range(Access::Read, &request.key, &request.range_end);
+        let user = self.0.authorize(&caller, need).await?;
         let context = Arc::clone(&self.0);
         // Buffer one part, so that the next is read while this one is sent.
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
-            send_parts(&context, &caller, request, &parts).await;
+            send_parts(&context, &caller, &user.name, request, &parts).await;
         });
         Ok(Response::new(Box::pin(
             tokio_stream::wrappers::ReceiverStream::new(stream),
@@ -131,7 +132,8 @@ impl Kv for KvService {
         if apply::txn::is_read_only(&request) {
             valid?;
             let read = || self.0.read_txn(&request);
-            let (response, share) = self.0.read_as(&caller, need, read).await?;
+            let work = Work::Txn(&request);
+            let (response, share) = self.0.read_as(&caller, need, work, read).await?;
             return Ok(with_share(response, share));
         }
         let cost = cost::txn_cost(&request);

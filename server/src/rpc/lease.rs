@@ -42,14 +42,15 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let (caller, mut request) = Caller::split(request);
-        self.0.authorize(&caller, Need::Login).await?;
+        let user = self.0.authorize(&caller, Need::Login).await?;
         quota::check(&self.0, cost::LEASE_COST_BYTES).await?;
         while request.id == 0 {
             request.id = (self.0.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
         }
         // Enforce the minimum TTL here, because apply must not read configuration.
         request.ttl = request.ttl.max(self.0.limits.lease_ttl_secs_min);
-        self.0.propose(request).await.map(Response::new)
+        let response = self.0.propose_as(&caller, user, request).await?;
+        Ok(Response::new(response))
     }
 
     async fn lease_revoke(

@@ -1,7 +1,8 @@
 //! Implements etcd's gRPC services and the peer service, one file each.
 //!
 //! - Services: `kv.rs`, `watch.rs`, `lease.rs`, `cluster.rs`, `maintenance.rs`, `auth.rs`,
-//!   `peer.rs`. A handler validates its request, then proposes it or reads from the store.
+//!   `insight.rs`, `reflection.rs`, `peer.rs`. A handler validates its request, then proposes it or
+//!   reads from the store.
 //! - `lock.rs` and `election.rs` are built on the KV service, through `lock_queue.rs`.
 //! - Around every client call: `mux.rs` routes it, applying `gzip.rs`, `limit.rs`, `deadline.rs`
 //!   and `require_leader.rs`.
@@ -19,6 +20,7 @@ pub mod cluster;
 pub mod deadline;
 pub mod election;
 mod gzip;
+mod insight;
 pub mod kv;
 pub mod lease;
 pub mod limit;
@@ -32,6 +34,7 @@ pub mod mux;
 pub mod peer;
 mod quota;
 mod range_stream;
+mod reflection;
 mod require_leader;
 mod snapshot;
 mod supervision;

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::ballast::v1::insight_server::InsightServer;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::auth_server::AuthServer;
 use ballast_api::etcdserverpb::cluster_server::ClusterServer;
@@ -26,13 +27,14 @@ use tower::Service;
 use super::auth::AuthService;
 use super::cluster::ClusterService;
 use super::election::ElectionService;
+use super::insight::InsightService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::limit::LimitedBody;
 use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
-use super::{deadline, gzip};
+use super::{deadline, gzip, reflection};
 use crate::caller::Caller;
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
@@ -69,6 +71,7 @@ pub struct Mux {
     maintenance: MaintenanceServer<MaintenanceService>,
     auth: AuthServer<AuthService>,
     health: HealthServer<tonic_health::server::HealthService>,
+    insight: InsightServer<InsightService>,
     leadership: watch::Receiver<RaftStatus>,
     context: Arc<Context>,
     message_bytes_max: usize,
@@ -92,6 +95,7 @@ impl Mux {
             health: HealthServer::new(tonic_health::server::HealthService::from_health_reporter(
                 tonic_health::server::HealthReporter::new(),
             )),
+            insight: InsightServer::new(InsightService(share())),
             leadership: context.raft.changes(),
             context: share(),
             message_bytes_max: context.limits.request_bytes_max + GRPC_OVERHEAD_BYTES,
@@ -177,6 +181,11 @@ impl Mux {
             "etcdserverpb.Cluster" => self.cluster.clone().call(request),
             "etcdserverpb.Auth" => self.auth.clone().call(request),
             "grpc.health.v1.Health" => self.health.clone().call(request),
+            "ballast.v1.Insight" => self.insight.clone().call(request),
+            "grpc.reflection.v1.ServerReflection" => reflection::V1(request.map(Body::new)),
+            "grpc.reflection.v1alpha.ServerReflection" => {
+                reflection::V1_ALPHA(request.map(Body::new))
+            }
             _ => unknown(format!("unknown service {service}")),
         }
     }

@@ -9,6 +9,7 @@ use tonic::Status;
 use crate::apply;
 use crate::auth::{Access, Need};
 use crate::caller::Caller;
+use crate::context::fair_share::Work;
 use crate::context::{Context, status};
 
 /// Keys in the first part. Later parts adapt to the size of the previous one.
@@ -20,6 +21,7 @@ type Part = Result<pb::RangeStreamResponse, Status>;
 pub(super) async fn send_parts(
     context: &Context,
     caller: &Caller,
+    user: &str,
     request: pb::RangeRequest,
     parts: &mpsc::Sender<Part>,
 ) {
@@ -28,11 +30,13 @@ pub(super) async fn send_parts(
     let mut checked = None;
     let mut reading = Parts::new(request);
     loop {
-        let part = match context.large_ranges.acquire().await {
-            Ok(_permit) => tokio::task::block_in_place(|| reading.next(context)),
-            Err(error) => Err(error),
+        let part = async {
+            let work = Work::Range(&reading.request);
+            let _admission = context.wait_for_share(caller, user, work).await?;
+            let _permit = context.large_ranges.acquire().await?;
+            tokio::task::block_in_place(|| reading.next(context))
         };
-        let Some(mut part) = part.transpose() else {
+        let Some(mut part) = part.await.transpose() else {
             return;
         };
         let epoch = context.auth.epoch();
@@ -40,7 +44,7 @@ pub(super) async fn send_parts(
             part = context.authorize(caller, need).await.and(part);
         }
         let is_error = part.is_err();
-        if parts.send(part).await.is_err() || is_error {
+        if parts.send(part).await.is_err() || is_error || reading.done {
             return;
         }
     }

@@ -9,6 +9,7 @@ mod authority;
 mod binary;
 mod corrupt;
 mod failover;
+mod fair_share;
 mod forced;
 mod harness;
 mod lost_disk;

@@ -305,6 +305,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
         lease_ttl_secs_min: 2,
         slow_request: second,
         slow_apply: second,
+        client_share: None,
     };
     let rules = MemberRules {
         strict: false,

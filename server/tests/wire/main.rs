@@ -24,6 +24,7 @@ mod fuzz;
 mod gateway;
 mod harness;
 mod http;
+mod insight;
 mod kv;
 mod lease;
 mod locks;

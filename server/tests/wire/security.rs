@@ -65,6 +65,7 @@ fn request(row: &str) -> Value {
         "Watch/Watch" => json!({"create_request": {"key": "k"}}),
         "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" => json!({"ID": 1}),
         "Lease/LeaseTimeToLive keys" => json!({"ID": 1, "keys": true}),
+        "ballast.v1.Insight/Writers" => json!({"window_ms": 1}),
         "Lease/LeaseRevoke" => json!({"ID": 2}),
         "Maintenance/Alarm change" => json!({"action": "DEACTIVATE"}),
         "Auth/UserAdd" | "Auth/UserGet" => json!({"name": "root"}),

@@ -106,7 +106,7 @@ fn table(cells: &[String; 5]) -> String {
 }
 
 /// Formats a size as etcdutl does: decimal units, with one decimal place below 10.
-fn human_bytes(bytes: u64) -> String {
+pub(in crate::cli) fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");

@@ -1,0 +1,97 @@
+//! Answers `Usage`: joins the index's sizes with the measured writes, and ranks the prefixes.
+
+use std::cmp::Reverse;
+
+use ballast_api::ballast::v1::usage_request::Order;
+use ballast_api::ballast::v1::{PrefixUsage, UsageRequest, UsageResponse};
+use ballast_storage::mvcc::View;
+use ballast_storage::mvcc::usage::PREFIX_BYTES_MAX;
+use tonic::Status;
+
+use super::{at_most, known, measure, row_limit};
+use crate::context::Context;
+use crate::insight::Grouping;
+use crate::insight::meter::Tally;
+
+pub(super) async fn report(
+    context: &Context,
+    request: &UsageRequest,
+) -> Result<UsageResponse, Status> {
+    at_most(
+        "the length of prefix",
+        request.prefix.len(),
+        PREFIX_BYTES_MAX,
+    )?;
+    let order: Order = known("order", request.order)?;
+    let limit = row_limit(request.limit)?;
+    let grouping = Grouping {
+        prefix: request.prefix.clone(),
+        depth: request.depth as usize,
+    };
+    let meters = &context.insight.prefixes;
+    let (tally, window_seconds) =
+        measure(context, meters, grouping.clone(), request.window_ms).await?;
+
+    let _permit = context.large_ranges.acquire().await?;
+    let view = context.store.view();
+    let mut rows = tokio::task::block_in_place(|| rows(&view, &grouping, tally));
+    let sum = |field: fn(&PrefixUsage) -> u64| rows.iter().map(field).sum();
+    let total = PrefixUsage {
+        prefix: grouping.prefix,
+        keys: sum(|row| row.keys),
+        revisions: sum(|row| row.revisions),
+        bytes: sum(|row| row.bytes),
+        live_bytes: sum(|row| row.live_bytes),
+        writes: sum(|row| row.writes),
+        written_bytes: sum(|row| row.written_bytes),
+        merged: false,
+    };
+    rows.sort_by_key(|row| {
+        let size = match order {
+            Order::Bytes => row.bytes,
+            Order::Keys => row.keys,
+            Order::Revisions => row.revisions,
+            Order::Writes => row.writes,
+            Order::WrittenBytes => row.written_bytes,
+        };
+        Reverse((size, row.bytes))
+    });
+    let omitted = rows.len().saturating_sub(limit) as u32;
+    rows.truncate(limit);
+    Ok(UsageResponse {
+        header: Some(context.headers.at(view.revision())),
+        total: Some(total),
+        prefixes: rows,
+        omitted,
+        window_seconds,
+    })
+}
+
+/// The rows that have records or writes, ascending by prefix.
+fn rows(view: &View, grouping: &Grouping, tally: Tally<Vec<u8>>) -> Vec<PrefixUsage> {
+    let listed = view.usage_by_prefix(&grouping.prefix, grouping.depth);
+    let rows = listed.into_iter().map(|row| PrefixUsage {
+        prefix: row.prefix.into(),
+        keys: row.counts.live.into(),
+        revisions: row.counts.records.into(),
+        bytes: row.counts.bytes,
+        live_bytes: row.counts.live_bytes,
+        merged: row.merged,
+        ..Default::default()
+    });
+    let mut rows: Vec<_> = rows.collect();
+    rows[0].merged |= tally.unnamed.count > 0;
+    for (prefix, writes) in tally.named.into_iter().chain([(Vec::new(), tally.unnamed)]) {
+        // A prefix has no row if the listing merged it, or if its keys are already compacted.
+        let mut ends = (0..prefix.len()).rev().filter(|at| prefix[*at] == b'/');
+        let longest = ends.find_map(|end| {
+            rows.binary_search_by_key(&&prefix[..=end], |row| &row.prefix[..])
+                .ok()
+        });
+        let row = &mut rows[longest.unwrap_or(0)];
+        row.writes += writes.count;
+        row.written_bytes += writes.bytes;
+    }
+    rows.retain(|row| row.revisions > 0 || row.writes > 0);
+    rows
+}
