@@ -150,7 +150,7 @@ LATENCY_TABLE ?= --write docs/latency.md
 # The load generator shares the cores with the server, so it is optimised too.
 MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(CARGO_TARGET_DIR)/release/ballast-e2e
 
-.PHONY: bench latency build-measure diff nemesis planted sim
+.PHONY: bench latency shares build-measure diff nemesis planted sim
 build-measure: packages
 	$(BUILD_PRODUCTS) --profile dist --bin ballast
 	cargo build --release --locked -p ballast-e2e
@@ -161,6 +161,9 @@ bench: build-measure ## compare with etcd, to docs/bench*.md; takes ROUNDS, MEMB
 
 latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
+
+shares: build-measure ## latency beside a flooding client, with and without --client-share
+	$(MEASURE) shares
 
 diff: build ## compare etcd and Ballast on SEEDS random scripts of OPS operations
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))

@@ -62,6 +62,8 @@ enum Command {
     Bench(bench::Args),
     /// Measure request latency during compaction and defragmentation.
     Latency(bench::latency::Args),
+    /// Measure a modest client beside a flood, with and without `--client-share`.
+    Shares(bench::shares::Args),
     /// Build or install the named Go tools, or all of them.
     Tools { names: Vec<String> },
     /// Install the packages a node needs.
@@ -133,6 +135,9 @@ fn run(command: Command) -> Result<()> {
         }
         Command::Latency(arguments) => {
             tokio::runtime::Runtime::new()?.block_on(bench::latency::run(&arguments))
+        }
+        Command::Shares(arguments) => {
+            tokio::runtime::Runtime::new()?.block_on(bench::shares::run(&arguments))
         }
         Command::Tools { names } => {
             let progress = Progress::new();

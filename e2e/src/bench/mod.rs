@@ -2,7 +2,7 @@
 //!
 //! A row is what `--rows` selects: one workload, or several that share their data. This file runs
 //! the rounds. The rows build on `load`, `requests` and `cost`; `table`, `machine` and `page`
-//! present the results. `latency` is a separate command made of the same parts.
+//! present the results. `latency` and `shares` are separate commands made of the same parts.
 //!
 //! Promises: the stores alternate (A B A B), each time on new data. A round counts only if both
 //! completed it. Costs are those of the server processes, without the client's.
@@ -21,6 +21,7 @@ pub mod objects;
 pub mod open_loop;
 pub mod page;
 pub mod requests;
+pub mod shares;
 pub mod size;
 pub mod table;
 pub mod tool;
