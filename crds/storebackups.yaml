@@ -37,6 +37,10 @@ spec:
       name: Path
       priority: 1
       type: string
+    - jsonPath: .status.artifact.uri
+      name: URI
+      priority: 1
+      type: string
     - jsonPath: .status.message
       name: Message
       priority: 1
@@ -69,6 +73,92 @@ spec:
           status:
             description: Progress and result of the backup.
             properties:
+              artifact:
+                description: Where the backup is stored.
+                properties:
+                  key:
+                    description: The object's key in that bucket.
+                    type: string
+                  s3:
+                    description: The bucket, as it was configured when the backup was taken.
+                    properties:
+                      bucket:
+                        description: Name of an existing bucket.
+                        maxLength: 255
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a bucket's name, without s3:// or a path
+                          rule: self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')
+                      caSecretRef:
+                        description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      checksums:
+                        description: |-
+                          Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
+                          services refuse it. Defaults to false.
+                        type: boolean
+                      credentialsSecretRef:
+                        description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: URL of the service, without the bucket. Defaults to Amazon S3.
+                        maxLength: 512
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be an http:// or https:// URL, without credentials or a query
+                          rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                      pathStyle:
+                        description: |-
+                          Puts the bucket in the URL's path instead of its host name. Defaults to true with an
+                          `endpoint`, or with a dot in the bucket's name.
+                        type: boolean
+                      prefix:
+                        description: Folder in the bucket for new backups. Stores may share one.
+                        maxLength: 512
+                        type: string
+                      region:
+                        description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+                        maxLength: 64
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a region's code, such as eu-west-1
+                          rule: self.matches('^[A-Za-z0-9._-]+$')
+                      serviceAccountName:
+                        description: |-
+                          ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                          authenticate with the identity that the platform gives them.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - bucket
+                    type: object
+                    x-kubernetes-validations:
+                    - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                      rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                  uri:
+                    description: '`s3://<bucket>/<key>` or `pvc://<claim>/<path>`.'
+                    type: string
+                required:
+                - uri
+                type: object
               clusterUID:
                 description: UID of the StoreCluster that was backed up.
                 type: string
@@ -118,7 +208,7 @@ spec:
                 format: int32
                 type: integer
               location:
-                description: Location of the file.
+                description: Location of the file, if it is on a claim.
                 properties:
                   claimName:
                     description: Name of the PersistentVolumeClaim.
@@ -130,6 +220,9 @@ spec:
                 - claimName
                 - path
                 type: object
+              member:
+                description: The member that the latest attempt read from.
+                type: string
               message:
                 description: Human-readable summary of the backup's progress or failure.
                 type: string

@@ -542,9 +542,84 @@ spec:
                           rule: has(self.claimName) != has(self.size)
                         - message: storageClassName must come with size
                           rule: '!has(self.storageClassName) || has(self.size)'
-                    required:
-                    - pvc
+                      s3:
+                        description: A bucket of Amazon S3 or of a compatible service.
+                        properties:
+                          bucket:
+                            description: Name of an existing bucket.
+                            maxLength: 255
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a bucket's name, without s3:// or a path
+                              rule: self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')
+                          caSecretRef:
+                            description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          checksums:
+                            description: |-
+                              Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
+                              services refuse it. Defaults to false.
+                            type: boolean
+                          credentialsSecretRef:
+                            description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: URL of the service, without the bucket. Defaults to Amazon S3.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL, without credentials or a query
+                              rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          pathStyle:
+                            description: |-
+                              Puts the bucket in the URL's path instead of its host name. Defaults to true with an
+                              `endpoint`, or with a dot in the bucket's name.
+                            type: boolean
+                          prefix:
+                            description: Folder in the bucket for new backups. Stores may share one.
+                            maxLength: 512
+                            type: string
+                          region:
+                            description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+                            maxLength: 64
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a region's code, such as eu-west-1
+                              rule: self.matches('^[A-Za-z0-9._-]+$')
+                          serviceAccountName:
+                            description: |-
+                              ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                              authenticate with the identity that the platform gives them.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                          rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                     type: object
+                    x-kubernetes-validations:
+                    - message: must set exactly one of pvc and s3
+                      rule: has(self.pvc) != has(self.s3)
                   suspend:
                     default: false
                     description: While true, no scheduled backup starts.
@@ -583,9 +658,91 @@ spec:
                         maximum: 1000000000000
                         minimum: 1
                         type: integer
-                    required:
-                    - backupRef
+                      key:
+                        description: The whole key of the backup in that bucket. `s3.prefix` is not added to it.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                      s3:
+                        description: The bucket of a backup that has no StoreBackup.
+                        properties:
+                          bucket:
+                            description: Name of an existing bucket.
+                            maxLength: 255
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a bucket's name, without s3:// or a path
+                              rule: self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')
+                          caSecretRef:
+                            description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          checksums:
+                            description: |-
+                              Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
+                              services refuse it. Defaults to false.
+                            type: boolean
+                          credentialsSecretRef:
+                            description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: URL of the service, without the bucket. Defaults to Amazon S3.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL, without credentials or a query
+                              rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          pathStyle:
+                            description: |-
+                              Puts the bucket in the URL's path instead of its host name. Defaults to true with an
+                              `endpoint`, or with a dot in the bucket's name.
+                            type: boolean
+                          prefix:
+                            description: Folder in the bucket for new backups. Stores may share one.
+                            maxLength: 512
+                            type: string
+                          region:
+                            description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+                            maxLength: 64
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a region's code, such as eu-west-1
+                              rule: self.matches('^[A-Za-z0-9._-]+$')
+                          serviceAccountName:
+                            description: |-
+                              ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                              authenticate with the identity that the platform gives them.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                          rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                     type: object
+                    x-kubernetes-validations:
+                    - message: must set exactly one of backupRef and s3
+                      rule: has(self.backupRef) != has(self.s3)
+                    - message: s3 and key must be set together
+                      rule: has(self.key) == has(self.s3)
                 required:
                 - restore
                 type: object
@@ -1112,6 +1269,27 @@ spec:
                   type: string
                 type: array
                 x-kubernetes-list-type: set
+              bucketCheck:
+                description: The last test of `spec.backup.storage.s3`.
+                properties:
+                  error:
+                    description: Why the test failed, if it did.
+                    type: string
+                  failures:
+                    description: Number of consecutive failed tests of these settings.
+                    format: int32
+                    type: integer
+                  settingsHash:
+                    description: Hash of the settings that were tested.
+                    type: string
+                  time:
+                    description: Time at which the test started.
+                    format: date-time
+                    type: string
+                required:
+                - settingsHash
+                - time
+                type: object
               certificates:
                 description: The Secrets that the operator maintains for this store.
                 items:
@@ -1380,7 +1558,7 @@ spec:
                 description: The backup from which the store was restored.
                 properties:
                   backupName:
-                    description: Name of the StoreBackup.
+                    description: Name of the StoreBackup, or URI of the object.
                     type: string
                   backupRevision:
                     description: Revision of the backup, before `bumpRevision` was added.

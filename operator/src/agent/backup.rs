@@ -1,15 +1,35 @@
-//! Writes a snapshot of a store to a backup file.
+//! Writes a snapshot of a store to a backup file, and uploads it if its destination is a bucket.
 //!
 //! The file gets its final name only when it is complete, verified and synced, so a run after a
 //! crash can trust a file of that name.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::Args;
 use serde::Deserialize;
 
-use super::{AgentError, call, io_error, part_path, sync_dir, verified_hash};
+use super::{
+    AgentError, ObjectArgs, TERMINATION_LOG, call, io_error, part_path, sync_dir, verified_hash,
+};
 use crate::backup::plan::BackupReport;
+
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    #[arg(long)]
+    ballast: PathBuf,
+    #[arg(long)]
+    endpoint: String,
+    #[arg(long)]
+    file: PathBuf,
+    #[command(flatten)]
+    object: ObjectArgs,
+    #[arg(long, default_value = TERMINATION_LOG)]
+    pub(super) report: PathBuf,
+    /// Flags of `snapshot save`.
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
 
 /// The output of `snapshot status -w json`, with etcd's field names.
 #[derive(Debug, Deserialize)]
@@ -20,15 +40,27 @@ struct SnapshotStatus {
 }
 
 /// Fetches, verifies and renames the snapshot, or verifies the file of an earlier run.
-pub(super) fn run(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, AgentError> {
-    if file.exists() {
-        describe(ballast, file)
+pub(super) fn run(args: &BackupArgs) -> Result<(), AgentError> {
+    let object = args.object.open()?;
+    let report = if args.file.exists() {
+        describe(&args.ballast, &args.file)?
     } else {
-        fetch(ballast, endpoint, file)
+        fetch(args)?
+    };
+    if let Some(object) = object {
+        object.upload(&args.file)?;
     }
+    let json = serde_json::to_vec(&report).expect("a report is plain data");
+    fs::write(&args.report, json).map_err(io_error("write", &args.report))
 }
 
-fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, AgentError> {
+fn fetch(args: &BackupArgs) -> Result<BackupReport, AgentError> {
+    let BackupArgs {
+        ballast,
+        endpoint,
+        file,
+        ..
+    } = args;
     let folder = file.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(folder).map_err(io_error("create", folder))?;
     let part = part_path(file);
@@ -37,7 +69,9 @@ fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, Ag
     }
     let target = part.display().to_string();
     let endpoints = format!("--endpoints={endpoint}");
-    call(ballast, &["snapshot", "save", &target, &endpoints])?;
+    let mut save = vec!["snapshot", "save", &target, &endpoints];
+    save.extend(args.flags.iter().map(String::as_str));
+    call(ballast, &save)?;
     let report = describe(ballast, &part)?;
     File::open(&part)
         .and_then(|f| f.sync_all())
@@ -47,7 +81,7 @@ fn fetch(ballast: &Path, endpoint: &str, file: &Path) -> Result<BackupReport, Ag
     Ok(report)
 }
 
-fn describe(ballast: &Path, file: &Path) -> Result<BackupReport, AgentError> {
+pub(super) fn describe(ballast: &Path, file: &Path) -> Result<BackupReport, AgentError> {
     let (sha256, length) = verified_hash(file)?;
     let path = file.display().to_string();
     let printed = call(ballast, &["snapshot", "status", &path, "-w", "json"])?;

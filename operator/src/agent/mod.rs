@@ -7,6 +7,8 @@
 
 mod backup;
 mod restore;
+mod s3;
+mod s3_client;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -14,13 +16,21 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+pub use s3_client::{CA_KEY, CREDENTIAL_KEYS};
 use sha2::{Digest, Sha256};
+
+use self::backup::BackupArgs;
+use self::restore::RestoreArgs;
+use self::s3::Object;
+use crate::crd::S3Target;
 
 /// Exit status of a restore that found other data on the volume.
 pub const EXIT_NOT_EMPTY: u8 = 3;
+/// Where a pod mounts the keys of a bucket's Secrets.
+pub const S3_SECRETS_MOUNT: &str = "/etc/ballast/s3";
 /// The file from which the kubelet reads a container's termination message.
-const TERMINATION_LOG: &str = "/dev/termination-log";
+pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// Limit on the part of a command's stderr that an error quotes.
 const STDERR_BYTES_MAX: usize = 800;
 /// An etcd snapshot ends with the SHA-256 of its content.
@@ -37,39 +47,42 @@ pub enum AgentCommand {
         to: PathBuf,
     },
     /// Fetch a snapshot, verify it and report it in the termination message.
-    Backup {
-        #[arg(long)]
-        ballast: PathBuf,
-        #[arg(long)]
-        endpoint: String,
-        #[arg(long)]
-        file: PathBuf,
-        #[arg(long, default_value = TERMINATION_LOG)]
-        report: PathBuf,
-    },
+    Backup(BackupArgs),
     /// Restore a snapshot into a data directory, unless that is already done.
-    Restore {
-        #[arg(long)]
-        ballast: PathBuf,
-        #[arg(long)]
-        snapshot: PathBuf,
-        #[arg(long)]
-        sha256: String,
-        #[arg(long)]
-        data_dir: PathBuf,
-        /// Identifies this restore: an existing directory without this mark is refused. If omitted,
-        /// any existing directory counts as restored, for pods that run the restore at every start.
-        #[arg(long)]
-        mark: Option<String>,
-        /// Flags of `snapshot restore`.
-        #[arg(last = true)]
-        flags: Vec<String>,
-    },
+    Restore(RestoreArgs),
     /// Remove a snapshot and the temporary files of interrupted attempts.
     Remove {
         #[arg(long)]
         file: PathBuf,
+        #[command(flatten)]
+        object: ObjectArgs,
     },
+    /// Test a bucket: write, read, list and delete an object.
+    #[command(mut_arg("s3", |arg| arg.required(true)))]
+    Bucket(ObjectArgs),
+}
+
+/// The object that holds a backup. With these flags, the local file is only a working copy.
+#[derive(Debug, Args)]
+pub struct ObjectArgs {
+    /// The bucket: `spec.backup.storage.s3` as JSON.
+    #[arg(long, requires = "s3_key", value_parser = |json: &str| serde_json::from_str::<Box<S3Target>>(json))]
+    s3: Option<Box<S3Target>>,
+    /// The object's whole key.
+    #[arg(long, requires = "s3")]
+    s3_key: Option<String>,
+    /// The directory with one file for each key of the bucket's Secrets.
+    #[arg(long, default_value = S3_SECRETS_MOUNT)]
+    s3_secrets: PathBuf,
+}
+
+impl ObjectArgs {
+    fn open(&self) -> Result<Option<Object>, AgentError> {
+        let named = self.s3.as_ref().zip(self.s3_key.as_ref());
+        named
+            .map(|(target, key)| Object::new(target, key, &self.s3_secrets))
+            .transpose()
+    }
 }
 
 /// A failure of an agent command.
@@ -80,6 +93,12 @@ pub enum AgentError {
         what: &'static str,
         path: PathBuf,
         source: io::Error,
+    },
+    #[error("cannot {what} {uri}: {why}")]
+    Bucket {
+        what: &'static str,
+        uri: String,
+        why: String,
     },
     #[error("{command} failed with {status}: {stderr}")]
     Command {
@@ -114,7 +133,7 @@ pub enum AgentError {
 /// can quote one sentence instead of a JSON log line.
 pub fn run(command: AgentCommand) -> Result<(), AgentError> {
     let message_file = match &command {
-        AgentCommand::Backup { report, .. } => Some(report.clone()),
+        AgentCommand::Backup(args) => Some(args.report.clone()),
         // Outside a container the file does not exist and must not be created.
         _ => Some(PathBuf::from(TERMINATION_LOG)).filter(|path| path.exists()),
     };
@@ -129,32 +148,13 @@ pub fn run(command: AgentCommand) -> Result<(), AgentError> {
 fn execute(command: AgentCommand) -> Result<(), AgentError> {
     match command {
         AgentCommand::Install { to } => install(&to),
-        AgentCommand::Backup {
-            ballast,
-            endpoint,
-            file,
-            report,
-        } => {
-            let written = backup::run(&ballast, &endpoint, &file)?;
-            let json = serde_json::to_vec(&written).expect("a report is plain data");
-            fs::write(&report, json).map_err(io_error("write", &report))
-        }
-        AgentCommand::Restore {
-            ballast,
-            snapshot,
-            sha256,
-            data_dir,
-            mark,
-            flags,
-        } => restore::run(
-            &ballast,
-            &snapshot,
-            &sha256,
-            &data_dir,
-            mark.as_deref(),
-            &flags,
-        ),
-        AgentCommand::Remove { file } => remove(&file),
+        AgentCommand::Backup(args) => backup::run(&args),
+        AgentCommand::Restore(args) => restore::run(&args),
+        AgentCommand::Remove { file, object } => match object.open()? {
+            Some(object) => object.delete(),
+            None => remove(&file),
+        },
+        AgentCommand::Bucket(object) => object.open()?.iter().try_for_each(Object::check),
     }
 }
 

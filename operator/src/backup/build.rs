@@ -1,22 +1,22 @@
 //! Builds the pods that write and remove the file of a StoreBackup. Pure.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
+use serde::{Deserialize, Serialize};
 
+use crate::cluster::build::backup_file::{BACKUP_MOUNT, BackupFile};
 use crate::cluster::build::helper::{
-    AGENT_BINARY, BACKUP_MOUNT, GRACE_SECS, agent_container, agent_volume, in_operator_image,
-    in_store_image,
+    AGENT_BINARY, GRACE_SECS, agent_container, empty_volume, in_operator_image, in_store_image,
 };
-use crate::cluster::build::pod::{STORE_BINARY, claim_volume, mount};
+use crate::cluster::build::pod::{STORE_BINARY, TLS_MOUNT, mount, secret_volume};
 use crate::cluster::build::settings::PodSettings;
 use crate::cluster::build::{
     CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash, set_hash,
 };
+use crate::cluster::names::Holder;
 use crate::cluster::validate::{Desired, Settings};
-use crate::crd::{BackupLocation, StoreBackup};
+use crate::crd::{ExtraMetadata, MemberStatus, StoreBackup};
 use crate::objects::{MANAGER, has_label};
 use crate::pod_state;
 
@@ -24,6 +24,28 @@ use crate::pod_state;
 pub const BACKUP_CONTAINER: &str = "backup";
 /// The container that removes the file; also the agent's subcommand.
 pub const REMOVE_CONTAINER: &str = "remove";
+/// On a backup pod: the member that it reads from.
+pub const MEMBER_ANNOTATION: &str = "ballast.dev/source-member";
+/// Time that one pod gets to remove a file.
+pub const REMOVE_DEADLINE_SECS: i64 = 120;
+
+/// What a backup's pods inherit from their store. Recorded as `status.podSettings`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Inherited {
+    #[serde(flatten)]
+    pub pod: PodSettings,
+    #[serde(default)]
+    pub metadata: ExtraMetadata,
+}
+
+impl Inherited {
+    pub fn of(desired: &Desired) -> Self {
+        Self {
+            pod: desired.backup_pod(),
+            metadata: desired.metadata.clone(),
+        }
+    }
+}
 
 /// Name of the pod that writes the file.
 pub fn run_pod_name(backup: &str) -> String {
@@ -35,48 +57,74 @@ pub fn remove_pod_names(backup: &StoreBackup) -> [String; 2] {
     [backup.name_any(), backup.uid().unwrap_or_default()].map(|stem| format!("{stem}-remove"))
 }
 
-/// Whether `pod` removes this file. That pod has no owner, but the path contains the backup's UID.
-pub fn removes(pod: &Pod, location: &BackupLocation) -> bool {
-    let file = format!("{BACKUP_MOUNT}/{}", location.path);
+/// Whether `pod` removes this file. That pod has no owner, but the path is unique.
+pub fn removes(pod: &Pod, file: &BackupFile) -> bool {
     has_label(pod, MANAGED_BY_LABEL, MANAGER)
-        && pod_state::argument(pod, REMOVE_CONTAINER, "--file") == Some(&file)
+        && pod_state::argument(pod, REMOVE_CONTAINER, "--file") == Some(&file.path())
+}
+
+/// The hash of the settings that could keep a backup pod from starting.
+pub fn backup_pod_hash(desired: &Desired) -> String {
+    hash(&(&desired.image, desired.backup_pod()))
 }
 
 /// The pod in which the agent runs the store's `snapshot save` and verifies the result.
-pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired: &Desired) -> Pod {
-    let pod = desired.backup_pod();
-    let name = run_pod_name(&backup.name_any());
-    let mut metadata = metadata(backup, name, Some(desired.uid.clone()));
+pub fn build_backup_pod(
+    backup: &StoreBackup,
+    file: &BackupFile,
+    source: &MemberStatus,
+    desired: &Desired,
+) -> Pod {
+    let Inherited {
+        pod,
+        metadata: mut extra,
+    } = Inherited::of(desired);
+    extra
+        .labels
+        .insert(CLUSTER_UID_LABEL.to_owned(), desired.uid.clone());
+    extra
+        .annotations
+        .insert(MEMBER_ANNOTATION.to_owned(), source.name.clone());
+    let mut metadata = metadata(backup, run_pod_name(&backup.name_any()), extra);
     metadata.owner_references = backup.controller_owner_ref(&()).map(|owner| vec![owner]);
-    set_hash(&mut metadata, hash(&(&desired.image, &pod)));
-    let backup = Container {
+    set_hash(&mut metadata, backup_pod_hash(desired));
+    let mut args = vec![
+        "agent".to_owned(),
+        "backup".to_owned(),
+        format!("--ballast={STORE_BINARY}"),
+        format!("--endpoint={}", source.endpoint),
+        format!("--file={}", file.path()),
+    ];
+    let mut mounts = vec![
+        mount("backup", BACKUP_MOUNT, false),
+        mount("agent", "/agent", true),
+    ];
+    let mut volumes = vec![file.volume(false), empty_volume("agent")];
+    if source.endpoint.starts_with("https:") {
+        args.extend([
+            "--".to_owned(),
+            format!("--cacert={TLS_MOUNT}/ca.crt"),
+            format!("--cert={TLS_MOUNT}/tls.crt"),
+            format!("--key={TLS_MOUNT}/tls.key"),
+        ]);
+        mounts.push(mount("tls", TLS_MOUNT, true));
+        volumes.push(secret_volume("tls", desired.secret(&Holder::Backup)));
+    }
+    let agent = Container {
         command: Some(vec![AGENT_BINARY.to_owned()]),
-        args: Some(vec![
-            "agent".to_owned(),
-            "backup".to_owned(),
-            format!("--ballast={STORE_BINARY}"),
-            format!("--endpoint={}", desired.endpoint(false)),
-            format!("--file={BACKUP_MOUNT}/{}", location.path),
-        ]),
-        volume_mounts: Some(vec![
-            mount("backup", BACKUP_MOUNT, false),
-            mount("agent", "/agent", true),
-        ]),
+        args: Some(args),
+        volume_mounts: Some(mounts),
         ..in_store_image(BACKUP_CONTAINER, desired, &pod)
     };
-    let volumes = vec![
-        claim_volume("backup", &location.claim_name, false),
-        agent_volume(),
-    ];
     Pod {
         metadata,
-        spec: Some(PodSpec {
+        spec: Some(file.grant_access(PodSpec {
             init_containers: Some(vec![agent_container(&desired.settings, &pod)]),
-            containers: vec![backup],
+            containers: vec![agent],
             volumes: Some(volumes),
             active_deadline_seconds: desired.backup.as_ref().map(|b| b.deadline_secs),
             ..pod.spec("Never", GRACE_SECS)
-        }),
+        })),
         status: None,
     }
 }
@@ -88,44 +136,43 @@ pub fn build_backup_pod(backup: &StoreBackup, location: &BackupLocation, desired
 pub fn build_remove_pod(
     backup: &StoreBackup,
     name: String,
-    location: &BackupLocation,
-    pod: &PodSettings,
+    file: &BackupFile,
+    inherited: &Inherited,
     settings: &Settings,
 ) -> Pod {
-    let file = format!("--file={BACKUP_MOUNT}/{}", location.path);
+    let flag = format!("--file={}", file.path());
     let container = Container {
         volume_mounts: Some(vec![mount("backup", BACKUP_MOUNT, false)]),
-        ..in_operator_image(REMOVE_CONTAINER, file, settings, pod)
+        ..in_operator_image(REMOVE_CONTAINER, Some(flag), settings, &inherited.pod)
     };
     Pod {
         // No cluster UID label: deleting the StoreCluster deletes all pods that have it.
-        metadata: metadata(backup, name, None),
-        spec: Some(PodSpec {
+        metadata: metadata(backup, name, inherited.metadata.clone()),
+        spec: Some(file.grant_access(PodSpec {
             containers: vec![container],
-            volumes: Some(vec![claim_volume("backup", &location.claim_name, false)]),
-            active_deadline_seconds: Some(120),
-            ..pod.spec("OnFailure", GRACE_SECS)
-        }),
+            volumes: Some(vec![file.volume(false)]),
+            active_deadline_seconds: Some(REMOVE_DEADLINE_SECS),
+            ..inherited.pod.spec("OnFailure", GRACE_SECS)
+        })),
         status: None,
     }
 }
 
-fn metadata(backup: &StoreBackup, name: String, cluster_uid: Option<String>) -> ObjectMeta {
-    let mut labels: BTreeMap<String, String> = [
+fn metadata(backup: &StoreBackup, name: String, mut extra: ExtraMetadata) -> ObjectMeta {
+    let own = [
         ("app.kubernetes.io/name", "ballast"),
         (MANAGED_BY_LABEL, MANAGER),
         (COMPONENT_LABEL, "backup"),
         (CLUSTER_LABEL, &backup.spec.cluster_ref.name),
-    ]
-    .map(|(k, v)| (k.to_owned(), v.to_owned()))
-    .into();
-    if let Some(uid) = cluster_uid {
-        labels.insert(CLUSTER_UID_LABEL.to_owned(), uid);
-    }
+    ];
+    extra
+        .labels
+        .extend(own.map(|(k, v)| (k.to_owned(), v.to_owned())));
     ObjectMeta {
         name: Some(name),
         namespace: backup.namespace(),
-        labels: Some(labels),
+        labels: Some(extra.labels),
+        annotations: Some(extra.annotations).filter(|all| !all.is_empty()),
         ..ObjectMeta::default()
     }
 }

@@ -1,14 +1,19 @@
 //! Removes the file of a StoreBackup that is being deleted.
 //!
 //! The removal has a timeout, so a lost volume or node cannot block the deletion. A file that is
-//! left behind is named in the event `FileRemains`.
+//! left behind is named in the event `FileRemains`. However late the operator is, it tries once
+//! before it gives up.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
-use super::build::{REMOVE_CONTAINER, build_remove_pod, remove_pod_names, removes, run_pod_name};
+use super::build::{
+    Inherited, REMOVE_CONTAINER, REMOVE_DEADLINE_SECS, build_remove_pod, remove_pod_names, removes,
+    run_pod_name,
+};
 use super::read_cluster;
-use crate::cluster::build::settings::PodSettings;
+use crate::cluster::build::backup_file::BackupFile;
 use crate::context::Context;
 use crate::crd::{BackupLocation, StoreBackup};
 use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};
@@ -31,20 +36,23 @@ pub(super) async fn cleanup(
     backup: &StoreBackup,
     ctx: &Context,
 ) -> Result<Removal, RequestError> {
-    // The location is recorded before any pod is created, so without one there is no file.
-    let Some(location) = backup.status.as_ref().and_then(|s| s.location.as_ref()) else {
+    // The file is recorded before any pod is created, so without a record there is none.
+    let Some(file) = &backup.status.as_ref().and_then(BackupFile::recorded) else {
         return Ok(Removal::Done);
     };
     let give_up = |why: &str| {
-        let BackupLocation { claim_name, path } = location;
-        Removal::Abandoned(format!("{path} on {claim_name} was not removed: {why}"))
+        let file = match file {
+            BackupFile::Claim(BackupLocation { claim_name, path }) => {
+                format!("{path} on {claim_name}")
+            }
+            BackupFile::Object { .. } => file.uri(),
+        };
+        Removal::Abandoned(format!("{file} was not removed: {why}"))
     };
-    let since = backup
-        .metadata
-        .deletion_timestamp
-        .as_ref()
-        .map_or(0, |t| t.0.as_second());
-    let overdue = clock::now().0.as_second() > since + REMOVAL_TIMEOUT_SECS;
+    let overdue = is_older(
+        backup.metadata.deletion_timestamp.as_ref(),
+        REMOVAL_TIMEOUT_SECS,
+    );
 
     // Stop the backup pod first, or it could write the file again.
     let writer = objects
@@ -52,32 +60,39 @@ pub(super) async fn cleanup(
         .await?;
     if let Some(pod) = writer.filter(|pod| is_owned_by(pod, &backup.uid().unwrap_or_default())) {
         objects.delete(&pod).await?;
-        return Ok(if overdue {
+        let is_stuck = is_older(
+            pod.metadata.deletion_timestamp.as_ref(),
+            REMOVE_DEADLINE_SECS,
+        );
+        return Ok(if overdue && is_stuck {
             give_up("timed out waiting for the backup pod to terminate")
         } else {
             Removal::InProgress
         });
     }
-    let claim = objects
-        .get::<PersistentVolumeClaim>(&location.claim_name)
-        .await?;
-    let claim_gone = claim.is_none_or(|claim| is_terminating(&claim));
-    let (name, remover) = find_remover(objects, backup, location).await?;
+    let claim_gone = match file {
+        BackupFile::Claim(location) => objects
+            .get::<PersistentVolumeClaim>(&location.claim_name)
+            .await?
+            .is_none_or(|claim| is_terminating(&claim)),
+        BackupFile::Object { .. } => false,
+    };
+    let (name, remover) = find_remover(objects, backup, file).await?;
     let removal = match &remover {
         Some(pod) if pod_state::has_succeeded(pod, REMOVE_CONTAINER) => Removal::Done,
         _ if claim_gone => give_up("the claim was deleted"),
-        Some(pod) if overdue => {
-            give_up(&pod_state::problem(pod).unwrap_or("the removal pod timed out".to_owned()))
-        }
+        Some(pod) if overdue && has_had_its_time(pod) => give_up(&failure(pod)),
         Some(pod) if pod_state::has_terminated(pod) => Removal::InProgress,
         Some(_) => return Ok(Removal::InProgress),
-        None if overdue => give_up("timed out before a removal pod was created"),
         None => {
-            let settings = pod_settings(objects, backup, ctx).await?;
-            let pod = build_remove_pod(backup, name, location, &settings, &ctx.settings);
+            let pod = new_remover(objects, backup, name, file.clone(), ctx).await?;
             match objects.create(&pod).await {
-                // The claim is deleted with the namespace.
-                Err(error) if error.is_namespace_terminating() => Removal::Done,
+                Err(error) if error.is_namespace_terminating() => match file {
+                    // The claim is deleted with the namespace.
+                    BackupFile::Claim(_) => Removal::Done,
+                    BackupFile::Object { .. } => give_up("the namespace is being deleted"),
+                },
+                Err(error) if overdue && error.is_refusal() => give_up(&error.to_string()),
                 created => created.map(|()| Removal::InProgress)?,
             }
         }
@@ -88,11 +103,30 @@ pub(super) async fn cleanup(
     Ok(removal)
 }
 
+fn is_older(time: Option<&Time>, secs: i64) -> bool {
+    time.is_some_and(|time| clock::now().0.as_second() > time.0.as_second() + secs)
+}
+
+fn has_had_its_time(remover: &Pod) -> bool {
+    pod_state::has_terminated(remover)
+        || is_older(
+            remover.metadata.creation_timestamp.as_ref(),
+            REMOVE_DEADLINE_SECS,
+        )
+}
+
+fn failure(remover: &Pod) -> String {
+    pod_state::exit(remover, REMOVE_CONTAINER)
+        .map(pod_state::termination_message)
+        .or_else(|| pod_state::problem(remover))
+        .unwrap_or_else(|| "the removal pod timed out".to_owned())
+}
+
 /// A name for a new removal pod, and the existing removal pod, if any.
 async fn find_remover(
     objects: &Objects<'_>,
     backup: &StoreBackup,
-    location: &BackupLocation,
+    file: &BackupFile,
 ) -> Result<(String, Option<Pod>), RequestError> {
     let [usual, spare] = remove_pod_names(backup);
     let (first, second) = (
@@ -105,27 +139,36 @@ async fn find_remover(
         first
             .into_iter()
             .chain(second)
-            .find(|pod| removes(pod, location)),
+            .find(|pod| removes(pod, file)),
     ))
 }
 
-/// The store's current backup settings or, if the store is gone, those recorded in the backup. Only
-/// the user that wrote the file may remove it.
-async fn pod_settings(
+/// A removal pod with the store's current settings or, if the store is gone, those recorded in the
+/// backup. Only the user that wrote the file may remove it.
+async fn new_remover(
     objects: &Objects<'_>,
     backup: &StoreBackup,
+    name: String,
+    file: BackupFile,
     ctx: &Context,
-) -> Result<PodSettings, RequestError> {
+) -> Result<Pod, RequestError> {
     let status = backup.status.clone().unwrap_or_default();
     let recorded = status
         .pod_settings
         .and_then(|value| serde_json::from_value(value).ok());
-    Ok(match read_cluster(objects, backup, ctx).await? {
+    let (file, inherited) = match read_cluster(objects, backup, ctx).await? {
         Ok((cluster, _))
             if recorded.is_none() || status.cluster_uid.as_ref() == Some(&cluster.uid) =>
         {
-            cluster.backup_pod()
+            (file.with_access_of(&cluster), Inherited::of(&cluster))
         }
-        _ => recorded.unwrap_or_default(),
-    })
+        _ => (file, recorded.unwrap_or_default()),
+    };
+    Ok(build_remove_pod(
+        backup,
+        name,
+        &file,
+        &inherited,
+        &ctx.settings,
+    ))
 }

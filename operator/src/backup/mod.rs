@@ -26,7 +26,7 @@ use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::validate::{Desired, validate};
 use crate::context::Context;
 use crate::crd::conditions::{self, READY};
-use crate::crd::{StoreBackup, StoreCluster};
+use crate::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, RequestError, has_label, is_terminating};
 use crate::reconcile::{Reconcile, ReconcileError, in_stage};
 
@@ -180,22 +180,27 @@ async fn read(
         others = objects.list(&selector).await?;
         others.retain(|other| other.spec == backup.spec && other.uid() != backup.uid());
     }
+    let (cluster, status) = match cluster {
+        Ok((desired, status)) => (Ok(desired), status),
+        Err(why) => (Err(why), StoreClusterStatus::default()),
+    };
     Ok(View {
         now: clock::now().0.as_second(),
         backup: backup.clone(),
-        cluster_ready: matches!(cluster, Ok((_, true))),
-        cluster: cluster.map(|(desired, _)| desired),
+        cluster,
+        cluster_ready: conditions::is_true(&status.conditions, READY),
+        members: status.members,
         pod: objects.get(&run_pod_name(&backup.name_any())).await?,
         others,
     })
 }
 
-/// The backup's StoreCluster and whether it is ready, or a message on why it cannot be used.
+/// The backup's StoreCluster and its status, or a message on why it cannot be used.
 async fn read_cluster(
     objects: &Objects<'_>,
     backup: &StoreBackup,
     ctx: &Context,
-) -> Result<Result<(Desired, bool), String>, RequestError> {
+) -> Result<Result<(Desired, StoreClusterStatus), String>, RequestError> {
     let name = &backup.spec.cluster_ref.name;
     if !is_store_name(name) {
         return Ok(Err(format!("{name:?} is not a valid StoreCluster name")));
@@ -207,17 +212,14 @@ async fn read_cluster(
             Err(format!("cannot parse StoreCluster {name}: {error}"))
         }
         Some(DeserializeGuard(Ok(cluster))) => {
-            let ready = cluster
-                .status
-                .as_ref()
-                .is_some_and(|s| conditions::is_true(&s.conditions, READY));
             validate(&cluster, &ctx.settings)
                 .map(|mut desired| {
+                    let status = cluster.status.unwrap_or_default();
                     // Use the running image: the one in the spec may be unchecked, or missing.
-                    if let Some(running) = cluster.status.and_then(|s| s.image) {
-                        desired.image = running;
+                    if let Some(running) = &status.image {
+                        desired.image.clone_from(running);
                     }
-                    (desired, ready)
+                    (desired, status)
                 })
                 .map_err(|error| error.to_string())
         }

@@ -7,13 +7,15 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use super::build::{BACKUP_CONTAINER, build_backup_pod};
+use super::build::{BACKUP_CONTAINER, backup_pod_hash, build_backup_pod};
 use crate::cluster::build::HASH_ANNOTATION;
-use crate::cluster::validate::Desired;
+use crate::cluster::build::backup_file::BackupFile;
+use crate::cluster::validate::{Desired, Destination};
 use crate::crd::conditions::backup_reason;
-use crate::crd::{BackupLocation, StoreBackup, StoreBackupStatus};
+use crate::crd::{BackupLocation, MemberStatus, StoreBackup, StoreBackupStatus, role};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
+use crate::store::AlarmType;
 
 /// How long a StoreBackup waits for a StoreCluster that does not exist.
 const CLUSTER_WAIT_SECS: i64 = 600;
@@ -41,6 +43,7 @@ pub struct View {
     /// The StoreCluster, or a message on why it cannot be backed up.
     pub cluster: Result<Desired, String>,
     pub cluster_ready: bool,
+    pub members: Vec<MemberStatus>,
     /// The pod with the name of this backup's pod. It may belong to another owner.
     pub pod: Option<Pod>,
     /// The other StoreBackups of that StoreCluster.
@@ -58,7 +61,7 @@ pub enum BackupStep {
     /// Record where the file will be before anything is written there.
     Begin {
         cluster_uid: String,
-        location: BackupLocation,
+        file: BackupFile,
     },
     CreatePod(Box<Pod>),
     DeletePod,
@@ -88,9 +91,13 @@ pub fn plan(view: &View) -> BackupStep {
         return fail(backup_reason::REJECTED, message);
     }
     let status = view.backup.status.clone().unwrap_or_default();
-    match status.start_time.as_ref().zip(status.location.as_ref()) {
+    match status
+        .start_time
+        .as_ref()
+        .zip(BackupFile::recorded(&status))
+    {
         None => begin(view),
-        Some((started, location)) => run(view, &status, started.0.as_second(), location),
+        Some((started, file)) => run(view, &status, started.0.as_second(), file),
     }
 }
 
@@ -137,14 +144,35 @@ fn begin(view: &View) -> BackupStep {
     }
     // With the backup's UID in the path, the file of an older backup of this name cannot match.
     let own = view.backup.uid().unwrap_or_default();
-    let path = format!("{}/{}-{own:.8}.db", cluster.uid, view.backup.name_any());
+    let name = format!("{}-{own:.8}.db", view.backup.name_any());
+    let file = match &spec.destination {
+        Destination::Claim(claim, _) => BackupFile::Claim(BackupLocation {
+            claim_name: claim.clone(),
+            path: format!("{}/{name}", cluster.uid),
+        }),
+        Destination::Bucket(s3) => {
+            BackupFile::object(s3, s3.key(&format!("{}/{name}", cluster.bucket_folder())))
+        }
+    };
     BackupStep::Begin {
         cluster_uid: cluster.uid.clone(),
-        location: BackupLocation {
-            claim_name: spec.claim.clone(),
-            path,
-        },
+        file,
     }
+}
+
+/// The member to read from: one that has caught up. If possible it is not the member of the
+/// previous attempt, and not the leader.
+fn source<'a>(members: &'a [MemberStatus], previous: Option<&String>) -> Option<&'a MemberStatus> {
+    let corrupt = AlarmType::Corrupt.as_str_name();
+    members
+        .iter()
+        .filter(|m| m.ready && m.alarms.iter().all(|alarm| alarm != corrupt))
+        .min_by_key(|m| {
+            (
+                Some(&m.name) == previous,
+                m.role.as_deref() != Some(role::FOLLOWER),
+            )
+        })
 }
 
 /// Whether `other` is ahead in the queue: it has started, or was created earlier.
@@ -156,12 +184,7 @@ fn is_ahead_of(other: &StoreBackup, this: &StoreBackup) -> bool {
     other.has_started() || key(other) < key(this)
 }
 
-fn run(
-    view: &View,
-    status: &StoreBackupStatus,
-    started: i64,
-    location: &BackupLocation,
-) -> BackupStep {
+fn run(view: &View, status: &StoreBackupStatus, started: i64, file: BackupFile) -> BackupStep {
     // Check the result before the deadline: a written file counts even if the operator is late.
     let problem = match view
         .pod
@@ -192,12 +215,15 @@ fn run(
             format!("did not finish within {deadline}s: {last}"),
         );
     }
-    let built = build_backup_pod(&view.backup, location, cluster);
     let Some(pod) = &view.pod else {
-        return BackupStep::CreatePod(Box::new(built));
+        let Some(member) = source(&view.members, status.member.as_ref()) else {
+            let message = format!("no member of StoreCluster {} is ready", cluster.name);
+            return BackupStep::Wait { message };
+        };
+        let pod = build_backup_pod(&view.backup, &file.with_access_of(cluster), member, cluster);
+        return BackupStep::CreatePod(Box::new(pod));
     };
-    let outdated =
-        pod.annotations().get(HASH_ANNOTATION) != built.annotations().get(HASH_ANNOTATION);
+    let outdated = pod.annotations().get(HASH_ANNOTATION) != Some(&backup_pod_hash(cluster));
     match problem {
         Some(message) if status.failed_attempts + 1 < ATTEMPTS_MAX => BackupStep::Retry { message },
         Some(message) => fail(backup_reason::FAILED, message),

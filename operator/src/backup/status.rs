@@ -1,7 +1,8 @@
 //! Computes the status of a StoreBackup. Pure.
 
-use kube::Resource;
+use kube::{Resource, ResourceExt};
 
+use super::build::{Inherited, MEMBER_ANNOTATION};
 use super::plan::{BackupStep, View};
 use crate::clock;
 use crate::crd::StoreBackupStatus;
@@ -25,18 +26,15 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             };
             ConditionState::new(Status::Unknown, reason, message)
         }
-        BackupStep::Begin {
-            cluster_uid,
-            location,
-        } => {
+        BackupStep::Begin { cluster_uid, file } => {
             status.start_time = Some(now.clone());
             status.cluster_uid = Some(cluster_uid.clone());
-            status.location = Some(location.clone());
+            file.record(&mut status);
             status.pod_settings = view
                 .cluster
                 .as_ref()
                 .ok()
-                .map(|c| serde_json::json!(c.backup_pod()));
+                .map(|c| serde_json::json!(Inherited::of(c)));
             ConditionState::new(
                 Status::Unknown,
                 backup_reason::RUNNING,
@@ -69,6 +67,10 @@ pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
             ConditionState::new(Status::False, reason, message)
         }
     };
+    // Read from the pod, which may have been created by a pass that could not write the status.
+    if let Some(pod) = view.pod.as_ref().filter(|_| view.backup.has_started()) {
+        status.member = pod.annotations().get(MEMBER_ANNOTATION).cloned();
+    }
     status.observed_generation = generation;
     status.message = Some(state.message.clone());
     conditions::set(&mut status.conditions, SUCCEEDED, state, generation, &now);

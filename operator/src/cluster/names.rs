@@ -69,6 +69,12 @@ impl Desired {
         }
     }
 
+    /// The folder of the store's backups in a bucket. It has the names as well as the UID, so that
+    /// a user can find it after the Kubernetes cluster is lost.
+    pub fn bucket_folder(&self) -> String {
+        format!("{}/{}/{}", self.namespace, self.name, self.uid)
+    }
+
     /// Never reused, so that a member of an older cluster of that name cannot join this one.
     pub fn cluster_token(&self) -> String {
         format!("{}-{}-{}", self.namespace, self.name, self.uid)

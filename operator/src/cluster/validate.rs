@@ -19,8 +19,8 @@ use super::build::settings::PodSettings;
 use super::plan::{Reason, Wait};
 use crate::crd::{
     BackupSpec, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,
-    ExtraMetadata, PvcTarget, RepairMode, Resources, RestoreSpec, StorageSpec, StoreCluster,
-    StoreClusterSpec, UpdateStrategy,
+    ExtraMetadata, PvcTarget, RepairMode, Resources, RestoreSpec, S3Target, StorageSpec,
+    StoreCluster, StoreClusterSpec, UpdateStrategy,
 };
 use crate::quantity;
 use crate::schedule::Schedule;
@@ -92,10 +92,25 @@ pub struct DesiredBackup {
     pub suspend: bool,
     pub keep: usize,
     pub deadline_secs: i64,
-    /// Name of the claim, given or derived.
-    pub claim: String,
-    /// The claim to create, unless the spec names an existing one.
-    pub claim_to_create: Option<PvcTarget>,
+    pub destination: Destination,
+}
+
+/// Where new backups are written.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Destination {
+    /// The claim's name, given or derived, and its spec.
+    Claim(String, PvcTarget),
+    Bucket(S3Target),
+}
+
+impl DesiredBackup {
+    /// The name and spec of the backup claim, if the operator is to create it.
+    pub fn claim_to_create(&self) -> Option<(&str, &PvcTarget)> {
+        match &self.destination {
+            Destination::Claim(name, target) if target.size.is_some() => Some((name, target)),
+            _ => None,
+        }
+    }
 }
 
 /// The validated `spec.defragmentation`.
@@ -128,6 +143,14 @@ pub struct DesiredRepair {
 }
 
 impl Desired {
+    /// The bucket that backups go to.
+    pub fn bucket(&self) -> Option<&S3Target> {
+        match &self.backup.as_ref()?.destination {
+            Destination::Bucket(s3) => Some(s3),
+            Destination::Claim(..) => None,
+        }
+    }
+
     /// The settings of the pods that write and remove backups.
     pub fn backup_pod(&self) -> PodSettings {
         let resources = self.backup.as_ref().and_then(|b| b.resources.clone());
@@ -150,8 +173,11 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
                 .trim_start_matches('v')
         )
     });
-    let backup = spec.backup.as_ref().map(|b| backup(b, &name));
-    let mut invalid = Vec::from_iter(backup.as_ref().and_then(|b| b.schedule_error.clone()));
+    let mut invalid = Vec::new();
+    let backup = spec
+        .backup
+        .as_ref()
+        .and_then(|b| backup(b, &name, &mut invalid));
     let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
@@ -252,23 +278,31 @@ pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
         .unwrap_or_else(|| format!("{cluster_name}-backup"))
 }
 
-fn backup(spec: &BackupSpec, name: &str) -> DesiredBackup {
+fn backup(spec: &BackupSpec, name: &str, invalid: &mut Vec<String>) -> Option<DesiredBackup> {
+    let destination = match (&spec.storage.pvc, &spec.storage.s3) {
+        (Some(pvc), _) => Destination::Claim(backup_claim(name, pvc), pvc.clone()),
+        (None, Some(s3)) => Destination::Bucket(s3.clone()),
+        (None, None) => {
+            invalid.push("backup.storage: this release supports only pvc and s3".to_owned());
+            return None;
+        }
+    };
     let parse = |text| Schedule::parse(text, spec.time_zone.as_deref());
     let schedule = spec.schedule.as_deref().map(parse).transpose();
-    let target = &spec.storage.pvc;
-    DesiredBackup {
-        schedule_error: schedule
-            .as_ref()
-            .err()
-            .map(|error| format!("backup.schedule: {error}")),
+    let schedule_error = schedule
+        .as_ref()
+        .err()
+        .map(|error| format!("backup.schedule: {error}"));
+    invalid.extend(schedule_error.clone());
+    Some(DesiredBackup {
+        schedule_error,
         schedule: schedule.unwrap_or_default(),
         resources: spec.resources.as_ref().map(requirements),
         suspend: spec.suspend,
         keep: usize::try_from(spec.retention.count).unwrap_or(1).max(1),
         deadline_secs: i64::from(spec.deadline_seconds),
-        claim: backup_claim(name, target),
-        claim_to_create: target.size.is_some().then(|| target.clone()),
-    }
+        destination,
+    })
 }
 
 fn requirements(resources: &Resources) -> ResourceRequirements {

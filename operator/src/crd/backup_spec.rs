@@ -77,11 +77,93 @@ impl Default for RetentionSpec {
 }
 
 /// Destination of backups.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.pvc) != has(self.s3)").message("must set exactly one of pvc and s3"))]
 pub struct BackupStorage {
     /// A PersistentVolumeClaim.
-    pub pvc: PvcTarget,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pvc: Option<PvcTarget>,
+
+    /// A bucket of Amazon S3 or of a compatible service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Target>,
+}
+
+/// A bucket, and how to reach it.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.credentialsSecretRef) || has(self.serviceAccountName)").message("must set credentialsSecretRef, or serviceAccountName to use the pod's identity"))]
+pub struct S3Target {
+    /// Name of an existing bucket.
+    #[schemars(length(min = 1, max = 255))]
+    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')").message("must be a bucket's name, without s3:// or a path"))]
+    pub bucket: String,
+
+    /// Folder in the bucket for new backups. Stores may share one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    pub prefix: Option<String>,
+
+    /// URL of the service, without the bucket. Defaults to Amazon S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    #[x_kube(validation = Rule::new("self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')").message("must be an http:// or https:// URL, without credentials or a query"))]
+    pub endpoint: Option<String>,
+
+    /// Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9._-]+$')").message("must be a region's code, such as eu-west-1"))]
+    pub region: Option<String>,
+
+    /// Puts the bucket in the URL's path instead of its host name. Defaults to true with an
+    /// `endpoint`, or with a dot in the bucket's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path_style: Option<bool>,
+
+    /// Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
+    /// services refuse it. Defaults to false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksums: Option<bool>,
+
+    /// A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials_secret_ref: Option<SecretRef>,
+
+    /// ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+    /// authenticate with the identity that the platform gives them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub service_account_name: Option<String>,
+
+    /// A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_secret_ref: Option<SecretRef>,
+}
+
+impl S3Target {
+    /// The key of `path` under the prefix.
+    pub fn key(&self, path: &str) -> String {
+        let folders = self.prefix.iter().flat_map(|prefix| prefix.split('/'));
+        let parts: Vec<&str> = folders
+            .filter(|part| !part.is_empty())
+            .chain([path])
+            .collect();
+        parts.join("/")
+    }
+
+    pub fn uri(&self, key: &str) -> String {
+        format!("s3://{}/{key}", self.bucket)
+    }
+}
+
+/// A Secret in the same namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SecretRef {
+    /// Name of the Secret.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
 }
 
 /// The claim for backups: an existing one, or one that the operator creates.
@@ -119,17 +201,41 @@ pub struct BootstrapSpec {
 }
 
 /// A restore into a new StoreCluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("has(self.backupRef) != has(self.s3)").message("must set exactly one of backupRef and s3"),
+    validation = Rule::new("has(self.key) == has(self.s3)").message("s3 and key must be set together")
+)]
 pub struct RestoreSpec {
     /// The backup, in the same namespace.
-    pub backup_ref: BackupRef,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_ref: Option<BackupRef>,
+
+    /// The bucket of a backup that has no StoreBackup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Target>,
+
+    /// The whole key of the backup in that bucket. `s3.prefix` is not added to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub key: Option<String>,
 
     /// Amount added to the backup's revision, so that clients of the old store cannot mistake an
     /// old revision for a new one. All earlier revisions are marked compacted.
     #[serde(default = "default_bump")]
     #[schemars(range(min = 1, max = 1_000_000_000_000_i64))]
     pub bump_revision: i64,
+}
+
+impl RestoreSpec {
+    /// The name of the StoreBackup, or the URI of the object.
+    pub fn source_name(&self) -> Option<String> {
+        match &self.backup_ref {
+            Some(backup) => Some(backup.name.clone()),
+            None => Some(self.s3.as_ref()?.uri(self.key.as_ref()?)),
+        }
+    }
 }
 
 fn default_bump() -> i64 {

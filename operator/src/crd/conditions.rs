@@ -42,6 +42,7 @@ pub mod reason {
     pub const LAST_BACKUP_SUCCEEDED: &str = "LastBackupSucceeded";
     pub const LAST_BACKUP_FAILED: &str = "LastBackupFailed";
     pub const WAITING_FOR_FIRST_BACKUP: &str = "WaitingForFirstBackup";
+    pub const BUCKET_CHECK_FAILED: &str = "BucketCheckFailed";
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
     pub const DEFRAGMENTATION_FAILING: &str = "DefragmentationFailing";
 }

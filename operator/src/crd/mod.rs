@@ -14,10 +14,11 @@ mod tls_spec;
 
 pub use backup_spec::{
     BackupRef, BackupSpec, BackupStorage, BootstrapSpec, PvcTarget, RestoreSpec, RetentionSpec,
+    S3Target, SecretRef,
 };
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
 pub use store_backup::{
-    BackupLocation, ClusterRef, StoreBackup, StoreBackupSpec, StoreBackupStatus,
+    BackupArtifact, BackupLocation, ClusterRef, StoreBackup, StoreBackupSpec, StoreBackupStatus,
 };
 pub use store_cluster::{
     CompactionMode, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,
@@ -25,8 +26,8 @@ pub use store_cluster::{
     StoreClusterSpec, WhenDeleted, WhenScaled, WindowSpec,
 };
 pub use store_cluster_status::{
-    CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus, Operation,
-    RestoreStatus, StoreClusterStatus, StoreSizes, role,
+    BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus,
+    Operation, RestoreStatus, StoreClusterStatus, StoreSizes, role,
 };
 pub use tls_spec::{ClientSpec, IssuerRef, Plaintext, TlsMode, TlsSecrets, TlsSpec};
 

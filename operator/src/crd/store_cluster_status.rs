@@ -98,6 +98,10 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_backup_time: Option<Time>,
 
+    /// The last test of `spec.backup.storage.s3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket_check: Option<BucketCheck>,
+
     /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
@@ -265,11 +269,27 @@ pub struct LastBackup {
     pub revision: i64,
 }
 
+/// A test that wrote, read, listed and deleted an object.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BucketCheck {
+    /// Hash of the settings that were tested.
+    pub settings_hash: String,
+    /// Time at which the test started.
+    pub time: Time,
+    /// Why the test failed, if it did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Number of consecutive failed tests of these settings.
+    #[serde(default, skip_serializing_if = "super::is_zero")]
+    pub failures: i32,
+}
+
 /// A completed restore.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreStatus {
-    /// Name of the StoreBackup.
+    /// Name of the StoreBackup, or URI of the object.
     pub backup_name: String,
     /// Revision of the backup, before `bumpRevision` was added.
     pub backup_revision: i64,

@@ -7,8 +7,15 @@ use std::process::Command;
 
 use ballast_operator::agent::{AgentCommand, AgentError, run};
 use ballast_operator::backup::plan::BackupReport;
+use clap::Parser;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
+
+#[derive(Parser)]
+struct Cli {
+    #[command(subcommand)]
+    command: AgentCommand,
+}
 
 /// A temporary directory with a snapshot and a fake `ballast`.
 struct Sandbox {
@@ -49,13 +56,20 @@ impl Sandbox {
         fs::read_to_string(self.path("calls")).unwrap_or_default()
     }
 
+    /// The words of a command line, in which `~` is the sandbox.
+    fn words(&self, line: &str) -> Vec<String> {
+        let here = self.folder.path().to_str().unwrap();
+        line.split_whitespace()
+            .map(|word| word.replace('~', here))
+            .collect()
+    }
+
+    fn run(&self, line: &str) -> Result<(), AgentError> {
+        run(Cli::try_parse_from(self.words(line)).unwrap().command)
+    }
+
     fn backup(&self) -> Result<BackupReport, AgentError> {
-        run(AgentCommand::Backup {
-            ballast: self.path("ballast"),
-            endpoint: "http://store:2379".to_owned(),
-            file: self.path("backups/uid/b.db"),
-            report: self.path("report"),
-        })?;
+        self.run(BACKUP)?;
         Ok(serde_json::from_slice(&fs::read(self.path("report")).unwrap()).unwrap())
     }
 
@@ -64,16 +78,19 @@ impl Sandbox {
     }
 
     fn restore_as(&self, mark: Option<&str>) -> Result<(), AgentError> {
-        run(AgentCommand::Restore {
-            ballast: self.path("ballast"),
-            snapshot: self.path("snapshot"),
-            sha256: hash(&fs::read(self.path("snapshot")).unwrap()),
-            data_dir: self.path("data"),
-            mark: mark.map(str::to_owned),
-            flags: vec!["--bump-revision=5".to_owned()],
-        })
+        let mark = mark
+            .map(|mark| format!("--mark={mark}"))
+            .unwrap_or_default();
+        let sha256 = hash(&snapshot());
+        self.run(&format!(
+            "{RESTORE} --sha256={sha256} {mark} -- --bump-revision=5"
+        ))
     }
 }
+
+const BACKUP: &str = "agent backup --ballast=~/ballast --endpoint=http://store:2379 \
+                      --file=~/backups/uid/b.db --report=~/report";
+const RESTORE: &str = "agent restore --ballast=~/ballast --snapshot=~/snapshot --data-dir=~/data";
 
 const SAVE: &str = r#"
 case "$2" in
@@ -182,14 +199,7 @@ fn an_interrupted_restore_begins_again() {
 #[test]
 fn a_file_with_the_wrong_hash_is_not_restored() {
     let sandbox = Sandbox::new("exit 0");
-    let error = run(AgentCommand::Restore {
-        ballast: sandbox.path("ballast"),
-        snapshot: sandbox.path("snapshot"),
-        sha256: "00".to_owned(),
-        data_dir: sandbox.path("data"),
-        mark: None,
-        flags: Vec::new(),
-    });
+    let error = sandbox.run(&format!("{RESTORE} --sha256=00"));
     assert!(matches!(error, Err(AgentError::HashMismatch { .. })));
     assert!(sandbox.calls().is_empty());
 }
@@ -202,14 +212,12 @@ fn removal_deletes_only_the_backup_its_temporary_files_and_an_empty_directory() 
     for name in ["b.db", "b.db.part", "b.db.part.part", "other.db"] {
         fs::write(file.with_file_name(name), "x").unwrap();
     }
-    run(AgentCommand::Remove { file: file.clone() }).unwrap();
+    let remove = |name| sandbox.run(&format!("agent remove --file=~/backups/uid/{name}"));
+    remove("b.db").unwrap();
     assert!(!exists(&file) && exists(&file.with_file_name("other.db")));
-    run(AgentCommand::Remove {
-        file: file.with_file_name("other.db"),
-    })
-    .unwrap();
+    remove("other.db").unwrap();
     assert!(!exists(file.parent().unwrap()));
-    run(AgentCommand::Remove { file }).unwrap();
+    remove("b.db").unwrap();
 }
 
 #[test]

@@ -5,8 +5,9 @@
 use std::path::Path;
 
 use crate::support::{CREATED, UID, backup, desired, desired_with, healthy, settings};
-use ballast_operator::backup::build::{build_backup_pod, build_remove_pod};
+use ballast_operator::backup::build::{Inherited, build_backup_pod, build_remove_pod};
 use ballast_operator::cluster::build::backup::build_scheduled_backup;
+use ballast_operator::cluster::build::backup_file::BackupFile;
 use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod;
@@ -15,6 +16,7 @@ use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_v
 use ballast_operator::cluster::plan::Start;
 use ballast_operator::cluster::validate::Desired;
 use ballast_operator::cluster::view::{Transport, VolumeMarks};
+use ballast_operator::crd::{BackupLocation, MemberStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde::Serialize;
 use serde_json::json;
@@ -79,10 +81,12 @@ fn data_volume(desired: &Desired) -> PersistentVolumeClaim {
 
 fn restore() -> RestoreSource {
     RestoreSource {
-        claim: "old-backup".to_owned(),
-        path: "uid-of-old/before-1234.db".to_owned(),
-        sha256: "00ff".to_owned(),
-        revision: 1000,
+        file: BackupFile::Claim(BackupLocation {
+            claim_name: "old-backup".to_owned(),
+            path: "uid-of-old/before-1234.db".to_owned(),
+        }),
+        sha256: Some("00ff".to_owned()),
+        revision: Some(1000),
         bump_revision: 1_000_000_000,
     }
 }
@@ -126,17 +130,36 @@ fn store_pods_match_the_golden_files() {
 #[test]
 fn backup_pods_match_the_golden_files() {
     let backup = backup("sample-20260301000100", UID, None);
-    let location = backup.status.as_ref().unwrap().location.clone().unwrap();
+    let file = BackupFile::recorded(backup.status.as_ref().unwrap()).unwrap();
+    let member = |tls| MemberStatus {
+        name: desired().member_name(1),
+        endpoint: desired().client_url(1, tls),
+        ..MemberStatus::default()
+    };
     golden(
         "backup-pod.yaml",
-        &build_backup_pod(&backup, &location, &placed()),
+        &build_backup_pod(&backup, &file, &member(false), &placed()),
+    );
+    let s3 = json!({
+        "bucket": "backups",
+        "credentialsSecretRef": { "name": "s3" },
+        "caSecretRef": { "name": "s3-ca" },
+        "serviceAccountName": "uploader",
+    });
+    let object = BackupFile::object(
+        &serde_json::from_value(s3).unwrap(),
+        "$(HOME)/b.db".to_owned(),
+    );
+    golden(
+        "backup-pod-s3.yaml",
+        &build_backup_pod(&backup, &object, &member(true), &desired()),
     );
     let name = "sample-20260301000100-remove".to_owned();
     let remove = build_remove_pod(
         &backup,
         name,
-        &location,
-        &desired().backup_pod(),
+        &file,
+        &Inherited::of(&desired()),
         &settings(),
     );
     golden("remove-pod.yaml", &remove);

@@ -10,7 +10,9 @@ use serde_json::json;
 
 use super::{Applied, Applier, ApplyError, required};
 use crate::clock;
-use crate::cluster::build::helper::{RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION};
+use crate::cluster::build::helper::{
+    RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION, restored_revision,
+};
 use crate::cluster::build::volume::build_backup_volume;
 use crate::cluster::build::{marks, store_labels};
 use crate::crd::WhenDeleted;
@@ -58,7 +60,7 @@ impl Applier<'_> {
         let pod = required(self.view.backups.restore_pod.as_deref())?;
         let restored = json!({
             RESTORED_FOR_ANNOTATION: self.view.desired.uid,
-            REVISION_ANNOTATION: pod.annotations().get(REVISION_ANNOTATION),
+            REVISION_ANNOTATION: restored_revision(pod),
         });
         self.annotate(self.claim(0)?, restored).await
     }
@@ -74,7 +76,7 @@ impl Applier<'_> {
 
     pub(super) async fn grow_backup_volume(&self) -> Applied {
         let backup = self.view.desired.backup.as_ref();
-        let size = backup.and_then(|backup| backup.claim_to_create.as_ref()?.size.as_ref());
+        let size = backup.and_then(|backup| backup.claim_to_create()?.1.size.as_ref());
         self.grow(
             required(self.view.backups.volume.as_deref())?,
             required(size)?,

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::build::backup::{build_backup, build_scheduled_backup};
 use super::build::budget::build_budget;
-use super::build::helper::build_restore_pod;
+use super::build::helper::{build_bucket_pod, build_restore_pod};
 use super::build::marks::volume_annotations;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
@@ -131,6 +131,10 @@ impl Applier<'_> {
 
             Step::CreateBackupVolume => self.create_backup_volume().await,
             Step::UpdateBackupVolume => self.grow_backup_volume().await,
+            Step::CheckBucket => {
+                self.create(&build_bucket_pod(desired, required(desired.bucket())?))
+                    .await
+            }
             Step::RestorePod(source) => {
                 self.create(&build_restore_pod(view, &self.volume(0)?.name, source))
                     .await

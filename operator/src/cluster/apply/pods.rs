@@ -89,6 +89,7 @@ impl Applier<'_> {
     pub(super) async fn delete_helper(&self, helper: Helper) -> Applied {
         let pod = match helper {
             Helper::Restore => self.view.backups.restore_pod.as_deref(),
+            Helper::Bucket => self.view.backups.bucket_pod.as_deref(),
             Helper::Check => self.live.pods.get(&helper.pod_name(&self.view.desired)),
         };
         self.delete(pod).await

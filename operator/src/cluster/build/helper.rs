@@ -1,4 +1,4 @@
-//! Builds a store's helper pods: one restores a backup, one checks a changed spec.
+//! Builds a store's helper pods: they restore a backup, test a bucket, or check a changed spec.
 //!
 //! The store's image has one static binary and no shell. Backups and restores therefore run the
 //! agent (`agent/`), which an init container copies from the operator's image to an empty volume.
@@ -10,22 +10,23 @@ use k8s_openapi::api::core::v1::{
 use kube::ResourceExt;
 
 use super::arguments::{cluster_args, member_args};
+use super::backup_file::{BACKUP_MOUNT, BackupFile};
 use super::inputs::PodInputs;
 use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
 };
 use super::settings::{PodSettings, extra_resources};
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
+use crate::agent::TERMINATION_LOG;
 use crate::cluster::validate::{Desired, Settings};
 use crate::cluster::view::{self, View};
+use crate::crd::S3Target;
 use crate::pod_state;
 
 /// Path of the binary in the operator's image.
 const OPERATOR_BINARY: &str = "/usr/local/bin/ballast-operator";
 /// Path of the agent's copy in a helper pod.
 pub const AGENT_BINARY: &str = "/agent/ballast-agent";
-/// Mount point of the backup claim.
-pub const BACKUP_MOUNT: &str = "/backup";
 /// The backup's revision. Set on the restore pod, then copied to the data claim.
 pub const REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
 /// On a data claim: the UID of the StoreCluster for which it was restored.
@@ -38,6 +39,7 @@ pub const GRACE_SECS: i64 = 5;
 pub enum Helper {
     Restore,
     Check,
+    Bucket,
 }
 
 impl Helper {
@@ -46,6 +48,7 @@ impl Helper {
         match self {
             Self::Restore => "restore",
             Self::Check => "check",
+            Self::Bucket => "bucket",
         }
     }
 
@@ -57,10 +60,10 @@ impl Helper {
 /// A completed backup that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreSource {
-    pub claim: String,
-    pub path: String,
-    pub sha256: String,
-    pub revision: i64,
+    pub file: BackupFile,
+    /// The hash and the revision are known only from a StoreBackup.
+    pub sha256: Option<String>,
+    pub revision: Option<i64>,
     pub bump_revision: i64,
 }
 
@@ -69,14 +72,19 @@ pub struct RestoreSource {
 /// volume is provisioned.
 pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Pod {
     let desired = &view.desired;
+    let file = &source.file;
+    let (expectation, identity) = match &source.sha256 {
+        Some(sha256) => (format!("--sha256={sha256}"), sha256.clone()),
+        None => (format!("--report={TERMINATION_LOG}"), hash(&file.uri())),
+    };
     let mut args = vec![
         "agent".to_owned(),
         "restore".to_owned(),
         format!("--ballast={STORE_BINARY}"),
-        format!("--snapshot={BACKUP_MOUNT}/{}", source.path),
-        format!("--sha256={}", source.sha256),
+        format!("--snapshot={}", file.path()),
+        expectation,
         format!("--data-dir={DATA_DIR}"),
-        format!("--mark={}/{}", desired.uid, source.sha256),
+        format!("--mark={}/{identity}", desired.uid),
         "--".to_owned(),
         format!("--name={}", desired.member_name(0)),
         format!("--bump-revision={}", source.bump_revision),
@@ -88,7 +96,7 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         args: Some(args),
         volume_mounts: Some(vec![
             mount("data", DATA_MOUNT, false),
-            mount("backup", BACKUP_MOUNT, true),
+            mount("backup", BACKUP_MOUNT, matches!(file, BackupFile::Claim(_))),
             mount("agent", "/agent", true),
         ]),
         ..in_store_image(Helper::Restore.name(), desired, &desired.pod)
@@ -98,15 +106,43 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         containers: vec![restore],
         volumes: Some(vec![
             claim_volume("data", claim, false),
-            claim_volume("backup", &source.claim, true),
-            agent_volume(),
+            file.volume(true),
+            empty_volume("agent"),
         ]),
         ..desired.pod.spec("OnFailure", GRACE_SECS)
     };
+    let spec = file.grant_access(spec);
     let mut pod = helper_pod(desired, Helper::Restore, hash(&spec), spec);
-    pod.annotations_mut()
-        .insert(REVISION_ANNOTATION.to_owned(), source.revision.to_string());
+    if let Some(revision) = source.revision {
+        pod.annotations_mut()
+            .insert(REVISION_ANNOTATION.to_owned(), revision.to_string());
+    }
     pod
+}
+
+/// The revision that a finished restore pod restored: the StoreBackup's, or the one it reported.
+pub fn restored_revision(pod: &Pod) -> Option<&String> {
+    let reported = || {
+        pod_state::exit(pod, Helper::Restore.name())?
+            .message
+            .as_ref()
+    };
+    pod.annotations().get(REVISION_ANNOTATION).or_else(reported)
+}
+
+/// The pod that tests a bucket, in the folder that the store's backups go to.
+pub fn build_bucket_pod(desired: &Desired, s3: &S3Target) -> Pod {
+    let settings = desired.backup_pod();
+    let probe = BackupFile::object(
+        s3,
+        s3.key(&format!("{}/access-check", desired.bucket_folder())),
+    );
+    let agent = in_operator_image(Helper::Bucket.name(), None, &desired.settings, &settings);
+    let spec = probe.grant_access(PodSpec {
+        containers: vec![agent],
+        ..settings.spec("Never", GRACE_SECS)
+    });
+    helper_pod(desired, Helper::Bucket, hash(s3), spec)
 }
 
 /// The pod that runs the new image and flags with `--version` while `member` still serves. It
@@ -190,13 +226,19 @@ pub fn in_store_image(name: &str, desired: &Desired, pod: &PodSettings) -> Conta
 /// A container of the operator's image that runs `agent <verb> <flag>`.
 pub fn in_operator_image(
     verb: &str,
-    flag: String,
+    flag: Option<String>,
     settings: &Settings,
     pod: &PodSettings,
 ) -> Container {
     Container {
         command: Some(vec![OPERATOR_BINARY.to_owned()]),
-        args: Some(vec!["agent".to_owned(), verb.to_owned(), flag]),
+        args: Some(
+            ["agent", verb]
+                .map(str::to_owned)
+                .into_iter()
+                .chain(flag)
+                .collect(),
+        ),
         ..container(
             verb,
             &settings.agent_image,
@@ -223,14 +265,19 @@ pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
     Container {
         name: "agent".to_owned(),
         volume_mounts: Some(vec![mount("agent", "/agent", false)]),
-        ..in_operator_image("install", format!("--to={AGENT_BINARY}"), settings, pod)
+        ..in_operator_image(
+            "install",
+            Some(format!("--to={AGENT_BINARY}")),
+            settings,
+            pod,
+        )
     }
 }
 
-/// The empty volume the agent is copied to.
-pub fn agent_volume() -> Volume {
+/// A volume that lasts as long as its pod.
+pub fn empty_volume(name: &str) -> Volume {
     Volume {
-        name: "agent".to_owned(),
+        name: name.to_owned(),
         empty_dir: Some(EmptyDirVolumeSource::default()),
         ..Volume::default()
     }

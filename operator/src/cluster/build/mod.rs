@@ -5,6 +5,7 @@
 
 mod arguments;
 pub mod backup;
+pub mod backup_file;
 pub mod budget;
 pub mod helper;
 pub mod inputs;
@@ -32,7 +33,7 @@ pub const HASH_ANNOTATION: &str = "ballast.dev/spec-hash";
 pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
 /// UID of the StoreCluster. Unlike its name, it is never reused.
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
-/// The role of a pod: `store`, `backup`, `restore` or `check`.
+/// The role of a pod: `store`, `backup`, `restore`, `bucket` or `check`.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
 /// The labels that select the store's members.

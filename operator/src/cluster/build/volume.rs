@@ -45,8 +45,8 @@ pub fn build_backup_volume(
     desired: &Desired,
     backup: &DesiredBackup,
 ) -> Option<PersistentVolumeClaim> {
-    let target = backup.claim_to_create.as_ref()?;
-    let mut metadata = owned(desired, backup.claim.clone());
+    let (name, target) = backup.claim_to_create()?;
+    let mut metadata = owned(desired, name.to_owned());
     metadata.owner_references = None;
     let labels = metadata.labels.get_or_insert_default();
     labels.insert(COMPONENT_LABEL.to_owned(), "backup".to_owned());

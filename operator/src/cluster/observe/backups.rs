@@ -1,59 +1,80 @@
 //! Reads the objects that concern a store's backups and its restore.
 
+use kube::ResourceExt;
 use kube::core::DeserializeGuard;
 
+use super::Live;
 use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::build::helper::Helper;
-use crate::cluster::plan::expired_backups;
-use crate::cluster::validate::Desired;
+use crate::cluster::plan::{bucket_check, expired_backups};
+use crate::cluster::validate::{Desired, DesiredBackup};
 use crate::cluster::view::View;
-use crate::crd::{StoreBackup, StoreCluster};
+use crate::crd::{RestoreSpec, StoreBackup, StoreCluster};
 use crate::objects::{Objects, RequestError};
 
 pub(super) async fn observe(
     objects: &Objects<'_>,
     cluster: &StoreCluster,
     view: &mut View,
+    live: &Live,
 ) -> Result<(), RequestError> {
     let (desired, backups) = (&view.desired, &mut view.backups);
     backups.all = objects
         .list(&format!("{CLUSTER_LABEL}={}", desired.name))
         .await?;
     backups.all.retain(|backup| is_backup_of(backup, desired));
-    if let Some(backup) = desired
+    if let Some((claim, _)) = desired
         .backup
         .as_ref()
-        .filter(|b| b.claim_to_create.is_some())
+        .and_then(DesiredBackup::claim_to_create)
     {
-        backups.volume = objects.get(&backup.claim).await?.map(Box::new);
+        backups.volume = objects.get(claim).await?.map(Box::new);
     }
     if let Some(name) = awaited_backup(cluster) {
         let backup = objects.get::<DeserializeGuard<StoreBackup>>(name).await?;
         backups.restore_source = backup.and_then(|guard| guard.0.ok()).map(Box::new);
+    }
+    if pending_restore(cluster).is_some() {
         backups.restore_pod = objects
             .get(&Helper::Restore.pod_name(desired))
             .await?
             .map(Box::new);
     }
-    if !expired_backups(view).is_empty() {
+    let bucket_pod = Helper::Bucket.pod_name(desired);
+    backups.bucket_pod = live.pods.get(&bucket_pod).cloned().map(Box::new);
+    // A pod of another owner has no labels to be listed by.
+    if backups.bucket_pod.is_none() && desired.bucket().is_some() && bucket_check(view).is_none() {
+        view.backups.bucket_pod = objects.get(&bucket_pod).await?.map(Box::new);
+    }
+    let mut expired = expired_backups(view);
+    if !expired.is_empty() {
         let stores = objects.list::<StoreCluster>("").await?;
-        view.backups.in_use = stores
+        let sources: Vec<String> = stores
             .iter()
-            .filter_map(awaited_backup)
-            .map(str::to_owned)
+            .filter_map(|store| pending_restore(store)?.source_name())
             .collect();
+        expired.retain(|backup| {
+            let artifact = backup.status.as_ref().and_then(|s| s.artifact.as_ref());
+            sources.contains(&backup.name_any())
+                || artifact.is_some_and(|a| sources.contains(&a.uri))
+        });
+        view.backups.in_use = expired.into_iter().map(ResourceExt::name_any).collect();
     }
     Ok(())
 }
 
-/// The backup from which the store is restored, until the store has first answered.
+/// The StoreBackup from which the store is being restored.
 pub fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
+    Some(&pending_restore(cluster)?.backup_ref.as_ref()?.name)
+}
+
+/// The store's restore, until the store has first answered.
+fn pending_restore(cluster: &StoreCluster) -> Option<&RestoreSpec> {
     let answered = cluster
         .status
         .as_ref()
         .is_some_and(|s| s.cluster_id.is_some());
-    let restore = &cluster.spec.bootstrap.as_ref()?.restore;
-    (!answered).then_some(&restore.backup_ref.name)
+    (!answered).then_some(&cluster.spec.bootstrap.as_ref()?.restore)
 }
 
 /// Matches by UID, because names are reused. A backup that has not started has only the name.

@@ -82,7 +82,7 @@ pub async fn observe(
     )
     .await?;
     claims::observe(objects, &mut view, &mut live).await?;
-    backups::observe(objects, cluster, &mut view).await?;
+    backups::observe(objects, cluster, &mut view, &live).await?;
 
     let running = live
         .pods

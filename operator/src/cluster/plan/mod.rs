@@ -7,6 +7,7 @@
 mod alarms;
 mod backups;
 mod bootstrap;
+mod bucket;
 mod certificates;
 mod defrag;
 mod diagnose;
@@ -28,6 +29,7 @@ mod volumes;
 mod wait;
 
 pub use backups::{active_backup, expired_backups, next_backup};
+pub use bucket::bucket_check;
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use marks::secret_mark;
 pub use roll::{is_outdated, is_rolled_out};
@@ -88,6 +90,7 @@ const PROCEDURES: &[Procedure] = &[
     Single(preflight::clean_up),
     Single(leader::requested),
     Single(defrag::plan),
+    Single(bucket::plan),
     Single(backups::due),
     Single(backups::prune),
 ];

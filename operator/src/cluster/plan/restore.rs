@@ -11,10 +11,11 @@ use super::bootstrap::may_create;
 use super::{Reason, Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::HASH_ANNOTATION;
+use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::helper::{Helper, RestoreSource, build_restore_pod};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Slot, View};
-use crate::crd::{RestoreSpec, StoreBackup, conditions};
+use crate::crd::{BackupRef, RestoreSpec, conditions};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
@@ -29,7 +30,7 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     let empty = slot
         .and_then(Slot::usable_volume)
         .filter(|v| v.restored_revision.is_none());
-    let source = resolve(spec, view.backups.restore_source.as_deref());
+    let source = resolve(view, spec);
     let Some(pod) = view.backups.restore_pod.as_deref() else {
         return (empty.is_some() && may_create(view)).then_some(match source {
             Ok(source) => Step::RestorePod(Box::new(source)),
@@ -81,9 +82,18 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, source: Option<&RestoreSource>
 
 /// The restore source, or a message on why it is unavailable. The caller waits in every case: the
 /// backup may still be running, be created later, or be replaced.
-fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSource, String> {
-    let name = &spec.backup_ref.name;
-    let Some(backup) = backup else {
+fn resolve(view: &View, spec: &RestoreSpec) -> Result<RestoreSource, String> {
+    let Some(BackupRef { name }) = &spec.backup_ref else {
+        let object = spec.s3.as_ref().zip(spec.key.clone());
+        let (s3, key) = object.ok_or("this release restores only from backupRef and s3")?;
+        return Ok(RestoreSource {
+            file: BackupFile::object(s3, key),
+            sha256: None,
+            revision: None,
+            bump_revision: spec.bump_revision,
+        });
+    };
+    let Some(backup) = view.backups.restore_source.as_deref() else {
         return Err(format!("StoreBackup {name} does not exist"));
     };
     if is_terminating(backup) {
@@ -99,12 +109,11 @@ fn resolve(spec: &RestoreSpec, backup: Option<&StoreBackup>) -> Result<RestoreSo
     }
     let incomplete =
         || format!("StoreBackup {name} has no location, hash or revision in its status");
-    let location = status.location.ok_or_else(incomplete)?;
+    let file = BackupFile::recorded(&status).ok_or_else(incomplete)?;
     Ok(RestoreSource {
-        claim: location.claim_name,
-        path: location.path,
-        sha256: status.sha256.ok_or_else(incomplete)?,
-        revision: status.revision.ok_or_else(incomplete)?,
+        file: file.with_access_of(&view.desired),
+        sha256: Some(status.sha256.ok_or_else(incomplete)?),
+        revision: Some(status.revision.ok_or_else(incomplete)?),
         bump_revision: spec.bump_revision,
     })
 }

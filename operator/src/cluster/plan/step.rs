@@ -112,6 +112,7 @@ pub enum Step {
 
     CreateBackupVolume,
     UpdateBackupVolume,
+    CheckBucket,
     RestorePod(Box<RestoreSource>),
     /// Annotates the data claim as restored.
     RecordRestore,
@@ -167,6 +168,7 @@ impl Step {
             Self::DisarmCorrupt(_) => "DisarmCorrupt",
             Self::CreateBackupVolume => "CreateBackupVolume",
             Self::UpdateBackupVolume => "UpdateBackupVolume",
+            Self::CheckBucket => "CheckBucket",
             Self::RestorePod(_) => "RestorePod",
             Self::RecordRestore => "RecordRestore",
             Self::CreateBackup { .. } | Self::CreateSafetyBackup { .. } => "CreateBackup",
@@ -219,6 +221,7 @@ impl Step {
             Self::DisarmCorrupt(id) => format!("disarming CORRUPT of removed member {id:x}"),
             Self::CreateBackupVolume => "creating the backup volume".into(),
             Self::UpdateBackupVolume => "requesting a larger backup volume".into(),
+            Self::CheckBucket => "testing access to the backup bucket".into(),
             Self::RestorePod(_) => "starting to restore the backup".into(),
             Self::RecordRestore => "the backup is restored".into(),
             Self::CreateBackup { name, .. } | Self::CreateSafetyBackup { name } => {
@@ -235,6 +238,8 @@ impl Step {
             Self::Defragment(..)
                 | Self::Compact(_)
                 | Self::DisarmNoSpace
+                | Self::CheckBucket
+                | Self::DeleteHelper(Helper::Bucket)
                 | Self::CreateBackup { .. }
                 | Self::DeleteBackup { .. }
         )

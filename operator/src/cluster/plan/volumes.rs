@@ -54,7 +54,7 @@ pub(super) fn growth(view: &View, slot: &Slot) -> Option<Step> {
 
 /// Does not wait for an expansion: the file system is resized when the next backup mounts it.
 pub(super) fn backups(view: &View) -> Option<Step> {
-    let target = view.desired.backup.as_ref()?.claim_to_create.as_ref()?;
+    let (_, target) = view.desired.backup.as_ref()?.claim_to_create()?;
     let Some(live) = view.backups.volume.as_deref() else {
         return may_create(view).then_some(Step::CreateBackupVolume);
     };

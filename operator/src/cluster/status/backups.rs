@@ -3,13 +3,14 @@
 use kube::ResourceExt;
 
 use crate::clock;
-use crate::cluster::plan::next_backup;
+use crate::cluster::plan::{bucket_check, next_backup};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
 use crate::crd::{LastBackup, RestoreStatus, StoreBackup, StoreClusterStatus};
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     status.next_backup_time = next_backup(view).map(clock::at);
+    status.bucket_check = bucket_check(view);
     if let Some(last) = newest_success(&view.backups.all) {
         status.last_backup = Some(last);
     }
@@ -29,7 +30,7 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
                     .revision
             });
         status.restore = Some(RestoreStatus {
-            backup_name: restore.backup_ref.name.clone(),
+            backup_name: restore.source_name().unwrap_or_default(),
             backup_revision: revision.unwrap_or_default(),
             time: clock::at(view.now),
         });
@@ -64,6 +65,15 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
     if let Some(error) = &backup.schedule_error {
         return ConditionState::new(Status::False, reason::INVALID_SCHEDULE, error);
     }
+    let check = bucket_check(view);
+    if let Some(error) = check.as_ref().and_then(|check| check.error.as_ref()) {
+        let message = format!(
+            "the backup bucket failed its test: {error}; \
+             correct the bucket or its Secret, or run `kubectl edit stc {}`",
+            view.desired.name
+        );
+        return ConditionState::new(Status::False, reason::BUCKET_CHECK_FAILED, message);
+    }
     let finished = view
         .backups
         .all
@@ -75,12 +85,18 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
         })
         .max_by(|a, b| a.0.cmp(&b.0));
     let Some((time, last, condition)) = finished else {
-        let waiting = reason::WAITING_FOR_FIRST_BACKUP;
-        return ConditionState::new(Status::Unknown, waiting, "no backup has finished yet");
+        let message = match check {
+            Some(_) => "the bucket passed its test; no backup has finished yet",
+            None => "no backup has finished yet",
+        };
+        return ConditionState::new(Status::Unknown, reason::WAITING_FOR_FIRST_BACKUP, message);
     };
     let name = last.name_any();
     if condition.status == "False" {
-        let message = format!("{name} failed: {}", condition.message);
+        let message = format!(
+            "backup {name} failed: {}; see `kubectl describe stb {name}`",
+            condition.message
+        );
         return ConditionState::new(Status::False, reason::LAST_BACKUP_FAILED, message);
     }
     if backup.suspend {
@@ -94,7 +110,9 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
         (view.now > second + backup.deadline_secs).then_some(second)
     });
     if overdue.is_some() {
-        let message = format!("at least two scheduled backups were missed since {name}");
+        let message = format!(
+            "at least two scheduled backups were missed since {name}; see `kubectl get stb`"
+        );
         return ConditionState::new(Status::False, reason::BACKUP_OVERDUE, message);
     }
     ConditionState::new(

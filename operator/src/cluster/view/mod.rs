@@ -77,6 +77,7 @@ pub struct Backups {
     /// The backup from which this new store is restored.
     pub restore_source: Option<Box<StoreBackup>>,
     pub restore_pod: Option<Box<Pod>>,
+    pub bucket_pod: Option<Box<Pod>>,
 }
 
 impl View {
