@@ -1,6 +1,6 @@
 //! Checks that the JSON gateway returns the same status and JSON as real etcd's.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -48,12 +48,48 @@ const REQUESTS: &str = r#"
 /v3/cluster/member/promote {"ID":5}
 /v3/auth/status
 /v3/auth/authenticate {"name":"a","password":"b"}
+/v3/cluster/member/update {"ID":5,"peerURLs":["http://127.0.0.1:1"]}
+/v3/cluster/member/list {"linearizable":true}
+/v3/maintenance/status
+/v3/maintenance/hash
+/v3/lease/grant {"TTL":600,"ID":-26}
+/v3/election/leader {"name":"ZQ=="}
+/v3/election/campaign {"name":"ZQ==","lease":-26,"value":"MQ=="}
+/v3/election/proclaim {"leader":{"key":"ZS8tMWE=","rev":8,"lease":-26},"value":"Mg=="}
+/v3/election/proclaim {"leader":{"key":"ZS8tMWE=","rev":7,"lease":-26}}
+/v3/election/proclaim
+/v3/election/leader {"name":"ZQ=="}
+/v3/election/observe {"name":"ZQ=="}
+/v3/watch {"create_request":{"key":"YQ==","watch_id":7}}
+/v3/election/resign {"leader":{"key":"ZS8tMWE=","rev":8,"lease":-26}}
+/v3/election/resign
+/v3/lock/lock {"name":"bA==","lease":-26}
+/v3/lock/lock {"name":"bA==","lease":77}
+/v3/lock/unlock {"key":"bC8tMWE="}
+/v3/lock/unlock
+/v3/maintenance/snapshot
+/v3/auth/role/add {"name":"r"}
+/v3/auth/role/grant {"name":"r","perm":{"permType":"READWRITE","key":"YQ==","range_end":"Yg=="}}
+/v3/auth/role/get {"role":"r"}
+/v3/auth/role/list
+/v3/auth/user/add {"name":"u","password":"p"}
+/v3/auth/user/changepw {"name":"u","password":"q"}
+/v3/auth/user/grant {"user":"u","role":"r"}
+/v3/auth/user/get {"name":"u"}
+/v3/auth/user/list
+/v3/auth/user/revoke {"name":"u","role":"r"}
+/v3/auth/role/revoke {"role":"r","key":"YQ==","range_end":"Yg=="}
+/v3/auth/role/delete {"role":"r"}
+/v3/auth/user/delete {"name":"u"}
+/v3/auth/enable
+/v3/auth/disable
 /v3/kv/rangestream {}
 /v3/kv/range/ {}
 "#;
 
 /// Both servers reject these bodies, each with the message of its own JSON library.
-const MALFORMED: [&str; 9] = [
+const MALFORMED: [&str; 10] = [
+    r#"{"key":"YQ==","range_end":"Yg==","rangeEnd":"Yw=="}"#,
     "{",
     "[]",
     "null",
@@ -65,8 +101,11 @@ const MALFORMED: [&str; 9] = [
     r#"{"key":"YQ==","keys_only":"true"}"#,
 ];
 
-/// Numbers that differ from cluster to cluster.
-const CLUSTER_FIELDS: [&str; 3] = ["cluster_id", "member_id", "raft_term"];
+/// Values that differ from cluster to cluster.
+const CLUSTER_FIELDS: &str = "cluster_id member_id raft_term leader raftIndex raftTerm
+    raftAppliedIndex dbSize dbSizeInUse peerURLs clientURLs blob remaining_bytes";
+/// Of these streams only the first line is compared.
+const LONG_STREAMS: [&str; 3] = ["/watch", "/observe", "/snapshot"];
 
 /// Sends a request and returns the status and the JSON lines of the body.
 fn send(
@@ -84,11 +123,21 @@ fn send(
     );
     stream.write_all(request.as_bytes())?;
     let mut text = String::new();
-    stream.read_to_string(&mut text)?;
+    let mut reader = BufReader::new(stream);
+    let is_long = LONG_STREAMS.iter().any(|end| path.ends_with(end));
+    while reader.read_line(&mut text)? > 0 && !(is_long && text.ends_with("}\n")) {}
     let (head, body) = text.split_once("\r\n\r\n").context("no HTTP response")?;
     let lines: Result<Vec<Value>, _> = body.lines().map(serde_json::from_str).collect();
     let mut lines = lines.with_context(|| format!("{path}: {text}"))?;
     lines.iter_mut().for_each(mask_cluster_fields);
+    let specific = match path {
+        "/v3/maintenance/hash" => Some("/hash"),
+        "/v3/cluster/member/list" => Some("/members/0/ID"),
+        _ => None,
+    };
+    if let Some(pointer) = specific {
+        lines[0].pointer_mut(pointer).context(pointer)?.take();
+    }
     Ok((
         head.split(' ').nth(1).context("no status")?.to_owned(),
         lines,
@@ -101,8 +150,11 @@ fn mask_cluster_fields(value: &mut Value) {
         fields.remove("leader_id");
     }
     for (name, value) in value.as_object_mut().into_iter().flatten() {
+        let differs = CLUSTER_FIELDS.split_whitespace().any(|field| field == name);
         match value {
-            Value::String(number) if CLUSTER_FIELDS.contains(&name.as_str()) => number.clear(),
+            Value::String(text) if differs => text.clear(),
+            Value::Array(items) if differs => items.clear(),
+            Value::Array(items) => items.iter_mut().for_each(mask_cluster_fields),
             _ => mask_cluster_fields(value),
         }
     }
@@ -112,6 +164,9 @@ fn mask_cluster_fields(value: &mut Value) {
 async fn the_gateway_answers_as_etcds() -> Result<()> {
     let etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
     let ours = StoreServer::start(&Program::under_test()?, &[]).await?;
+    for server in [&etcd, &ours] {
+        server.client()?.wait_storage_version().await?;
+    }
     let large = |bytes| {
         format!(
             r#"/v3/kv/put {{"key":"YQ==","value":"{}"}}"#,
