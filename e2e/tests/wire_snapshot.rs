@@ -3,6 +3,9 @@
 //! It includes the cases P26 (a bad file is rejected before anything is written) and P29 (no
 //! revision is reused after a restore).
 
+#[path = "wire_snapshot/cases.rs"]
+mod cases;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;

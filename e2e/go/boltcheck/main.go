@@ -5,6 +5,7 @@
 //	boltcheck dump FILE     prints "bucket/bucket hex(key) hex(value)" per entry, in order
 //	boltcheck make FILE     writes a file with nested and inline buckets, overflow pages and
 //	                        free pages; with no free list if FILE ends in ".nofreelist"
+//	boltcheck age FILE      copies a snapshot to FILE.old as etcd 3.4 wrote it with 64 KiB pages
 package main
 
 import (
@@ -19,7 +20,7 @@ import (
 
 func main() {
 	if len(os.Args) != 3 {
-		fail(fmt.Errorf("usage: boltcheck check|churn|dump|make FILE"))
+		fail(fmt.Errorf("usage: boltcheck check|churn|dump|make|age FILE"))
 	}
 	path := os.Args[2]
 	switch os.Args[1] {
@@ -31,6 +32,8 @@ func main() {
 		fail(withDB(path, &bolt.Options{ReadOnly: true}, dump))
 	case "make":
 		fail(withDB(path, &bolt.Options{NoFreelistSync: strings.HasSuffix(path, ".nofreelist")}, fill))
+	case "age":
+		fail(withDB(path, &bolt.Options{ReadOnly: true}, age))
 	default:
 		fail(fmt.Errorf("unknown command %q", os.Args[1]))
 	}
@@ -62,6 +65,24 @@ func check(db *bolt.DB) error {
 			return fmt.Errorf("%d errors:\n%s", len(errors), strings.Join(errors, "\n"))
 		}
 		return nil
+	})
+}
+
+// age leaves out the free list, and the metadata that etcd 3.5 and 3.6 added.
+func age(source *bolt.DB) error {
+	options := &bolt.Options{PageSize: 64 << 10, NoFreelistSync: true}
+	return withDB(source.Path()+".old", options, func(db *bolt.DB) error {
+		if err := bolt.Compact(db, source, 0); err != nil {
+			return err
+		}
+		return db.Update(func(tx *bolt.Tx) error {
+			for _, key := range []string{"term", "confState", "storageVersion"} {
+				if err := tx.Bucket([]byte("meta")).Delete([]byte(key)); err != nil {
+					return err
+				}
+			}
+			return tx.Bucket([]byte("cluster")).Put([]byte("clusterVersion"), []byte("3.4.0"))
+		})
 	})
 }
 
