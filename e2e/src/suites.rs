@@ -127,6 +127,10 @@ const SUITES: &[Suite] = &[
     test("wire_gateway", Group::Wire, 120),
     test("wire_metrics", Group::Wire, 120),
     test("wire_names", Group::Wire, 180),
+    test("wire_discovery", Group::Wire, 240),
+    // The timeouts of these two cover the first build of Go's pprof and of the client libraries.
+    full_only(test("wire_pprof", Group::Wire, 600)),
+    full_only(test("clients", Group::Wire, 1_800)),
     test("wire_tls", Group::Wire, 180),
     test("wire_snapshot", Group::Wire, 420),
     test("cases", Group::Wire, 240),

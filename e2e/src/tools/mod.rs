@@ -105,6 +105,7 @@ const TOOLS: &[Tool] = &[
     },
     tool("writer", "writer", &[("writer", ".")]),
     tool("boltcheck", "boltcheck", &[("boltcheck", ".")]),
+    tool("client", "client", &[("client", ".")]),
     tool("linearize", "linearize", &[("linearize", ".")]),
     tool(
         "benchmark",

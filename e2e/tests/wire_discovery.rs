@@ -1,0 +1,136 @@
+//! Founds a cluster from DNS SRV records.
+//!
+//! The members and the test's DNS server run in a network namespace that has only loopback.
+
+use std::net::{Ipv4Addr, UdpSocket};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, ensure};
+use ballast_e2e::netns::NetworkNamespace;
+use ballast_e2e::store_server::{Program, etcdctl_at};
+use ballast_testkit::process::{READY, ServerProcess, listen_flags};
+use hickory_resolver::proto::op::{Message, ResponseCode};
+use hickory_resolver::proto::rr::rdata::SRV;
+use hickory_resolver::proto::rr::{RData, Record, RecordType};
+
+/// Member `n` is `mN.store.test`, at 127.0.0.N. Member 3 uses TLS.
+fn records(name: &str, kind: RecordType) -> Option<Vec<RData>> {
+    let srv = |host: &str| {
+        Some(RData::SRV(SRV::new(
+            0,
+            0,
+            2380,
+            format!("{host}.store.test.").parse().ok()?,
+        )))
+    };
+    match name.strip_suffix(".store.test.")? {
+        "_etcd-server-blue._tcp" => Some(vec![srv("m2")?, srv("M1")?]),
+        "_etcd-server-ssl-blue._tcp" => Some(vec![srv("m3")?]),
+        host => {
+            let address = Ipv4Addr::new(127, 0, 0, host.strip_prefix('m')?.parse().ok()?);
+            Some(Vec::from_iter(
+                (kind == RecordType::A).then(|| RData::A(address.into())),
+            ))
+        }
+    }
+}
+
+/// Until `healthy` is set, the query for members with TLS fails.
+fn serve_dns(socket: &UdpSocket, healthy: &AtomicBool) -> Result<()> {
+    let mut buffer = [0; 4096];
+    loop {
+        let (length, client) = socket.recv_from(&mut buffer)?;
+        let mut response = Message::from_vec(&buffer[..length])?.into_response();
+        response.metadata.recursion_available = true;
+        let query = response.queries[0].clone();
+        let name = query.name.to_lowercase().to_ascii();
+        match records(&name, query.query_type) {
+            _ if name.contains("-ssl") && !healthy.load(Ordering::SeqCst) => {
+                response.metadata.response_code = ResponseCode::ServFail;
+            }
+            None => response.metadata.response_code = ResponseCode::NXDomain,
+            Some(found) => response.answers.extend(
+                found
+                    .into_iter()
+                    .map(|data| Record::from_rdata(query.name.clone(), 60, data)),
+            ),
+        }
+        socket.send_to(&response.to_vec()?, client)?;
+    }
+}
+
+fn found_and_restart() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    std::fs::write(folder.path().join("resolv.conf"), "nameserver 127.0.0.1\n")?;
+    let (socket, healthy) = (
+        UdpSocket::bind("127.0.0.1:53")?,
+        Arc::new(AtomicBool::new(false)),
+    );
+    let shared = Arc::clone(&healthy);
+    std::thread::spawn(move || serve_dns(&socket, &shared));
+    let start = |n: u8| {
+        let peer = format!(
+            "{}://127.0.0.{n}:2380",
+            if n == 3 { "https" } else { "http" }
+        );
+        ServerProcess::spawn(
+            Command::new("unshare")
+                .current_dir(&folder)
+                .args([
+                    "--mount",
+                    "sh",
+                    "-c",
+                    r#"mount --bind resolv.conf /etc/resolv.conf && exec "$@""#,
+                    "sh",
+                ])
+                .arg(Program::under_test()?.path)
+                .args([
+                    format!("--name=m{n}"),
+                    format!("--initial-advertise-peer-urls={peer}"),
+                ])
+                .args(listen_flags(&format!("http://127.0.0.{n}:2379"), &peer))
+                .args([
+                    "--discovery-srv=store.test",
+                    "--discovery-srv-name=blue",
+                    "--peer-auto-tls",
+                ]),
+        )
+    };
+    let mut members = [start(1)?, start(2)?, start(3)?];
+    // Half of the records must not found a smaller cluster.
+    members[0].wait_for_log_blocking("error querying DNS SRV records")?;
+    healthy.store(true, Ordering::SeqCst);
+    for member in &mut members {
+        member.wait_for_log_blocking(READY)?;
+    }
+    let list = etcdctl_at(
+        "127.0.0.1:2379",
+        folder.path(),
+        &["member", "list", "--command-timeout=60s"],
+        "",
+    )?
+    .ok()?;
+    for member in ["m1, http://m1", "m2, http://m2", "m3, https://m3"] {
+        ensure!(
+            list.contains(&format!("started, {member}.store.test:2380")),
+            "{list}"
+        );
+    }
+    start(4)?.wait_for_log_blocking("cannot find local etcd member")?;
+
+    // A member with data does not need the records.
+    healthy.store(false, Ordering::SeqCst);
+    members[0].kill()?;
+    start(1)?.wait_for_log_blocking(READY)
+}
+
+#[test]
+fn members_find_each_other_in_srv_records() -> Result<()> {
+    let namespace = NetworkNamespace::named(&format!("ballast-dns-{}", std::process::id()));
+    namespace.add()?;
+    let outcome = namespace.inside(found_and_restart);
+    namespace.delete()?;
+    outcome?
+}
