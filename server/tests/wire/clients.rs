@@ -131,7 +131,7 @@ async fn encoding_version_and_deadline_are_enforced_in_etcds_words() {
 
 #[tokio::test]
 async fn metadata_may_take_sixteen_mebibytes() {
-    let server = Server::start();
+    let server = Server::start_with(&["--request-receive-timeout=10m"]);
     for (bytes, served) in [(16 << 20, false), ((16 << 20) - 1024, true)] {
         let mut request = Request::new(get("k"));
         request
