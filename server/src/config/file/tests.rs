@@ -173,11 +173,6 @@ fn r19_a_wrong_file_is_refused_with_the_cause() {
         (b"socket-options:\n\xc2\xa0reuse-port: on", "no-break space"),
         (b"socket-options: 5", "socket-options: not a mapping"),
         (b"max-txn-ops: 1.5", "\"1.5\" for flag -max-txn-ops"),
-        (b"discovery-config: {token: x}", "both --discovery-token"),
-        (
-            b"discovery-config: {client: {endpoints: [x]}}",
-            "both --discovery-token",
-        ),
         (b"a: &a [*a]", "limit exceeded"),
         (deep.as_bytes(), "limit exceeded"),
         (&huge, "not a configuration file"),
@@ -185,4 +180,13 @@ fn r19_a_wrong_file_is_refused_with_the_cause() {
         let why = parse(bytes).unwrap_err();
         assert!(why.contains(expected), "{expected}: {why}");
     }
+}
+
+#[test]
+fn the_discovery_section_needs_a_token_and_endpoints() {
+    let both = config("discovery-config: {token: t, client: {endpoints: ['h:1']}}");
+    assert!(both.discovery.is_some());
+    assert_eq!(both.initial_cluster_token, "t");
+    let why = Config::from_values(&values("discovery-config: {token: t}")).unwrap_err();
+    assert!(why.contains("both --discovery-token"), "{why}");
 }
