@@ -2,6 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata:
   annotations:
+    ballast.dev/source-member: sample-1
     ballast.dev/spec-hash: bd7fdb879d23cc58
   labels:
     app.kubernetes.io/component: backup
@@ -25,7 +26,7 @@ spec:
     - agent
     - backup
     - --ballast=/usr/local/bin/ballast
-    - --endpoint=http://sample-client.default.svc:2379
+    - --endpoint=http://sample-1.sample.default.svc:2379
     - --file=/backup/11111111-2222-3333-4444-555555555555/sample-20260301000100.db
     command:
     - /agent/ballast-agent

@@ -1,5 +1,8 @@
 //! Tests the agent's commands, with a shell script in place of the `ballast` binary.
 
+mod bucket;
+mod fake_s3;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

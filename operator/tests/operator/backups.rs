@@ -1,5 +1,7 @@
 //! Tests the reconciliation of StoreBackups: success, failure and deletion.
 
+mod bucket;
+
 use serde_json::{Value, json};
 
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
@@ -273,4 +275,90 @@ async fn a_pod_that_cannot_start_follows_the_spec_but_keeps_the_image_that_runs(
     let spec = &world.pod("b-run")["spec"];
     assert_eq!(spec["imagePullSecrets"][0]["name"], "key");
     assert_eq!(spec["containers"][0]["image"], "ballast:0.1.0");
+}
+
+#[tokio::test]
+async fn a_file_is_still_removed_after_a_long_outage_of_the_operator() {
+    for world in [
+        with_completed_backup(json!({})).await,
+        with_running_backup(json!({})).await,
+    ] {
+        world.mark_terminating(BACKUPS, "b");
+        world.settle_backup("b").await;
+        world.container_ends("b-remove", 0, "");
+        world.settle_backup("b").await;
+        assert!(world.kube.names(BACKUPS).is_empty());
+        assert!(!world.event_reasons().contains(&"FileRemains".to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn a_removal_pod_that_never_runs_does_not_hold_the_deletion() {
+    let world = with_completed_backup(json!({})).await;
+    world.mark_terminating(BACKUPS, "b");
+    world.settle_backup("b").await;
+    make_old(&world, "b-remove");
+    world.settle_backup("b").await;
+    assert!(world.kube.names(BACKUPS).is_empty());
+    assert!(world.event_reasons().contains(&"FileRemains".to_owned()));
+}
+
+fn make_old(world: &World, pod: &str) {
+    let change = json!({ "metadata": { "creationTimestamp": "2020-01-01T00:00:00Z" } });
+    world.kube.change(PODS, pod, change);
+}
+
+#[tokio::test]
+async fn a_backup_reads_from_a_ready_follower_over_tls_and_a_retry_from_another_member() {
+    for (is_ready, second) in [(true, "sample-2"), (false, "sample-0")] {
+        let world = World::replicated(json!({ "backup": { "suspend": false } })).await;
+        let mut members = world.cluster()["status"]["members"].take();
+        assert_eq!(members[0]["role"], "Leader");
+        members[2]["ready"] = json!(is_ready);
+        world.kube.change(
+            CLUSTERS,
+            "sample",
+            json!({ "status": { "members": members } }),
+        );
+        world.kube.put(BACKUPS, backup_object("b"));
+        for member in ["sample-1", second] {
+            world.settle_backup("b").await;
+            assert_eq!(
+                world.flag("b-run", "--endpoint").unwrap(),
+                format!("https://{member}.sample.default.svc:2379")
+            );
+            assert_eq!(
+                world.kube.get(BACKUPS, "b").unwrap()["status"]["member"],
+                member
+            );
+            world.container_ends("b-run", 1, "connection reset");
+        }
+    }
+}
+
+#[tokio::test]
+async fn p33_a_restarted_operator_catches_up_once_and_keeps_the_schedule() {
+    let world = World::running(json!({})).await;
+    // Three runs were missed, and the next is ten hours away.
+    let created = ballast_operator::clock::now().0.as_second() - 70 * 3600;
+    let hour = |n: i64| json!(ballast_operator::clock::at(created + n * 3600));
+    world.kube.change(
+        CLUSTERS,
+        "sample",
+        json!({ "metadata": { "creationTimestamp": hour(0) } }),
+    );
+    world.edit(json!({ "backup": { "schedule": "@every 20h" } }));
+    for expected in [1, 0, 0] {
+        world.ctx.forget_store("default", "sample");
+        world.settle().await;
+        let status = &world.cluster()["status"];
+        assert_eq!(
+            [&status["lastScheduleTime"], &status["nextBackupTime"]],
+            [&hour(60), &hour(80)]
+        );
+        assert_eq!(world.kube.names(BACKUPS).len(), expected);
+        for name in world.kube.names(BACKUPS) {
+            world.kube.force_delete(BACKUPS, &name);
+        }
+    }
 }

@@ -1,0 +1,192 @@
+//! Tests the agent's commands against a bucket, always with a Secret and a loopback endpoint.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::fake_s3::FakeS3;
+use super::{BACKUP, RESTORE, SAVE, Sandbox, snapshot};
+
+const KEY: &str = "bk/a/b.db";
+
+struct Bucket {
+    sandbox: Sandbox,
+    service: FakeS3,
+    target: Value,
+}
+
+impl Bucket {
+    fn new() -> Self {
+        let restore = r#"[ "$2" != restore ] || { mkdir "$5"; cp "$3" "$5/db"; }"#;
+        let (sandbox, service) = (Sandbox::new(&format!("{SAVE}{restore}")), FakeS3::start());
+        let target = json!({
+            "bucket": "backups",
+            "endpoint": service.endpoint,
+            "credentialsSecretRef": { "name": "s3" },
+        });
+        let me = Self {
+            sandbox,
+            service,
+            target,
+        };
+        me.write("AWS_ACCESS_KEY_ID", "\u{feff}test-id\r\n");
+        me.write("AWS_SECRET_ACCESS_KEY", "test-key\n");
+        me
+    }
+
+    fn write(&self, file: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.sandbox.path(file), content).unwrap();
+    }
+
+    /// Runs the agent as in a store's image: without root certificates or a proxy.
+    fn run(&self, line: &str) -> Result<(), String> {
+        let line = format!("{line} --s3={} --s3-key={KEY} --s3-secrets=~", self.target);
+        let output = Command::new(env!("CARGO_BIN_EXE_ballast-operator"))
+            .args(self.sandbox.words(&line))
+            .env_clear()
+            .env("SSL_CERT_FILE", "/dev/null")
+            .env("AWS_METADATA_ENDPOINT", &self.service.endpoint)
+            .output()
+            .unwrap();
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or(String::from_utf8(output.stderr).unwrap())
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, with: &str) {
+        let error = self.run(line).unwrap_err();
+        assert!(
+            error.contains(with) && !error.contains("test-id"),
+            "{error}"
+        );
+    }
+}
+
+/// A snapshot in which every MiB differs.
+fn large_snapshot(mebibytes: u8) -> Vec<u8> {
+    let mut bytes = (0..mebibytes)
+        .map(|n| vec![n; 1 << 20])
+        .collect::<Vec<_>>()
+        .concat();
+    bytes.extend(Sha256::digest(&bytes));
+    bytes
+}
+
+#[test]
+fn a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
+    let (bucket, content) = (Bucket::new(), large_snapshot(33));
+    bucket.write("snapshot", &content);
+    bucket.run(BACKUP).unwrap();
+    assert_eq!(
+        bucket.service.state().requests.iter().map(|r| r.2).max(),
+        Some(8 << 20)
+    );
+    bucket.write("snapshot", "left by an interrupted download");
+    for _ in 0..2 {
+        bucket.write("report", "");
+        bucket
+            .run(&format!("{RESTORE} --mark=m --report=~/report"))
+            .unwrap();
+        assert_eq!(fs::read(bucket.sandbox.path("report")).unwrap(), b"42");
+        bucket.service.state().objects.clear();
+    }
+    assert!(fs::read(bucket.sandbox.path("data/db")).unwrap() == content);
+}
+
+#[test]
+fn a_failed_upload_leaves_neither_an_object_nor_parts() {
+    let bucket = Bucket::new();
+    bucket.write("snapshot", large_snapshot(9));
+    bucket.service.state().denied = "complete";
+    bucket.fails(BACKUP, "AccessDenied");
+    let state = bucket.service.state();
+    assert!(state.objects.is_empty() && state.parts.is_empty());
+}
+
+#[test]
+fn a_snapshot_with_a_wrong_or_missing_hash_is_neither_uploaded_nor_restored() {
+    for (content, error) in [
+        (vec![7; 1056], "is corrupt"),
+        (vec![7; 1024], "is not a snapshot"),
+    ] {
+        let bucket = Bucket::new();
+        bucket.write("snapshot", &content);
+        bucket.fails(BACKUP, error);
+        assert!(bucket.service.state().requests.is_empty());
+        bucket.write("snapshot", snapshot());
+        bucket
+            .service
+            .state()
+            .objects
+            .insert(KEY.to_owned(), content);
+        bucket.fails(RESTORE, error);
+        assert!(!bucket.sandbox.path("data").exists());
+    }
+}
+
+#[test]
+fn uploads_are_signed_and_have_a_checksum_header_only_on_request() {
+    for checksums in [None, Some(true)] {
+        let mut bucket = Bucket::new();
+        bucket.target["checksums"] = json!(checksums);
+        bucket.run(BACKUP).unwrap();
+        let headers = &bucket.service.state().requests[0].1;
+        assert!(
+            headers["authorization"]
+                .to_str()
+                .unwrap()
+                .contains("Credential=test-id/")
+        );
+        assert_eq!(
+            headers
+                .keys()
+                .any(|name| name.as_str().contains("checksum")),
+            checksums.is_some()
+        );
+        assert!(!headers.contains_key("x-amz-trailer"));
+    }
+}
+
+#[test]
+fn the_bucket_test_names_each_missing_permission_and_cleans_up() {
+    let bucket = Bucket::new();
+    bucket.run("agent bucket").unwrap();
+    for denied in ["write", "read", "list", "delete"] {
+        assert!(bucket.service.state().objects.is_empty());
+        bucket.service.state().denied = denied;
+        bucket.fails(
+            "agent bucket",
+            &format!("cannot {denied} s3://backups/{KEY}: AccessDenied"),
+        );
+    }
+}
+
+#[test]
+fn an_unusable_secret_is_named_before_any_request() {
+    let mut bucket = Bucket::new();
+    bucket.target["caSecretRef"] = json!({ "name": "ca" });
+    bucket.fails(BACKUP, "Secret ca does not exist or has no ca.crt");
+    bucket.write("ca.crt", "hello");
+    bucket.fails(BACKUP, "is not a PEM certificate");
+    bucket.write("AWS_SECRET_ACCESS_KEY", "two\nlines");
+    bucket.fails(BACKUP, "must be one line");
+    bucket.write("AWS_SECRET_ACCESS_KEY", "");
+    bucket.fails(BACKUP, "has no AWS_SECRET_ACCESS_KEY");
+    assert!(bucket.service.state().requests.is_empty() && bucket.sandbox.calls().is_empty());
+}
+
+#[test]
+fn removal_deletes_exactly_one_key_and_may_be_repeated() {
+    let bucket = Bucket::new();
+    let keys = [KEY, "bk/a/b.db.copy", "bk/ab/b.db"];
+    bucket.service.state().objects = keys.map(|key| (key.to_owned(), Vec::new())).into();
+    for _ in 0..2 {
+        bucket.run("agent remove --file=~/b.db").unwrap();
+        assert!(bucket.service.state().objects.keys().eq(&keys[1..]));
+    }
+}

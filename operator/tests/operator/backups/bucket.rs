@@ -1,0 +1,183 @@
+//! Tests the operator's part in backups to a bucket. No pod runs, so no bucket is contacted.
+
+use serde_json::{Value, json};
+
+use super::{make_old, with_completed_backup};
+use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
+use crate::support::{backup, cluster_with, merge};
+
+const TEST_POD: &str = "sample-bucket";
+
+fn s3() -> Value {
+    json!({
+        "bucket": "backups",
+        "prefix": "/bk/a/",
+        "endpoint": "http://127.0.0.1:9000",
+        "credentialsSecretRef": { "name": "s3" },
+    })
+}
+
+/// A spec with the bucket, and `change` merged into that.
+fn spec(change: Value) -> Value {
+    let mut s3 = s3();
+    merge(&mut s3, change);
+    json!({
+        "backup": { "storage": { "pvc": null, "s3": s3 } },
+        "metadata": { "labels": { "team": "a" }, "annotations": { "mesh": "off" } },
+    })
+}
+
+#[test]
+fn the_crd_names_mistakes_in_a_bucket() {
+    cluster_with(spec(json!({}))).validate_cel().unwrap();
+    for (change, fragment) in [
+        (spec(json!({ "bucket": "s3://backups" })), "without s3://"),
+        (
+            spec(json!({ "endpoint": "127.0.0.1:9000" })),
+            "https:// URL",
+        ),
+        (
+            spec(json!({ "credentialsSecretRef": null })),
+            "serviceAccountName",
+        ),
+        (
+            json!({ "backup": { "storage": { "s3": s3() } } }),
+            "one of pvc and s3",
+        ),
+        (
+            json!({ "bootstrap": { "restore": { "s3": s3() } } }),
+            "s3 and key",
+        ),
+        (
+            json!({ "bootstrap": { "restore": {} } }),
+            "one of backupRef and s3",
+        ),
+    ] {
+        let error = cluster_with(change).validate_cel().unwrap_err().to_string();
+        assert!(error.contains(fragment), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_bucket_is_tested_until_it_passes_and_again_when_its_settings_change() {
+    let world = World::running(spec(json!({}))).await;
+    assert_eq!(world.kube.names(CLAIMS), ["data-sample-0"]);
+    world.container_ends(TEST_POD, 1, "cannot delete: AccessDenied");
+    make_old(&world, TEST_POD);
+    world.settle().await;
+    assert_eq!(
+        world.status_and_reason("BackupReady"),
+        "False BucketCheckFailed"
+    );
+    assert!(world.message().contains("cannot delete"));
+    world.assert_up_to_date();
+
+    world.container_ends(TEST_POD, 0, "");
+    world.settle().await;
+    assert_eq!(
+        world.status_and_reason("BackupReady"),
+        "Unknown WaitingForFirstBackup"
+    );
+    assert_eq!(world.kube.names(PODS), ["sample-0"]);
+
+    world.edit(spec(json!({ "bucket": "other" })));
+    world.settle().await;
+    world.image_is_missing(TEST_POD);
+    make_old(&world, TEST_POD);
+    world.settle().await;
+    assert!(world.message().contains("no such image"));
+
+    world.edit(json!({ "backup": null }));
+    world.settle().await;
+    assert_eq!(world.kube.names(PODS), ["sample-0"]);
+}
+
+#[tokio::test]
+async fn an_object_is_removed_with_the_current_secret_or_else_the_recorded_one() {
+    for (bucket, secret) in [
+        (Some("backups"), "new"),
+        (Some("other"), "s3"),
+        (None, "s3"),
+    ] {
+        let world = with_completed_backup(spec(json!({}))).await;
+        let artifact = &world.kube.get(BACKUPS, "b").unwrap()["status"]["artifact"];
+        assert!(
+            artifact["uri"]
+                .as_str()
+                .unwrap()
+                .starts_with("s3://backups/bk/a/default/sample/")
+        );
+        let change = json!({ "bucket": bucket, "credentialsSecretRef": { "name": "new" } });
+        match bucket {
+            Some(_) => world.edit(spec(change)),
+            None => world.kube.force_delete(CLUSTERS, "sample"),
+        }
+        world.kube.delete(BACKUPS, "b");
+        world.settle_backup("b").await;
+        let pod = world.pod("b-remove");
+        assert_eq!(artifact["key"], world.flag("b-remove", "--s3-key").unwrap());
+        assert_eq!(
+            pod["spec"]["volumes"][1]["projected"]["sources"][0]["secret"]["name"],
+            secret
+        );
+        assert_eq!(pod["metadata"]["labels"]["team"], "a");
+        assert_eq!(pod["metadata"]["annotations"]["mesh"], "off");
+        world.container_ends("b-remove", 0, "");
+        world.settle_backup("b").await;
+        assert!(world.kube.names(BACKUPS).is_empty());
+    }
+}
+
+#[tokio::test]
+async fn p29_a_restore_from_an_object_bumps_the_revision_and_founds_a_new_cluster() {
+    let (world, pod) = (World::new(), "sample-restore");
+    world.apply(json!({ "bootstrap": { "restore": { "s3": s3(), "key": "bk/a/b.db" } } }));
+    world.settle().await;
+    assert_eq!(world.flag(pod, "--s3-key").unwrap(), "bk/a/b.db");
+    assert_eq!(world.flag(pod, "--bump-revision").unwrap(), "1000000000");
+    assert!(world.pod(pod).to_string().contains("--mark-compacted"));
+    let token = world.flag(pod, "--initial-cluster-token").unwrap();
+    assert!(token.ends_with(world.cluster()["metadata"]["uid"].as_str().unwrap()));
+    world.container_ends(pod, 0, "42");
+    world.settle().await;
+    world.kubelet_starts();
+    world.settle().await;
+    let restore = &world.cluster()["status"]["restore"];
+    assert_eq!(restore["backupName"], "s3://backups/bk/a/b.db");
+    assert_eq!(restore["backupRevision"], 42);
+}
+
+#[tokio::test]
+async fn p35_retention_spares_other_stores_of_the_bucket_and_on_demand_backups() {
+    let world = World::running(spec(json!({}))).await;
+    let uid = world.cluster()["metadata"]["uid"].take();
+    for (prefix, uid) in [("a", uid.as_str().unwrap()), ("ab", "other")] {
+        for n in 0..=5 {
+            let mut object = json!(backup(&format!("{prefix}-{n}"), uid, Some(true)));
+            let key = format!("bk/{prefix}/{n}.db");
+            let artifact = json!({ "uri": format!("s3://backups/{key}"), "s3": s3(), "key": key });
+            let labels = json!({ "ballast.dev/scheduled": (n > 0).then_some("true") });
+            merge(
+                &mut object,
+                json!({
+                    "metadata": { "labels": labels, "finalizers": ["ballast.dev/backup"] },
+                    "status": { "location": null, "artifact": artifact },
+                }),
+            );
+            world.kube.put(BACKUPS, object);
+        }
+    }
+    world.settle().await;
+    for name in world.kube.names(BACKUPS) {
+        world.settle_backup(&name).await;
+    }
+    let removers = world
+        .kube
+        .names(PODS)
+        .into_iter()
+        .filter(|pod| pod.ends_with("-remove"));
+    let keys: Vec<_> = removers
+        .filter_map(|pod| world.flag(&pod, "--s3-key"))
+        .collect();
+    assert_eq!(keys, ["bk/a/1.db", "bk/a/2.db", "bk/a/3.db"]);
+}
