@@ -3,6 +3,7 @@
 //! ```text
 //! crd/      the API                      cluster/  pipeline of a StoreCluster
 //! agent/    runs inside helper pods      backup/   pipeline of a StoreBackup
+//! plugin/   `kubectl ballast`
 //! ```
 //!
 //! The operator decides from what it observes, never from what it remembers. A "pass" is one
@@ -22,6 +23,7 @@ pub mod leader;
 pub mod memory;
 pub mod metrics;
 pub mod objects;
+pub mod plugin;
 pub mod pod_state;
 pub mod quantity;
 pub mod reconcile;

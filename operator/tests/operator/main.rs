@@ -12,6 +12,7 @@ mod generated;
 mod leader;
 mod members;
 mod plan;
+mod plugin;
 mod process;
 mod reconcile;
 mod released;

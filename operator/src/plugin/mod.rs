@@ -1,0 +1,173 @@
+//! `kubectl ballast`: parses the command line, runs the command and prints its result.
+//!
+//! The plugin never changes a member itself. It records a request on a Kubernetes object
+//! (`crd/requests.rs`), and watches the operator carry it out when that is safe.
+
+mod backup;
+mod members;
+mod output;
+mod problems;
+mod report;
+mod restore;
+mod session;
+mod shell;
+mod status;
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use clap::{ArgAction, Args, Parser, Subcommand};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::{Client, Config};
+
+use self::output::Format;
+use self::session::Session;
+use crate::objects::Objects;
+use crate::quantity;
+
+/// Inspects and maintains Ballast stores.
+#[derive(Debug, Parser)]
+#[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version)]
+pub struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
+struct Options {
+    /// Namespace of the store. Defaults to that of the context.
+    #[arg(short, long, global = true)]
+    namespace: Option<String>,
+    /// The kubeconfig context to use.
+    #[arg(long, global = true)]
+    context: Option<String>,
+    /// Path of the kubeconfig file.
+    #[arg(long, global = true)]
+    kubeconfig: Option<PathBuf>,
+    /// Print the result for programs.
+    #[arg(short, long, global = true)]
+    output: Option<Format>,
+    /// Wait until the operator has carried out the request.
+    #[arg(long, global = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_value = "true", default_missing_value = "true")]
+    wait: bool,
+    /// How long to wait. The request stays in effect after a timeout.
+    #[arg(long, global = true, default_value = "10m", value_parser = duration)]
+    timeout: Duration,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show a store's health, its problems and what to do about them.
+    Status { store: String },
+    /// List a store's members.
+    Members { store: String },
+    /// Make a member the leader; by default, any ready follower.
+    MoveLeader {
+        store: String,
+        member: Option<String>,
+    },
+    /// Restart members one at a time; by default, all.
+    Restart { store: String, members: Vec<String> },
+    /// Stop a member and keep it stopped. It keeps its volume and its membership.
+    Fence { store: String, member: String },
+    /// Start a fenced member again.
+    Unfence { store: String, member: String },
+    /// Defragment members one at a time; by default, all.
+    Defrag { store: String, members: Vec<String> },
+    /// Replace a member by a new one with an empty volume.
+    Replace { store: String, member: String },
+    /// Take a backup, which retention never deletes.
+    Backup {
+        store: String,
+        /// Name of the StoreBackup. Defaults to the store's name and a random suffix.
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// Create a new store from a backup.
+    Restore(Box<restore::RestoreArgs>),
+    /// Open a local shell, or run a command, in which etcdctl reaches the store.
+    Shell(shell::ShellArgs),
+    /// Print a store's objects and events for a bug report, redacted.
+    Report {
+        store: String,
+        /// Include the end of each pod's log. Logs may name keys and users.
+        #[arg(long)]
+        logs: bool,
+    },
+}
+
+impl Cli {
+    /// A client for the Kubernetes cluster that kubectl would use with the same flags.
+    pub async fn connect(&self) -> Result<Client> {
+        let options = KubeConfigOptions {
+            context: self.options.context.clone(),
+            ..KubeConfigOptions::default()
+        };
+        let load = async {
+            anyhow::Ok(match (&self.options.kubeconfig, &options.context) {
+                (Some(path), _) => {
+                    Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &options).await?
+                }
+                (None, Some(_)) => Config::from_kubeconfig(&options).await?,
+                (None, None) => Config::infer().await?,
+            })
+        };
+        // These errors already quote their causes.
+        let config = Box::pin(load).await.map_err(|error| anyhow!("{error}"))?;
+        Ok(Client::try_from(config)?)
+    }
+
+    /// Runs the command and writes its result to `out`. Progress goes to stderr.
+    pub async fn run(&self, client: &Client, out: &mut dyn Write) -> Result<ExitCode> {
+        Box::pin(self.dispatch(client, out)).await
+    }
+
+    async fn dispatch(&self, client: &Client, out: &mut dyn Write) -> Result<ExitCode> {
+        let options = &self.options;
+        let namespace = options
+            .namespace
+            .as_deref()
+            .unwrap_or(client.default_namespace());
+        let session = &Session {
+            objects: Objects { client, namespace },
+            options,
+        };
+        let output = match &self.command {
+            Command::Status { store } => status::status(session, store).await,
+            Command::Members { store } => status::members(session, store).await,
+            Command::MoveLeader { store, member } => {
+                members::move_leader(session, store, member.as_deref()).await
+            }
+            Command::Restart { store, members } => members::restart(session, store, members).await,
+            Command::Fence { store, member } => members::fence(session, store, member, true).await,
+            Command::Unfence { store, member } => {
+                members::fence(session, store, member, false).await
+            }
+            Command::Defrag { store, members } => members::defrag(session, store, members).await,
+            Command::Replace { store, member } => members::replace(session, store, member).await,
+            Command::Backup { store, name } => {
+                backup::backup(session, store, name.as_deref()).await
+            }
+            Command::Restore(args) => restore::restore(session, args).await,
+            Command::Report { store, logs } => report::report(session, store, *logs).await,
+            Command::Shell(args) => return shell::shell(session, args).await,
+        };
+        output
+            .map_err(|error| anyhow!(session.scoped(&format!("{error:#}"))))?
+            .print(options.output, out)?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let secs = quantity::seconds(text).filter(|secs| *secs > 0);
+    secs.map(|secs| Duration::from_secs(secs.unsigned_abs()))
+        .ok_or("must be a positive duration such as 90s or 1h30m")
+}

@@ -1,0 +1,93 @@
+//! Prints a command's result as text, JSON or YAML.
+
+use std::io::{self, Write};
+
+use anyhow::Result;
+use clap::ValueEnum;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::Value;
+
+use crate::clock;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Format {
+    Json,
+    Yaml,
+}
+
+/// The result of a command.
+pub(super) struct Output {
+    /// Without a text, the default format is YAML.
+    pub text: Option<String>,
+    pub data: Value,
+}
+
+impl Output {
+    pub(super) fn new(text: String, data: Value) -> Self {
+        Self {
+            text: Some(text),
+            data,
+        }
+    }
+
+    pub(super) fn print(self, format: Option<Format>, out: &mut dyn Write) -> Result<()> {
+        let text = match (format, self.text) {
+            (None, Some(text)) => printable(&text),
+            (Some(Format::Json), _) => serde_json::to_string_pretty(&self.data)?,
+            (Some(Format::Yaml) | None, _) => serde_yaml_ng::to_string(&self.data)?,
+        };
+        match writeln!(out, "{}", text.trim_end()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
+        }
+    }
+}
+
+/// Prints progress or a warning, apart from the result.
+pub(super) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", printable(text));
+}
+
+/// Messages quote the output of containers, which must not control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
+}
+
+/// Aligns rows under a header, as kubectl does. An empty cell shows a dash.
+pub(super) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = [header.map(str::to_owned)]
+        .into_iter()
+        .chain(rows)
+        .collect();
+    let widths: [usize; N] =
+        std::array::from_fn(|i| rows.iter().map(|row| row[i].len()).max().unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let cells = row
+            .iter()
+            .map(|cell| if cell.is_empty() { "-" } else { cell });
+        let padded: Vec<_> = cells
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
+        padded.join("   ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// `5m ago` or `in 89d`.
+pub(super) fn relative(time: &Time) -> String {
+    let ahead = time.0.as_second() - clock::now().0.as_second();
+    let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (secs, unit) = units
+        .find(|(secs, _)| ahead.abs() >= 2 * secs)
+        .unwrap_or((1, 's'));
+    let count = ahead.abs() / secs;
+    if ahead > 0 {
+        format!("in {count}{unit}")
+    } else {
+        format!("{count}{unit} ago")
+    }
+}

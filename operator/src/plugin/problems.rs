@@ -1,0 +1,114 @@
+//! Finds what is wrong with a store, and the command that helps.
+//!
+//! The operator's conditions hold most of it. The plugin adds what the operator cannot report: that
+//! it is not running.
+
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+use serde::Serialize;
+
+use super::output::note;
+use super::session::{Session, Store};
+use crate::crd::conditions::{self, BACKUP_READY, DEGRADED, NO_SPACE, READY, reason};
+use crate::objects::request;
+
+/// Selects the Deployment of the operator's chart.
+const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=ballast-operator";
+
+#[derive(Debug, Serialize)]
+pub(super) struct Problem {
+    pub reason: String,
+    pub message: String,
+}
+
+impl Problem {
+    fn new(reason: &str, message: String) -> Self {
+        let reason = reason.to_owned();
+        Self { reason, message }
+    }
+}
+
+/// The store's problems, the most fundamental first.
+pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(operator(session).await.or_else(|| unobserved(store)));
+    for (type_, bad) in [
+        (DEGRADED, "True"),
+        (READY, "False"),
+        (READY, "Unknown"),
+        (NO_SPACE, "True"),
+        (BACKUP_READY, "False"),
+    ] {
+        if let Some(condition) = conditions::get(&store.status.conditions, type_)
+            && condition.status == bad
+            && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&condition.reason.as_str())
+            && !problems
+                .iter()
+                .any(|known| known.message.contains(&condition.message))
+        {
+            problems.push(with_command(store, condition));
+        }
+    }
+    for problem in &mut problems {
+        problem.message = session.scoped(&problem.message);
+    }
+    problems
+}
+
+fn with_command(store: &Store, condition: &Condition) -> Problem {
+    let (name, message) = (&store.name, &condition.message);
+    let advice = match condition.reason.as_str() {
+        _ if message.contains('`') => String::new(),
+        reason::INVALID_SPEC | reason::INVALID_SCHEDULE | reason::QUOTA_REACHED => {
+            format!("; change the spec with `kubectl edit stc {name}`")
+        }
+        _ => format!("; see `kubectl describe stc {name}`"),
+    };
+    Problem::new(&condition.reason, format!("{message}{advice}"))
+}
+
+fn unobserved(store: &Store) -> Option<Problem> {
+    let message = format!(
+        "the operator has not processed the current spec; if this lasts, check that it runs and \
+         watches this namespace: `kubectl get pods -A -l {OPERATOR_SELECTOR}`"
+    );
+    (!store.is_observed()).then(|| Problem::new("SpecNotObserved", message))
+}
+
+pub(super) async fn warn_of_operator(session: &Session<'_>) {
+    if let Some(problem) = operator(session).await {
+        note(&format!("warning: {}", session.scoped(&problem.message)));
+    }
+}
+
+/// Reports an operator that is not running. None also if the user may not list Deployments.
+async fn operator(session: &Session<'_>) -> Option<Problem> {
+    let api = Api::<Deployment>::all(session.objects.client.clone());
+    let params = ListParams::default().labels(OPERATOR_SELECTOR);
+    let all = request::<Deployment, _>("list", OPERATOR_SELECTOR, api.list(&params))
+        .await
+        .ok()?
+        .items;
+    if all
+        .iter()
+        .any(|d| d.status.as_ref().and_then(|s| s.ready_replicas) > Some(0))
+    {
+        return None;
+    }
+    let Some(deployment) = all.first() else {
+        let message = "found no Deployment of the operator, so the status may be stale: \
+                       look for its chart with `helm list -A`, and install it if it is missing";
+        return Some(Problem::new("OperatorNotFound", message.to_owned()));
+    };
+    let (name, namespace) = (deployment.name_any(), deployment.namespace()?);
+    let advice = if deployment.spec.as_ref()?.replicas == Some(0) {
+        format!("start it with `kubectl scale deployment {name} --replicas=1 -n {namespace}`")
+    } else {
+        format!("see `kubectl describe pods -l {OPERATOR_SELECTOR} -n {namespace}`")
+    };
+    let message = format!(
+        "the operator is not running, so the status is stale and nothing is repaired: {advice}"
+    );
+    Some(Problem::new("OperatorNotRunning", message))
+}

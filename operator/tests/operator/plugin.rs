@@ -1,0 +1,213 @@
+//! Tests `kubectl ballast` against the in-memory API server, with and without the operator.
+
+use std::time::Duration;
+
+use ballast_operator::plugin::Cli;
+use clap::Parser;
+use serde_json::{Value, json};
+
+use crate::support::backup;
+use crate::support::world::{BACKUPS, CLUSTERS, PODS, World};
+
+/// The command's output or its error, while the operator does nothing.
+async fn run(world: &World, line: &str) -> Result<String, String> {
+    let cli = Cli::try_parse_from(
+        ["kubectl-ballast"]
+            .into_iter()
+            .chain(line.split_whitespace()),
+    )
+    .unwrap();
+    let mut out = Vec::new();
+    cli.run(&world.kube.client(), &mut out)
+        .await
+        .map_err(|error| error.to_string())?;
+    Ok(String::from_utf8(out).unwrap())
+}
+
+/// The command's output. The operator starts late, so a command that does not wait has no effect.
+async fn carry_out(world: &World, line: &str) -> String {
+    let operator = Box::pin(async {
+        loop {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            world.converge().await;
+        }
+    });
+    let line = format!("{line} --timeout=30s");
+    tokio::select! {
+        output = run(world, &line) => output.unwrap(),
+        never = operator => never,
+    }
+}
+
+#[track_caller]
+fn assert_has(text: &str, fragment: &str) {
+    assert!(text.contains(fragment), "no {fragment:?} in {text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_commands_return_when_the_operator_has_carried_them_out() {
+    let world = &World::replicated(json!({})).await;
+    assert_eq!(
+        carry_out(world, "move-leader sample 2").await,
+        "sample-2 is the leader\n"
+    );
+    assert_eq!(world.cluster()["status"]["leader"], "sample-2");
+
+    let before = world.pod_uids();
+    carry_out(world, "restart sample sample-1").await;
+    let kept: Vec<_> = world
+        .pod_uids()
+        .iter()
+        .map(|uid| before.contains(uid))
+        .collect();
+    assert_eq!(kept, [true, false, true]);
+
+    carry_out(world, "fence sample 1").await;
+    assert_eq!(world.kube.names(PODS), ["sample-0", "sample-2"]);
+    assert_has(&run(world, "members sample").await.unwrap(), "Fenced");
+    carry_out(world, "unfence sample 1").await;
+    assert_eq!(world.kube.names(PODS).len(), 3);
+
+    let members = carry_out(world, "defrag sample -o yaml").await;
+    assert_eq!(members.matches("lastDefragmentationTime").count(), 3);
+
+    let before = world.member_ids();
+    carry_out(world, "replace sample 0").await;
+    assert_eq!(
+        world
+            .member_ids()
+            .iter()
+            .filter(|id| !before.contains(id))
+            .count(),
+        1
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistake_is_named_and_changes_nothing() {
+    let world = &World::running(json!({ "backup": null })).await;
+    world
+        .kube
+        .put(BACKUPS, json!(backup("bad", "uid", Some(false))));
+    world.kube.writes();
+    for (line, error) in [
+        (
+            "status sample -n other",
+            "does not exist in namespace other",
+        ),
+        ("restart sample 0 7", "no member 7; its members: sample-0"),
+        ("fence sample x", "no member x"),
+        ("move-leader sample", "no ready follower"),
+        ("backup sample", "set spec.backup"),
+        ("restore new --from typo", "StoreBackup typo does not exist"),
+        ("restore new --from bad", "backup bad failed"),
+        ("restore new --from s3://b/k", "give --size"),
+        ("restore new --from s3://b/ --size 1Gi", "one object"),
+        (
+            "restore new --from s3://b/k --size 1Gi",
+            "--credentials-secret",
+        ),
+    ] {
+        assert_has(&run(world, line).await.unwrap_err(), error);
+    }
+    assert!(world.kube.writes().is_empty());
+    assert_has(
+        &run(world, "restart sample --timeout 3s").await.unwrap_err(),
+        "timed out after 3s",
+    );
+    assert_eq!(
+        run(world, "restart sample --wait=false").await.unwrap(),
+        "requested\n"
+    );
+}
+
+#[tokio::test]
+async fn status_names_the_cause_and_the_command_for_a_stopped_operator_and_a_failed_backup() {
+    let world = &World::running(json!({})).await;
+    let deploy = |replicas: i32| {
+        let labels = json!({ "app.kubernetes.io/name": "ballast-operator" });
+        world.kube.put(
+            "apis/apps/v1/deployments",
+            json!({
+                "metadata": { "name": "op", "namespace": "system", "labels": labels },
+                "spec": { "replicas": replicas },
+                "status": { "readyReplicas": replicas },
+            }),
+        );
+    };
+    let status = async || run(world, "status sample -n default").await.unwrap();
+    assert_has(&status().await, "OperatorNotFound");
+    deploy(0);
+    assert_has(
+        &status().await,
+        "`kubectl scale deployment op --replicas=1 -n system`",
+    );
+    deploy(1);
+    assert!(!status().await.contains("Problems"));
+
+    let uid = world.cluster()["metadata"]["uid"].take();
+    world.kube.put(
+        BACKUPS,
+        json!(backup("b", uid.as_str().unwrap(), Some(false))),
+    );
+    world.settle().await;
+    assert_has(
+        &status().await,
+        "set by the test; see `kubectl describe stb b -n default`",
+    );
+    world.edit(json!({ "quota": "2Gi" }));
+    assert_has(&status().await, "SpecNotObserved");
+}
+
+#[tokio::test]
+async fn restore_copies_the_spec_but_not_what_stops_a_store() {
+    let world = &World::new();
+    world.apply(json!({ "replicas": 0, "paused": true, "fenced": ["sample-0"], "future": 1 }));
+    world
+        .kube
+        .put(BACKUPS, json!(backup("b", "uid", Some(true))));
+    let printed = run(world, "restore new --from b --dry-run").await.unwrap();
+    assert_eq!(world.kube.names(CLUSTERS), ["sample"]);
+    run(world, "restore new --from b --wait=false")
+        .await
+        .unwrap();
+    let spec = &world.kube.get(CLUSTERS, "new").unwrap()["spec"];
+    assert_eq!(
+        serde_yaml_ng::from_str::<Value>(&printed).unwrap()["spec"],
+        *spec
+    );
+    assert_eq!(spec["bootstrap"]["restore"]["backupRef"]["name"], "b");
+    let fields = ["replicas", "future", "paused", "fenced"].map(|field| &spec[field]);
+    assert_eq!(json!(fields), json!([3, 1, null, null]));
+    assert_has(
+        &run(world, "restore sample --from b").await.unwrap_err(),
+        "needs a new name",
+    );
+}
+
+#[tokio::test]
+async fn a_report_has_the_objects_of_the_store_and_no_credentials() {
+    let world =
+        &World::running(json!({ "metadata": { "annotations": { "vault": "hunter2" } } })).await;
+    world.edit(json!({ "options": { "auth-token": "hunter2" } }));
+    let sidecar = json!({
+        "name": "sidecar",
+        "env": [{ "name": "KEY", "value": "hunter2" }],
+        "command": ["sh", "-c", "A=1 login --password hunter2"],
+        "args": ["--password", "hunter2", "--api-token=hunter2"],
+    });
+    world.kube.change(
+        PODS,
+        "sample-0",
+        json!({ "spec": { "initContainers": [sidecar] } }),
+    );
+    let report = run(world, "report sample").await.unwrap();
+    assert!(!report.contains("hunter2"), "{report}");
+    for kept in [
+        "--api-token=REDACTED",
+        "--name=sample-0",
+        "kind: PersistentVolumeClaim",
+    ] {
+        assert_has(&report, kept);
+    }
+}
