@@ -6,8 +6,8 @@
 //!
 //! `marks.rs` takes the last two steps.
 
-use super::{Start, Step, blocker, certificates, marks, restore, volumes};
-use crate::cluster::view::View;
+use super::{Start, Step, StopCause, blocker, certificates, marks, restore, volumes};
+use crate::cluster::view::{PodState, View};
 
 /// A new store is created only after it owns both of its Services.
 pub(super) fn may_create(view: &View) -> bool {
@@ -40,6 +40,14 @@ pub(super) fn pod(view: &View) -> Option<Step> {
         .slots
         .get(&0)
         .filter(|_| !view.has_run() && may_create(view))?;
+    if slot.volume_is_terminating() {
+        // A failing pod that never had clients only keeps the deleted claim from being replaced.
+        let pod = slot.usable_pod()?;
+        let may_hold_data =
+            pod.marks.serving || pod.always_founds || slot.volume.as_ref()?.inherited;
+        return (matches!(pod.state, PodState::Failing { .. }) && !may_hold_data)
+            .then_some(Step::DeletePod(0, StopCause::Terminated));
+    }
     slot.usable_volume()?;
     if slot.pod.is_some() || view.is_fenced(slot) || !certificates::are_ready(view, slot) {
         return None;

@@ -56,6 +56,10 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     if view.voters().any(|voter| voter.marked_id().is_none()) {
         return wait("every member to have an annotated volume");
     }
+    // Until then the first pod would found a second cluster on a disk that came back empty.
+    if !view.pods().any(|pod| pod.marks.serving) {
+        return wait("the first member's pod to be labelled");
+    }
     quorum::may_add(view, group)?;
     let slot = view.slots.get(&ordinal);
     if let Some(pod) = slot.and_then(|slot| slot.pod.as_ref()) {

@@ -78,6 +78,7 @@ const PROCEDURES: &[Procedure] = &[
     Single(backups::final_backup),
     Single(alarms::corrupt),
     Single(alarms::no_space),
+    Disruptive(|view, _| Ok(transport::first_member(view))),
     Disruptive(repair::lost),
     Disruptive(learner::plan),
     Disruptive(grow::plan),

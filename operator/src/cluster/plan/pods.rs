@@ -4,11 +4,15 @@
 
 use ballast_api::supervision::exit;
 
-use super::{Start, Step, StopCause, backups, certificates, is_outdated};
+use super::{Start, Step, StopCause, backups, certificates, is_outdated, repair};
 use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
 
 /// A pod that has been unhealthy for this long is down, not starting.
 pub(super) const DOWN_AFTER_SECS: i64 = 60;
+/// How long a voter may fail without a known cause before its pod gets the current member list.
+const STALE_FLAGS_SECS: i64 = 600;
+/// The exit status of a failure that the server does not classify.
+const EXIT_UNCLASSIFIED: u8 = 1;
 
 pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
     // A pod needs its claim, and deleting the pod would let a terminating claim disappear.
@@ -22,7 +26,10 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
             return Some(Step::Wait(wait));
         }
         StopCause::Hibernation
-    } else if pod.state == PodState::Terminated || has_room_again(pod, volume) {
+    } else if pod.state == PodState::Terminated
+        || has_room_again(pod, volume)
+        || may_have_stale_flags(view, slot, pod)
+    {
         StopCause::Terminated
     } else if slot.healthy || pod.state == PodState::Ready {
         return None;
@@ -75,8 +82,16 @@ fn has_room_again(pod: &MemberPod, volume: &Volume) -> bool {
         .is_some_and(|then| volume.capacity > Some(then))
 }
 
+/// A member on an empty disk reports its data as lost only if `--initial-cluster` leads it to its
+/// entry in the member list. The URLs may have changed since the pod was created.
+fn may_have_stale_flags(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
+    slot.is_voter()
+        && slot.exit_status() == Some(EXIT_UNCLASSIFIED)
+        && view.now - pod.since >= STALE_FLAGS_SECS
+}
+
 /// A member that is down gets a changed spec without a check, because the change may be the fix. It
-/// does not while another member has that spec and has not come up with it.
+/// keeps proven inputs while another member has that spec and has not come up with it.
 fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
     let waits_for_quorum = view.group.is_none() && slot.report().is_some();
     let is_down = pod.state != PodState::NotReady
@@ -84,16 +99,24 @@ fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
     let is_unproven = || {
         view.stable_inputs
             .as_ref()
-            .is_some_and(|stable| *stable != view.inputs)
+            .is_some_and(|stable| *stable != view.inputs && *stable == pod.inputs)
             && view.slots.values().any(|other| {
                 other.ordinal != slot.ordinal
                     && other.report().is_none()
                     && !view.is_fenced(other)
+                    && repair::evidence(view, other).is_none()
                     && other
                         .volume
                         .as_ref()
                         .is_some_and(|v| v.marks.inputs.as_ref() == Some(&view.inputs))
             })
     };
-    is_down && is_outdated(view, slot) && certificates::are_ready(view, slot) && !is_unproven()
+    // Under a new image, damage would no longer count as evidence for a repair.
+    let awaits_repair =
+        slot.is_voter() && view.desired.repair.automatic && repair::evidence(view, slot).is_some();
+    is_down
+        && !awaits_repair
+        && is_outdated(view, slot)
+        && certificates::are_ready(view, slot)
+        && !is_unproven()
 }

@@ -10,6 +10,16 @@ use super::{Next, Reason, Step};
 use crate::cluster::view::{Slot, Transport, View};
 use crate::store::Group;
 
+/// Corrects the URL of a first member that was restarted with the other scheme before the operator
+/// had seen its member list. No learner could reach it.
+pub(super) fn first_member(view: &View) -> Option<Step> {
+    let slot = view.leader().filter(|_| view.voters().count() == 1)?;
+    let transport = slot.usable_pod()?.transport;
+    let (ordinal, tls) = (slot.ordinal, transport.has_tls());
+    (transport != Transport::Both && slot.member.as_ref()?.uses_tls() != tls)
+        .then_some(Step::SetPeerUrl { ordinal, tls })
+}
+
 pub(super) fn plan(view: &View, _: &Group) -> Next {
     let tls = view.final_transport().has_tls();
     let next = view

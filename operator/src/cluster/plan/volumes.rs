@@ -35,10 +35,11 @@ pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
 }
 
 pub(super) fn growth(view: &View, slot: &Slot) -> Option<Step> {
-    // Kubernetes expands only bound claims.
+    // Kubernetes expands only bound claims. One that is due for replacement is expanded only if it
+    // is full, because the replacement needs working members.
     let volume = slot
         .usable_volume()
-        .filter(|v| !v.pending && !is_unsuitable(view, v))?;
+        .filter(|v| !v.pending && (!is_unsuitable(view, v) || slot.disk_is_full()))?;
     if volume.requested < view.desired.storage_bytes {
         return Some(Step::UpdateVolume(slot.ordinal));
     }

@@ -1,5 +1,7 @@
 //! A slot: the volume, the pod and the member that share one ordinal.
 
+use ballast_api::supervision::exit;
+
 use super::{MemberPod, PodState, Presence, Volume};
 use crate::store::{Group, Member, MemberReport};
 
@@ -73,6 +75,19 @@ impl Slot {
     pub fn pod_is_ready(&self) -> bool {
         self.usable_pod()
             .is_some_and(|pod| pod.state == PodState::Ready)
+    }
+
+    /// The status with which the member's container keeps exiting.
+    pub fn exit_status(&self) -> Option<u8> {
+        match self.pod.as_ref()?.state {
+            PodState::Failing { exit_status, .. } => exit_status,
+            _ => None,
+        }
+    }
+
+    pub fn disk_is_full(&self) -> bool {
+        self.exit_status() == Some(exit::DISK_FULL)
+            || self.report().is_some_and(|report| report.disk_full)
     }
 
     /// Whether this is a healthy voter to which the client Service routes.
