@@ -51,6 +51,7 @@ fn of_start(error: &StartError) -> Exit {
         StartError::DataDir(DataDirError::Io { source, .. })
         | StartError::Tls(TlsError::Auto { source, .. }) => Cause::of_io(source).into(),
         StartError::Tls(_)
+        | StartError::Auth(_)
         | StartError::Tracing(_)
         | StartError::Bootstrap(BootstrapError::InitialCluster(_)) => Exit::BadConfig,
         StartError::Bootstrap(
