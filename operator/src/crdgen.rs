@@ -7,9 +7,12 @@ use std::{fs, io};
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::crd::{StoreBackup, StoreCluster};
+
+/// The release that generated a CRD.
+pub const RELEASE_ANNOTATION: &str = "ballast.dev/release";
 
 /// The directories with the generated files, relative to the repository root.
 pub const FOLDERS: [&str; 2] = ["crds", "charts/ballast-operator/crds"];
@@ -36,16 +39,28 @@ pub fn write(root: &Path) -> io::Result<()> {
 
 /// Every CRD as (file name, YAML).
 pub fn all() -> Vec<(String, String)> {
-    [StoreCluster::crd(), StoreBackup::crd()]
-        .into_iter()
-        .map(|crd| (format!("{}.yaml", crd.spec.names.plural), print(&crd)))
-        .collect()
+    let file = |crd: &Value| {
+        let plural = crd["spec"]["names"]["plural"].as_str().unwrap_or_default();
+        let yaml = serde_yaml_ng::to_string(crd).expect("a CRD is plain data");
+        (format!("{plural}.yaml"), yaml)
+    };
+    definitions().iter().map(file).collect()
 }
 
-fn print(crd: &CustomResourceDefinition) -> String {
-    let mut value = serde_json::to_value(crd).expect("a CRD is plain data");
+/// Every CRD as it is installed.
+pub fn definitions() -> Vec<Value> {
+    let mut cluster = definition(&StoreCluster::crd());
+    // Flux and `helm --wait` take an object without a status for ready.
+    let schema = &mut cluster["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    schema["properties"]["status"]["default"] = json!({ "observedGeneration": -1 });
+    vec![cluster, definition(&StoreBackup::crd())]
+}
+
+fn definition(crd: &CustomResourceDefinition) -> Value {
+    let mut value = json!(crd);
     normalize(&mut value, false);
-    serde_yaml_ng::to_string(&value).expect("a CRD is plain data")
+    value["metadata"]["annotations"][RELEASE_ANNOTATION] = env!("CARGO_PKG_VERSION").into();
+    value
 }
 
 /// Drops `nullable` and the descriptions inside `POD_FIELDS`, and prints bounds as integers.

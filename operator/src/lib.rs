@@ -19,6 +19,7 @@ pub mod crd;
 pub mod crdgen;
 pub mod events;
 pub mod http;
+pub mod install;
 pub mod leader;
 pub mod memory;
 pub mod metrics;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use ballast_operator::agent::{self, AgentCommand, AgentError};
 use ballast_operator::run::{self, Namespaces, RunArgs};
-use ballast_operator::{crdgen, release};
+use ballast_operator::{crdgen, install, release};
 use clap::{Parser, Subcommand};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
@@ -24,11 +24,14 @@ enum Command {
     Run(RunArgs),
     /// Remove the operator's finalizers from all objects, after an uninstall.
     Release(Namespaces),
-    /// Print the CRDs, or write one file per kind.
+    /// Print the CRDs, write one file per kind, or apply them.
     Crds {
         /// Write to `crds/` and to the chart, relative to the current directory.
         #[arg(long)]
         write: bool,
+        /// Create or upgrade them in the cluster, unless they are from a newer release.
+        #[arg(long, conflicts_with = "write")]
+        apply: bool,
     },
     /// Take, restore or remove a backup; used by the operator's helper pods.
     #[command(subcommand)]
@@ -64,10 +67,12 @@ fn dispatch(command: Command) -> anyhow::Result<()> {
             let client = kube::Client::try_default().await?;
             release::release(&client, &namespaces.scopes()).await
         }),
-        Command::Crds { write: false } => Ok(std::io::stdout()
+        Command::Crds { apply: true, .. } => Runtime::new()?
+            .block_on(async { install::apply_crds(&kube::Client::try_default().await?).await }),
+        Command::Crds { write: false, .. } => Ok(std::io::stdout()
             .lock()
             .write_all(crdgen::stream().as_bytes())?),
-        Command::Crds { write: true } => Ok(crdgen::write(Path::new("."))?),
+        Command::Crds { write: true, .. } => Ok(crdgen::write(Path::new("."))?),
         Command::Agent(command) => Ok(agent::run(command)?),
     }
 }

@@ -29,7 +29,7 @@ use crate::metrics::Metrics;
 use crate::objects::Kind;
 use crate::reconcile::{error_policy, reconcile};
 use crate::store::GrpcStoreClient;
-use crate::{cluster, http};
+use crate::{cluster, http, install};
 
 /// Number of objects that a controller reconciles concurrently.
 const CONCURRENCY: u16 = 16;
@@ -98,6 +98,9 @@ pub struct RunArgs {
     /// Name of this instance in the Lease and in events; random by default.
     #[arg(long, env = "POD_NAME", default_value_t = random_identity(), hide_default_value = true)]
     pub identity: String,
+    /// This release's ClusterRoleBinding; exit if an older release watches all namespaces.
+    #[arg(long, env = "CLUSTER_ROLE_BINDING")]
+    pub cluster_role_binding: Option<String>,
     /// Address of /metrics, /healthz and /readyz.
     #[arg(long, env = "LISTEN_ADDRESS", default_value = "0.0.0.0:8080")]
     pub listen_address: SocketAddr,
@@ -117,6 +120,11 @@ pub async fn run(args: RunArgs) -> anyhow::Result<()> {
     let client = Client::try_default().await?;
     let version = client.apiserver_version().await?;
     tracing::info!(kubernetes = %version.git_version, identity = %args.identity, "starting operator");
+    // Before /readyz is served, so that a failed rollout leaves the previous operator running.
+    install::check_crds(&client).await?;
+    if let Some(binding) = &args.cluster_role_binding {
+        install::check_sole_release(&client, binding).await?;
+    }
     let ctx = Arc::new(context(client, &args));
     let server = tokio::spawn(http::serve(args.listen_address, ctx.clone()));
     let stop = CancellationToken::new();

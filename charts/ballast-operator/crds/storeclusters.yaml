@@ -1,6 +1,8 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    ballast.dev/release: 0.2.0
   name: storeclusters.ballast.dev
 spec:
   group: ballast.dev
@@ -1261,6 +1263,8 @@ spec:
             - message: bootstrap must not be added after creation
               rule: '!has(self.bootstrap) || has(oldSelf.bootstrap)'
           status:
+            default:
+              observedGeneration: -1
             description: Observed state of the store, and the history of its backups, defragmentations and restore.
             properties:
               alarms:
