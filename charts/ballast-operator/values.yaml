@@ -21,9 +21,13 @@ leaderElection: true
 # Namespaces to watch. If empty, all namespaces are watched, through a ClusterRole.
 watchNamespaces: []
 
-# Add StoreClusters and StoreBackups to the roles view, edit and admin. This needs ClusterRoles, so
-# by default it is done only when watchNamespaces is empty.
+# The next three need cluster-scoped objects, so null means true only if watchNamespaces is empty.
+# Add StoreClusters and StoreBackups to the roles view, edit and admin.
 aggregateRoles: null
+# Before an install or upgrade, run a Job that brings the CRDs up to date.
+upgradeCRDs: null
+# Warn a user who sets an even number of replicas. Needs Kubernetes 1.30.
+warnEvenReplicas: null
 
 # After `helm uninstall`, run a Job that removes the operator's finalizers from all objects.
 releaseOnUninstall: true
@@ -55,6 +59,24 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
-# A Service for /metrics.
 metrics:
+  # A Service for the operator's /metrics.
   service: true
+  # PodMonitors for the operator and for all members. Needs the Prometheus Operator.
+  podMonitor:
+    enabled: false
+    interval: 30s
+    # The labels that your Prometheus selects, for example {release: kube-prometheus-stack}.
+    labels: {}
+  # A PrometheusRule with the alerts of files/alerts.yaml. They rely on the PodMonitors' job names.
+  rules:
+    enabled: false
+    labels: {}
+    # Names of alerts to leave out.
+    disabled: []
+    backupMaxAgeHours: 26
+  # A ConfigMap with the files of dashboards/, for Grafana's sidecar.
+  dashboards:
+    enabled: false
+    # {grafana_dashboard: "1"} when empty.
+    labels: {}

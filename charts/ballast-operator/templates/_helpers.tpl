@@ -21,6 +21,25 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* Takes a list: the root, a suffix for the name, and extra labels. */}}
+{{- define "ballast-operator.metadata" -}}
+{{- $root := first . -}}
+name: {{ include "ballast-operator.name" $root }}-{{ index . 1 }}
+namespace: {{ $root.Release.Namespace }}
+labels:
+  {{- include "ballast-operator.labels" $root | fromYaml | merge (last . | default dict | deepCopy) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/*
+Non-empty if a feature with cluster-scoped objects is on. Takes a list: the root, and the name of a
+value that defaults to true only if all namespaces are watched.
+*/}}
+{{- define "ballast-operator.enabled" -}}
+{{- $values := (first .).Values }}
+{{- $value := get $values (last .) }}
+{{- if kindIs "bool" $value | ternary $value (empty $values.watchNamespaces) }}true{{ end }}
+{{- end }}
+
 {{/* User and placement of the pods of this chart. */}}
 {{- define "ballast-operator.podSettings" -}}
 {{- with .Values.imagePullSecrets }}

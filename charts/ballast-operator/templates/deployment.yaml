@@ -35,11 +35,16 @@ spec:
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         command: ["/usr/local/bin/ballast-operator"]
         args: ["run"]
+        terminationMessagePolicy: FallbackToLogsOnError
         env:
         - name: RUST_LOG
           value: {{ .Values.logLevel | quote }}
         - name: WATCH_NAMESPACES
           value: {{ join "," .Values.watchNamespaces | quote }}
+        {{- if not .Values.watchNamespaces }}
+        - name: CLUSTER_ROLE_BINDING
+          value: {{ .Release.Namespace }}-{{ include "ballast-operator.name" . }}
+        {{- end }}
         - name: STORE_REPOSITORY
           value: {{ .Values.store.repository | quote }}
         - name: STORE_PULL_SECRETS

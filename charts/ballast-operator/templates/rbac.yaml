@@ -39,10 +39,11 @@ subjects:
   namespace: {{ $.Release.Namespace }}
 {{- end }}
 {{- else }}
-{{- if .Release.IsInstall }}
+{{- /* The operator repeats this check, because `lookup` finds nothing under `helm template`. */}}
 {{- $own := printf "%s-%s" .Release.Namespace (include "ballast-operator.name" .) }}
+{{- if not (lookup "rbac.authorization.k8s.io/v1" "ClusterRoleBinding" "" $own) }}
 {{- range (lookup "rbac.authorization.k8s.io/v1" "ClusterRoleBinding" "" "").items }}
-{{- if and (eq (dig "labels" "app.kubernetes.io/name" "" .metadata) "ballast-operator") (ne .metadata.name $own) }}
+{{- if eq (dig "labels" "app.kubernetes.io/name" "" .metadata) "ballast-operator" }}
 {{- fail (printf "another release already watches all namespaces (ClusterRoleBinding %s): two operators would replace each other's pods" .metadata.name) }}
 {{- end }}
 {{- end }}
@@ -56,6 +57,10 @@ metadata:
     {{- include "ballast-operator.labels" . | nindent 4 }}
 rules:
 {{ include "ballast-operator.rules" . }}
+# To find another release that watches all namespaces.
+- apiGroups: ["rbac.authorization.k8s.io"]
+  resources: ["clusterrolebindings"]
+  verbs: ["list"]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

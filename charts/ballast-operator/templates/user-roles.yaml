@@ -1,4 +1,4 @@
-{{- if kindIs "bool" .Values.aggregateRoles | ternary .Values.aggregateRoles (empty .Values.watchNamespaces) }}
+{{- if include "ballast-operator.enabled" (list . "aggregateRoles") }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

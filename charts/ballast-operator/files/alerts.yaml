@@ -1,0 +1,90 @@
+# The rules of templates/prometheus-rule.yaml, which fills in the maximum age of a backup.
+# Their tests are in e2e/tests/chart/alerts_test.yaml.
+- alert: BallastStoreUnavailable
+  expr: |-
+    max by (namespace, name) (
+      ballast_operator_cluster_ready == 0
+      unless ballast_operator_cluster_voters == 0
+    )
+  for: 3m
+  labels: {severity: critical}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} does not serve clients.
+- alert: BallastStoreMemberDown
+  expr: |-
+    max by (namespace, name) (
+      ballast_operator_cluster_voters - ballast_operator_cluster_ready_voters > 0
+      and ballast_operator_cluster_ready == 1
+    )
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} has a voter that is not ready.
+- alert: BallastStoreDegraded
+  expr: max by (namespace, name) (ballast_operator_cluster_degraded) == 1
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} needs manual intervention.
+- alert: BallastStoreNoSpace
+  expr: max by (namespace, name) (ballast_operator_cluster_no_space) == 1
+  for: 1m
+  labels: {severity: critical}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} is at its quota and rejects writes.
+- alert: BallastStoreQuotaNearlyFull
+  expr: |-
+    max by (namespace, name) (
+      ballast_operator_cluster_db_size_in_use_bytes
+      / (ballast_operator_cluster_quota_bytes > 0)
+    ) > 0.8
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} uses over 80% of its quota.
+- alert: BallastBackupTooOld
+  expr: |-
+    time() - max by (namespace, name) (ballast_operator_cluster_last_backup_timestamp_seconds)
+    > BACKUP_MAX_AGE_HOURS * 3600
+    unless on (namespace, name) ballast_operator_cluster_voters == 0
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} has no recent backup.
+- alert: BallastCertificateExpiring
+  expr: |-
+    min by (namespace, name) (ballast_operator_cluster_certificate_expiry_timestamp_seconds > 0)
+    - time() < 7 * 24 * 3600
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} has a certificate that expires soon.
+- alert: BallastMemberNoLeader
+  expr: etcd_server_has_leader{job=~"ballast-etcd/.*"} == 0
+  for: 1m
+  labels: {severity: critical}
+  annotations:
+    summary: Member {{ $labels.namespace }}/{{ $labels.instance }} has no leader.
+- alert: BallastMemberSlowDisk
+  expr: |-
+    histogram_quantile(
+      0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~"ballast-etcd/.*"}[5m])
+    ) > 0.25
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: Member {{ $labels.namespace }}/{{ $labels.instance }} syncs its WAL slowly.
+- alert: BallastOperatorDown
+  expr: absent(up{job="ballast-operator"} == 1)
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: No operator is running, so stores are not repaired or backed up.
+- alert: BallastOperatorFailing
+  expr: |-
+    sum by (kind) (rate(ballast_operator_reconcile_failures_total[10m]))
+    / sum by (kind) (rate(ballast_operator_reconciles_total[10m])) > 0.5
+  for: 15m
+  labels: {severity: warning}
+  annotations:
+    summary: Most reconciles of {{ $labels.kind }} objects fail.
