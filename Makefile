@@ -140,7 +140,7 @@ test-peers: build ## Kubernetes' storage tests, etcd's own black-box tests
 test-kube: build ## the suites that need the Kubernetes of `make up`
 	$(E2E) test --only kube
 
-test-install: build ## the Debian package and the image archives
+test-install: build ## the Debian package, the image archives and the chart
 	$(E2E) test --only install
 
 # ---- measure -------------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ pub enum Group {
     Peers,
     /// The Kubernetes of `make up`.
     Kube,
-    /// A minimal Debian to install on.
+    /// A minimal Debian and a bare API server to install on.
     Install,
 }
 
@@ -43,7 +43,9 @@ impl Group {
             }
             Group::Peers => tools::ensure(&["etcd"], progress),
             Group::Install => {
-                packages::ensure_named(&["dpkg-dev", "skopeo"])?;
+                packages::ensure_named(&["dpkg-dev", "jsonnet", "lua5.1", "skopeo"])?;
+                tools::ensure(&["etcdctl", "helm", "kubernetes"], progress)?;
+                tools::prebuilt::promtool()?;
                 debian::root_archive(progress).map(drop)
             }
             Group::Kube => {
@@ -183,6 +185,7 @@ const SUITES: &[Suite] = &[
     test("fault_clock", Group::Wire, 240),
     test("snapshot_hundred", Group::Wire, 240),
     long("snapshot_hundred_long", "snapshot_hundred", 1_800),
+    test("chart", Group::Install, 400),
     test("install_packages", Group::Install, 240),
     full_only(test("install_cargo", Group::Install, 1_800)),
     // Starting a cluster takes half a minute when the machine is idle, and three when it is not.

@@ -1,0 +1,143 @@
+# promtool tests of the chart's alerts. Each test lists all alerts that fire after 30 minutes.
+rule_files: [rules.json]
+tests:
+- name: availability
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: ballast_operator_cluster_ready{name="well"}
+    values: 1x30
+  - series: ballast_operator_cluster_voters{name="well"}
+    values: 3x30
+  - series: ballast_operator_cluster_ready_voters{name="well"}
+    values: 3x30
+  - series: ballast_operator_cluster_degraded{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_ready{name="down"}
+    values: 0x30
+  - series: ballast_operator_cluster_voters{name="down"}
+    values: 3x30
+  - series: ballast_operator_cluster_ready_voters{name="down"}
+    values: 1x30
+  - series: ballast_operator_cluster_degraded{name="down"}
+    values: 1x30
+  - series: ballast_operator_cluster_ready{name="weak"}
+    values: 1x30
+  - series: ballast_operator_cluster_voters{name="weak"}
+    values: 3x30
+  - series: ballast_operator_cluster_ready_voters{name="weak"}
+    values: 2x30
+  - series: ballast_operator_cluster_ready{name="rolling"}
+    values: 1x30
+  - series: ballast_operator_cluster_voters{name="rolling"}
+    values: 3x30
+  - series: ballast_operator_cluster_ready_voters{name="rolling"}
+    values: 3x25 2x4
+  - series: ballast_operator_cluster_ready{name="hibernated"}
+    values: 0x30
+  - series: ballast_operator_cluster_voters{name="hibernated"}
+    values: 0x30
+  - series: ballast_operator_cluster_ready_voters{name="hibernated"}
+    values: 0x30
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastStoreUnavailable", name="down"}', value: 1}
+    - {labels: '{alertname="BallastStoreDegraded", name="down"}', value: 1}
+    - {labels: '{alertname="BallastStoreMemberDown", name="weak"}', value: 1}
+- name: space
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: ballast_operator_cluster_no_space{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_db_size_in_use_bytes{name="well"}
+    values: 79x30
+  - series: ballast_operator_cluster_quota_bytes{name="well"}
+    values: 100x30
+  - series: ballast_operator_cluster_db_size_in_use_bytes{name="tight"}
+    values: 81x30
+  - series: ballast_operator_cluster_quota_bytes{name="tight"}
+    values: 100x30
+  - series: ballast_operator_cluster_no_space{name="full"}
+    values: 1x30
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastStoreQuotaNearlyFull", name="tight"}', value: 1}
+    - {labels: '{alertname="BallastStoreNoSpace", name="full"}', value: 1}
+- name: backups and certificates
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: ballast_operator_cluster_last_backup_timestamp_seconds{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_certificate_expiry_timestamp_seconds{name="well"}
+    values: 700000x30
+  - series: ballast_operator_cluster_last_backup_timestamp_seconds{name="old"}
+    values: -3600x30
+  - series: ballast_operator_cluster_certificate_expiry_timestamp_seconds{name="old"}
+    values: 600000x30
+  - series: ballast_operator_cluster_last_backup_timestamp_seconds{name="hibernated"}
+    values: -3600x30
+  - series: ballast_operator_cluster_voters{name="hibernated"}
+    values: 0x30
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastBackupTooOld", name="old"}', value: 1}
+    - {labels: '{alertname="BallastCertificateExpiring", name="old"}', value: 1}
+- name: members
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: etcd_server_has_leader{job="ballast-etcd/a/b", instance="well"}
+    values: 1x30
+  - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", le="0.1"}
+    values: 0+100x30
+  - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", le="1"}
+    values: 0+100x30
+  - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="well", le="+Inf"}
+    values: 0+100x30
+  - series: etcd_server_has_leader{job="ballast-etcd/a/b", instance="ill"}
+    values: 0x30
+  - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="0.1"}
+    values: 0+50x30
+  - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="1"}
+    values: 0+100x30
+  - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="+Inf"}
+    values: 0+100x30
+  - series: etcd_server_has_leader{job="etcd", instance="foreign"}
+    values: 0x30
+  promql_expr_test:
+  - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastMemberNoLeader", instance="ill"}', value: 1}
+    - {labels: '{alertname="BallastMemberSlowDisk", instance="ill"}', value: 1}
+- name: operator
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x20 0x9
+  - series: ballast_operator_reconciles_total{kind="StoreCluster"}
+    values: 0+10x30
+  - series: ballast_operator_reconcile_failures_total{kind="StoreCluster"}
+    values: 0+6x30
+  - series: ballast_operator_reconciles_total{kind="StoreBackup"}
+    values: 0+10x30
+  - series: ballast_operator_reconcile_failures_total{kind="StoreBackup"}
+    values: 0+1x30
+  promql_expr_test:
+  - expr: count by (alertname, kind) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastOperatorDown"}', value: 1}
+    - {labels: '{alertname="BallastOperatorFailing", kind="StoreCluster"}', value: 1}

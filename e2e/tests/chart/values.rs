@@ -1,0 +1,56 @@
+//! Tests which values the chart accepts, and which objects they produce.
+
+use anyhow::Result;
+use ballast_e2e::command::stdout;
+
+use crate::harness::{assert_fails, helm, render, text};
+
+#[test]
+fn the_chart_passes_helms_linter() -> Result<()> {
+    let all = "metrics.podMonitor.enabled=true,metrics.rules.enabled=true,\
+               metrics.dashboards.enabled=true";
+    stdout(&mut helm(&format!("lint --strict . --set {all}"))?).map(drop)
+}
+
+#[test]
+fn an_invalid_value_is_named() {
+    for (values, expected) in [
+        ("watchNamespace=a", "watchNamespace"),
+        ("watchNamespaces=a", "watchNamespaces"),
+        ("image.pullPolicy=always", "pullPolicy"),
+        ("store.imagePullSecrets={registry}", "imagePullSecrets"),
+        ("replicas=2,leaderElection=false", "need leaderElection"),
+        (
+            "metrics.rules.enabled=true,metrics.rules.disabled={Typo}",
+            "no alert named Typo",
+        ),
+    ] {
+        assert_fails(render(&format!("--set {values}")), expected);
+    }
+}
+
+/// `helm upgrade --reuse-values` leaves out the values that the previous chart did not have.
+#[test]
+fn values_that_are_newer_than_the_first_release_may_be_absent() -> Result<()> {
+    let absent = "--set metrics.podMonitor=null,metrics.rules=null,metrics.dashboards=null";
+    assert_eq!(render(absent)?, render("")?);
+    Ok(())
+}
+
+#[test]
+fn a_release_for_some_namespaces_has_no_cluster_scoped_object() -> Result<()> {
+    for object in render("--set watchNamespaces={a,b}")? {
+        assert!(object["metadata"]["namespace"].is_string(), "{object}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_admission_policy_is_left_out_where_kubernetes_lacks_it() -> Result<()> {
+    for (version, expected) in [("1.29.9", 0), ("1.30.2-eks-1", 2)] {
+        let mut objects = render(&format!("--kube-version={version}"))?;
+        objects.retain(|object| text(&object["kind"]).starts_with("ValidatingAdmission"));
+        assert_eq!(objects.len(), expected, "{version}");
+    }
+    Ok(())
+}
