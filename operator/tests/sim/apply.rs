@@ -1,0 +1,247 @@
+//! Carries out a step on the model, with the same writes as `cluster/apply`.
+//!
+//! `World::call` precedes each write. It is where the operator dies or a request is refused.
+
+use ballast_operator::cluster::build::backup::{build_backup, build_scheduled_backup};
+use ballast_operator::cluster::names::parse_volume_name;
+use ballast_operator::cluster::plan::{
+    DefragCause, Singleton, Start, Step, StopCause, secret_mark,
+};
+use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
+use ballast_operator::crd::{StoreBackup, WhenDeleted};
+use ballast_operator::store::{Alarm, AlarmType, Change, Member};
+use kube::ResourceExt;
+
+use crate::model::World;
+use crate::model::kubelet::{CheckPod, Claim, Pod};
+use crate::model::secrets::Files;
+use crate::observe::wanted_budget;
+
+const DEFRAGMENTATION_SECS: i64 = 20;
+
+type Applied = Result<(), &'static str>;
+
+fn volume(view: &View, ordinal: u32) -> &Volume {
+    view.slots[&ordinal].volume.as_ref().unwrap()
+}
+
+impl World {
+    // Long because it is the table from steps to writes.
+    pub(crate) fn apply(&mut self, view: &View, step: &Step) -> Applied {
+        let (desired, now) = (&view.desired, view.now);
+        let id = |n: &u32| view.slots[n].member.as_ref().unwrap().id;
+        let claim = |n: &u32| &volume(view, *n).name;
+        self.call()?;
+        match step {
+            Step::Apply(Singleton::Budget) => self.budget = Some(wanted_budget(view)),
+            Step::Apply(service) => self.services.push(*service),
+
+            Step::CreateVolume(n, marks) => self.create_claim(view, *n, marks)?,
+            Step::MarkVolume(n, marks) => self.claim_mut(claim(n)).facts.marks = marks.clone(),
+            Step::RecordProgress(n) => {
+                let applied = view.slots[n].report().unwrap().applied;
+                self.claim_mut(claim(n)).facts.progress = Some((now, applied));
+            }
+            Step::UpdateVolume(n) => {
+                let claim = self.claim_mut(claim(n));
+                (claim.facts.requested, claim.expands_at) = (desired.storage_bytes, Some(now + 10));
+            }
+            Step::SetVolumeOwner(name) => {
+                self.claim_mut(name).facts.owned =
+                    desired.storage.when_deleted == WhenDeleted::Delete;
+            }
+            Step::DeleteVolume(name) => self.claim_mut(name).facts.presence = Presence::Terminating,
+            Step::RetainVolume(name) => self.claim_mut(name).facts.retired = true,
+
+            Step::CreatePod {
+                ordinal,
+                start,
+                stable,
+            } => self.create_pod(view, *ordinal, *start, *stable),
+            Step::LabelPod(n, marks) => {
+                let pod = self.pod_mut(*n);
+                pod.facts.marks = marks.clone();
+                pod.founds &= !marks.serving;
+            }
+            Step::DeletePod(n, StopCause::Abandoned) => drop(self.pods.remove(n)),
+            Step::DeletePod(n, StopCause::OutOfDate) => {
+                self.claim_mut(claim(n)).facts.marks.inputs = Some(view.inputs.clone());
+                self.call()?;
+                self.delete_pod(*n);
+            }
+            Step::DeletePod(n, _) => self.delete_pod(*n),
+            Step::CheckUpdate(n) => {
+                let (inputs, tls) = (self.inputs.clone(), view.transport.has_tls());
+                self.check = Some(CheckPod {
+                    ordinal: *n,
+                    inputs,
+                    tls,
+                    ends_at: self.soon(),
+                });
+            }
+            Step::DeleteHelper(_) => self.check = None,
+
+            Step::AddLearner { ordinal, tls } => {
+                self.change(Change::AddLearner {
+                    peer_url: desired.peer_url(*ordinal, *tls),
+                })?;
+            }
+            Step::PromoteLearner(n) => self.change(Change::Promote(id(n)))?,
+            Step::RemoveMember(n, _) => self.change(Change::Remove(id(n)))?,
+            Step::SetPeerUrl { ordinal, tls } => {
+                let (id, peer_url) = (id(ordinal), desired.peer_url(*ordinal, *tls));
+                self.change(Change::SetPeerUrl { id, peer_url })?;
+            }
+            Step::MoveLeader(n) => self.change(Change::MoveLeader(id(n)))?,
+            Step::ConfirmLeader(n) => self.pod_mut(*n).facts.requests.lead = false,
+
+            Step::TrustAuthority => self
+                .secrets
+                .create_authority(desired.tls.authority_generation, now),
+            Step::RetireAuthority => {
+                let authority = self.secrets.authority.as_mut().unwrap();
+                authority.trust = authority.signer;
+            }
+            Step::IssueCertificate(holder) => {
+                let since = view.certificates.leaves[holder].switched_at.unwrap_or(now);
+                self.secrets
+                    .issue(holder, since, now + desired.tls.validity_secs);
+            }
+            Step::UpdateSecret(holder) => {
+                self.secrets.leaves.get_mut(holder).unwrap().trust =
+                    self.secrets.authority.unwrap().trust;
+            }
+            Step::DeleteSecret(name) if *name == desired.authority_secret() => {
+                self.secrets.authority = None;
+            }
+            Step::DeleteSecret(name) => self
+                .secrets
+                .leaves
+                .retain(|holder, _| desired.secret(holder) != *name),
+
+            Step::Defragment(n, cause) => self.defragment(*n, *cause)?,
+            Step::Compact(revision) => self.change(Change::Compact(*revision))?,
+            Step::DisarmNoSpace => self.disarm_no_space(view)?,
+            Step::DisarmCorrupt(id) => {
+                self.change(Change::Disarm(Alarm {
+                    member: *id,
+                    kind: AlarmType::Corrupt,
+                }))?;
+            }
+
+            Step::CreateBackup { name, due } => {
+                self.create_backup(build_scheduled_backup(desired, name, *due));
+            }
+            Step::CreateSafetyBackup { name } => self.create_backup(build_backup(desired, name)),
+            Step::DeleteBackup { name } => self.backups.retain(|backup| backup.name_any() != *name),
+            other => panic!("the model has no counterpart of {other:?}"),
+        }
+        Ok(())
+    }
+
+    fn create_claim(&mut self, view: &View, ordinal: u32, marks: &VolumeMarks) -> Applied {
+        let (desired, name) = (&view.desired, view.next_volume_name(ordinal));
+        if self.claim_index(&name).is_some() {
+            return Err("already exists");
+        }
+        let facts = Volume {
+            serial: parse_volume_name(&desired.name, &name).unwrap().1,
+            name,
+            ordinal,
+            presence: Presence::Current,
+            marks: marks.clone(),
+            owned: desired.storage.when_deleted == WhenDeleted::Delete,
+            class: desired.storage.storage_class_name.clone(),
+            requested: desired.storage_bytes,
+            pending: true,
+            ..Volume::default()
+        };
+        self.claims.push(Claim {
+            facts,
+            ..Claim::default()
+        });
+        Ok(())
+    }
+
+    fn create_pod(&mut self, view: &View, ordinal: u32, start: Start, stable: bool) {
+        let inputs = self
+            .stable
+            .as_ref()
+            .filter(|_| stable)
+            .unwrap_or(&self.inputs)
+            .clone();
+        let volume = volume(view, ordinal);
+        let listed = view
+            .slots
+            .values()
+            .filter(|slot| slot.ordinal == ordinal || view.has_member(slot));
+        let initial_cluster = listed.map(|slot| {
+            (
+                slot.ordinal,
+                slot.member
+                    .as_ref()
+                    .map_or(view.transport.has_tls(), Member::uses_tls),
+            )
+        });
+        let facts = MemberPod {
+            presence: Presence::Current,
+            marks: PodMarks {
+                serving: start == Start::Existing,
+                secret: secret_mark(view, ordinal),
+            },
+            created: view.now,
+            since: view.now,
+            claim: volume.name.clone(),
+            volume_bytes: volume.capacity.or(Some(volume.requested)),
+            image: inputs.image.clone(),
+            transport: view.transport,
+            inputs: inputs.hash.clone(),
+            ..MemberPod::default()
+        };
+        let pod = Pod {
+            facts,
+            inputs,
+            founds: start == Start::New,
+            initial_cluster: initial_cluster.collect(),
+            process: None,
+            files: Files::default(),
+            refresh_at: None,
+            acts_at: self.soon(),
+            unready_at: None,
+        };
+        self.pods.entry(ordinal).or_insert(pod);
+    }
+
+    fn defragment(&mut self, ordinal: u32, cause: DefragCause) -> Applied {
+        if cause == DefragCause::Requested {
+            self.pod_mut(ordinal).facts.requests.defragment = false;
+            self.call()?;
+        }
+        let end = self.clock.now + DEFRAGMENTATION_SECS;
+        let process = self.pod_mut(ordinal).process.as_mut().unwrap();
+        process.defragments_until = Some(end);
+        self.operator.defragmenting = Some((ordinal, process.disk.free));
+        Ok(())
+    }
+
+    fn disarm_no_space(&mut self, view: &View) -> Applied {
+        let alarms = view.group.iter().flat_map(|group| &group.alarms);
+        for (index, alarm) in alarms.filter(|a| a.kind == AlarmType::Nospace).enumerate() {
+            if index > 0 {
+                self.call()?;
+            }
+            self.change(Change::Disarm(*alarm))?;
+        }
+        Ok(())
+    }
+
+    fn create_backup(&mut self, backup: StoreBackup) {
+        if self
+            .backups
+            .iter()
+            .all(|other| other.metadata.name != backup.metadata.name)
+        {
+            self.backups.push(backup);
+        }
+    }
+}

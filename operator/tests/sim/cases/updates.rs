@@ -1,0 +1,163 @@
+//! Scenarios of rolling updates, upgrades and TLS.
+
+use ballast_operator::crd::conditions::ENCRYPTED;
+use serde_json::json;
+
+use super::{created, running, store};
+use crate::adversary::Fault;
+use crate::model::image;
+use crate::model::kubelet::{Defect, Node};
+
+#[test]
+fn pain11_a_learner_is_promoted_before_its_url_changes() {
+    let mut world = running(json!({ "replicas": 3, "tls": { "mode": "Disabled" } }));
+    world.edit(json!({ "replicas": 4 }));
+    world.run_to("AddLearner");
+    world.inject(3, Fault::Disk(Defect::Slow));
+    world.edit(json!({ "tls": { "mode": "Enabled" } }));
+    world.converge_without_outage();
+    assert!(world.times("PromoteLearner")[0] < world.times("SetPeerURL")[0]);
+}
+
+#[test]
+fn pain16_a_roll_stops_no_healthy_member_while_another_is_down() {
+    let mut world = store(5);
+    world.inject(2, Fault::Node(Node::Down));
+    world.edit(json!({ "image": image::PATCHED }));
+    world.degrade("MemberDown");
+    world.assert_steps("restart 2");
+    world.end_outages();
+    world.converge_without_outage();
+    world.assert_steps("restart 2, restart 4, restart 3, restart 1, lead 1, restart 0");
+}
+
+#[test]
+fn pain24_a_failed_upgrade_stops_at_one_member_and_its_rollback_keeps_all() {
+    for bad in [image::CRASHING, image::MISREADING] {
+        let mut world = store(3);
+        world.edit(json!({ "image": bad }));
+        world.degrade("RollStopped");
+        world.inject(1, Fault::DeletePod);
+        world.degrade("RollStopped");
+        assert_eq!(world.census(), (2, 3));
+        world.edit(json!({ "image": image::FIRST }));
+        world.converge_without_outage();
+        world.assert_steps("restart 2, restart 2");
+    }
+}
+
+#[test]
+fn upgrade_to_a_missing_older_or_distant_release_stops_no_member() {
+    let mut world = store(3);
+    for refused in [image::MISSING, "ballast:0.1.0", "ballast:0.4.0"] {
+        world.edit(json!({ "image": refused }));
+        world.degrade("UpdateCheckFailed");
+        world.assert_steps("");
+    }
+    for next in ["ballast:0.3.0", "ballast:0.4.0"] {
+        world.edit(json!({ "image": next }));
+        world.converge_without_outage();
+    }
+}
+
+#[test]
+fn upgrade_waits_for_a_recent_backup() {
+    let backup = json!({ "storage": { "pvc": { "claimName": "backups" } } });
+    let mut world = running(json!({ "replicas": 3, "backup": backup }));
+    world.backups_fail = true;
+    world.edit(json!({ "image": image::PATCHED }));
+    world.degrade("UpdateCheckFailed");
+    world.assert_steps("");
+    (world.backups, world.backups_fail) = (Vec::new(), false);
+    world.run_to("ReplacePod");
+    assert_eq!(world.backups[0].outcome(), Some(true));
+    world.converge();
+    for (pause, image, backups) in [(0, "ballast:0.3.0", 1), (3600, "ballast:0.4.0", 2)] {
+        world.run_for(pause);
+        world.edit(json!({ "image": image }));
+        world.converge();
+        assert_eq!(world.backups.len(), backups);
+    }
+}
+
+#[test]
+fn soak_time_separates_the_restarts_of_a_roll() {
+    let mut world = store(3);
+    world.edit(json!({ "quota": "3Gi", "update": { "soakSeconds": 600 } }));
+    world.converge_without_outage();
+    world.assert_steps("restart 2, restart 1, lead 1, restart 0");
+    world.assert(world.times("ReplacePod").is_sorted_by(|a, b| b - a >= 600));
+}
+
+#[test]
+fn surge_updates_a_single_member_without_an_outage() {
+    let mut world = store(1);
+    world.edit(json!({ "image": image::PATCHED, "update": { "strategy": "Surge" } }));
+    world.converge_without_outage();
+    world.assert_steps(
+        "add 1, add 2, promote 1, promote 2, lead 1, restart 0, remove 2, lead 0, remove 1",
+    );
+}
+
+#[test]
+fn pain25_certificates_and_their_authority_change_without_a_restart() {
+    let tls = json!({ "validitySeconds": 7200, "overlapSeconds": 60 });
+    let mut world = running(json!({ "replicas": 3, "tls": tls }));
+    world.edit(json!({ "tls": { "authorityGeneration": 1 } }));
+    world.converge_without_outage();
+    assert_eq!(world.times("RetireAuthority").len(), 1);
+    for _ in 0..60 {
+        world.run_for(300);
+        world.assert(world.census() == (3, 3));
+    }
+    world.assert_steps("");
+    for certificate in &world.status.certificates[1..] {
+        assert!(certificate.not_after.as_ref().unwrap().0.as_second() > world.clock.now);
+    }
+}
+
+#[test]
+fn pain25_a_conversion_to_tls_can_be_reverted_at_any_step() {
+    let mut world = running(json!({ "replicas": 3, "tls": { "mode": "Disabled" } }));
+    world.edit(json!({ "tls": { "mode": "Enabled", "plaintext": "Refused" } }));
+    world.run_until(|converting| {
+        let mut reverted = converting.clone();
+        reverted.edit(json!({ "tls": { "mode": "Disabled" } }));
+        reverted.converge_without_outage();
+        false
+    });
+    world.converge();
+    assert_eq!(world.condition(ENCRYPTED), ("True", "MutualTLS"));
+}
+
+#[test]
+fn pain25_a_store_grows_after_tls_was_switched_during_its_first_start() {
+    let mut world = created(json!({ "replicas": 3 }));
+    world.operator.cut_off = true;
+    world.run_for(60);
+    world.edit(json!({ "tls": { "mode": "Disabled" } }));
+    world.inject(0, Fault::DeletePod);
+    world.run_for(60);
+    world.end_outages();
+    world.converge();
+}
+
+#[test]
+fn upgrade_that_is_corrected_reaches_the_failed_member_while_another_is_damaged() {
+    let mut world = store(3);
+    world.edit(json!({ "image": image::CRASHING }));
+    world.degrade("RollStopped");
+    world.inject(0, Fault::Disk(Defect::Damaged));
+    world.degrade("QuorumLost");
+    world.edit(json!({ "image": image::PATCHED }));
+    world.converge();
+}
+
+#[test]
+fn upgrade_does_not_keep_a_damaged_member_from_being_replaced() {
+    let mut world = store(3);
+    world.inject(1, Fault::Disk(Defect::Damaged));
+    world.tick(10);
+    world.edit(json!({ "image": image::PATCHED }));
+    world.converge_without_outage();
+}

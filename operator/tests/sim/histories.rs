@@ -1,0 +1,252 @@
+//! Runs random histories: a store, a few moves of the adversary, and then time to converge.
+//!
+//! `BALLAST_HISTORIES` sets their number, and `BALLAST_SIM_SEED` prints the trace of one.
+
+#![expect(
+    clippy::print_stdout,
+    reason = "the totals and the trace are for the reader"
+)]
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::LazyLock;
+use std::thread;
+
+use ballast_operator::cluster::plan::Step;
+use rand::prelude::*;
+use serde_json::json;
+
+use crate::model::World;
+
+const HISTORIES: u64 = 10_000;
+/// A thread stops after this many failed histories. The shortest of each kind is printed.
+const FAILURES_MAX: usize = 5;
+
+/// What a full run must reach, in the terms of `kind`.
+const KINDS: &[&str] = &[
+    "AddLearner",
+    "ApplyDisruptionBudget",
+    "ApplyService",
+    "CheckUpdate",
+    "Compact",
+    "ConfirmLeader",
+    "CreateBackup",
+    "CreatePod Existing",
+    "CreatePod Joining",
+    "CreatePod New",
+    "CreatePod stable",
+    "CreateVolume",
+    "Defragment NoSpace",
+    "Defragment Requested",
+    "Defragment Rule",
+    "DeleteHelperPod",
+    "DeletePod Abandoned",
+    "DeletePod Fenced",
+    "DeletePod Hibernation",
+    "DeletePod OutOfDate",
+    "DeletePod Removed",
+    "DeletePod Terminated",
+    "DeleteSecret",
+    "DeleteVolume",
+    "DisarmCorrupt",
+    "DisarmNoSpace",
+    "IssueCertificate",
+    "LabelPod",
+    "MarkVolume",
+    "MoveLeader",
+    "PromoteLearner",
+    "RecordProgress",
+    "RetainVolume",
+    "RetireAuthority",
+    "SetPeerURL",
+    "SetVolumeOwner",
+    "TrustAuthority",
+    "UpdateSecret",
+    "UpdateVolume",
+    "its data differs from the majority's",
+    "its data is damaged",
+    "its replacement was requested",
+    "its volume came back empty",
+    "its volume does not match spec.storage",
+    "its volume is being deleted",
+    "its volume is gone",
+    "the learner is no longer needed",
+    "the learner makes no progress",
+    "the learner needs another volume",
+    "the node of its volume no longer exists",
+    "the store is scaled down",
+];
+
+/// The stores that histories start from. Most are already running, which saves their creation.
+static STARTS: LazyLock<Vec<World>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    for mode in ["Enabled", "Disabled"] {
+        for (index, replicas) in [1, 3, 1, 1, 2, 3, 3, 3, 3, 5].into_iter().enumerate() {
+            let backup = json!({ "storage": { "pvc": { "claimName": "backups" } } });
+            let mut world = World::new(json!({
+                "replicas": replicas,
+                "tls": { "mode": mode, "overlapSeconds": 30 },
+                "update": { "strategy": if index % 2 == 0 { "Rolling" } else { "Surge" } },
+                "backup": (index % 4 == 2).then_some(backup),
+            }));
+            if index >= 2 {
+                world.run();
+                world.steps.clear();
+                world.operator.passes = 0;
+            }
+            all.push(world);
+        }
+    }
+    all
+});
+
+fn history(seed: u64, traced: bool) -> World {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    let mut world = STARTS.choose(&mut rng).unwrap().clone();
+    world.operator.failure_percent = *[0, 5, 20].choose(&mut rng).unwrap();
+    world.operator.sparse_status = rng.random_ratio(9, 10);
+    world.rng = rng;
+    if traced {
+        world.start_trace();
+    }
+    if catch_unwind(AssertUnwindSafe(|| play(&mut world))).is_err() {
+        world.violation = Some("the planner or the model panics");
+    }
+    world
+}
+
+fn play(world: &mut World) {
+    for _ in 0..world.rng.random_range(2..=7) {
+        world.disturb();
+        if world.is_erased() {
+            return;
+        }
+        let most = *[2, 10, 30].choose(&mut world.rng).unwrap();
+        let end = world.operator.passes + world.rng.random_range(0..=most);
+        world.run_until(|world| world.operator.passes >= end);
+        if world.violation.is_some() {
+            return;
+        }
+    }
+    world.rest();
+    let end = world.operator.passes + 30;
+    world.run_until(|world| world.operator.passes >= end && world.has_lost_majority());
+    if world.has_lost_majority() {
+        return;
+    }
+    world.replace_damaged_in_stopped_roll();
+    world.check_convergence();
+    if world.violation.is_none() && !world.operator.sparse_status {
+        world.check_idle();
+    }
+}
+
+fn kind(step: &Step) -> String {
+    match step {
+        Step::CreatePod { stable: true, .. } => "CreatePod stable".to_owned(),
+        Step::CreatePod { start, .. } => format!("CreatePod {start:?}"),
+        Step::DeletePod(_, cause) => format!("DeletePod {cause:?}"),
+        Step::Defragment(_, cause) => format!("Defragment {cause:?}"),
+        Step::RemoveMember(_, why) => (*why).to_owned(),
+        _ => step.name().to_owned(),
+    }
+}
+
+#[derive(Default)]
+struct Totals {
+    counts: BTreeMap<String, u64>,
+    /// The violation, the number of passes and the seed.
+    failures: Vec<(&'static str, u64, u64)>,
+}
+
+impl Totals {
+    fn of(seeds: impl Iterator<Item = u64>) -> Self {
+        let mut totals = Self::default();
+        for seed in seeds {
+            let world = history(seed, false);
+            let passes = world.operator.passes;
+            for (_, step) in &world.steps {
+                totals.count(kind(step), 1);
+            }
+            totals.count("passes".into(), passes);
+            totals.count(
+                "converged".into(),
+                u64::from(world.operator.pending.is_empty()),
+            );
+            totals
+                .failures
+                .extend(world.violation.map(|why| (why, passes, seed)));
+            if totals.failures.len() == FAILURES_MAX {
+                break;
+            }
+        }
+        totals
+    }
+
+    fn count(&mut self, what: String, count: u64) {
+        *self.counts.entry(what).or_default() += count;
+    }
+
+    fn merge(mut self, other: Self) -> Self {
+        for (what, count) in other.counts {
+            self.count(what, count);
+        }
+        self.failures.extend(other.failures);
+        self
+    }
+}
+
+fn variable(name: &str) -> Option<u64> {
+    Some(std::env::var(name).ok()?.parse().expect(name))
+}
+
+#[test]
+fn random_histories_keep_the_invariants_and_converge() {
+    if let Some(seed) = variable("BALLAST_SIM_SEED") {
+        let world = history(seed, true);
+        println!("{}", world.report());
+        assert_eq!(world.violation, None);
+        return;
+    }
+    let histories = variable("BALLAST_HISTORIES").unwrap_or(HISTORIES);
+    let threads = thread::available_parallelism().map_or(1, usize::from);
+    let workers: Vec<_> = (0..threads as u64)
+        .map(|first| thread::spawn(move || Totals::of((first..histories).step_by(threads))))
+        .collect();
+    let results = workers.into_iter().map(|worker| worker.join().unwrap());
+    let Totals {
+        counts,
+        mut failures,
+    } = results.fold(Totals::default(), Totals::merge);
+    println!("{counts:?}");
+    failures.sort_unstable();
+    for alike in failures.chunk_by(|a, b| a.0 == b.0) {
+        let seeds: Vec<u64> = alike.iter().map(|(.., seed)| *seed).collect();
+        println!(
+            "== {}: seeds {seeds:?}\n{}",
+            alike[0].0,
+            history(seeds[0], true).report()
+        );
+    }
+    if let Some((why, _, seed)) = failures.iter().min_by_key(|(.., seed)| *seed) {
+        panic!("history {seed}: {why}; repeat it with BALLAST_SIM_SEED={seed}");
+    }
+    if histories >= HISTORIES {
+        let missed: Vec<_> = KINDS
+            .iter()
+            .filter(|kind| !counts.contains_key(**kind))
+            .collect();
+        assert!(missed.is_empty(), "never reached: {missed:?}");
+        assert!(
+            counts["converged"] > histories / 3 * 2,
+            "too many stores lose their data"
+        );
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_steps_with_and_without_a_trace() {
+    for seed in 0..10 {
+        assert_eq!(history(seed, true).steps, history(seed, false).steps);
+    }
+}

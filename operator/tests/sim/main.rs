@@ -1,0 +1,20 @@
+//! Simulates a StoreCluster around the real planner, from a seed or from a script.
+//!
+//! ```text
+//! adversary.rs, cases/ --faults--> model/ --observe.rs--> the planner
+//!                                    ^                        |
+//!                                    +-- apply.rs <-- invariants.rs
+//! ```
+//!
+//! Not here: Kubernetes objects and real certificates, which `tests/operator` covers.
+
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod adversary;
+mod apply;
+mod cases;
+mod histories;
+mod invariants;
+mod model;
+mod observe;
+mod operator;

@@ -1,0 +1,352 @@
+//! Models the members: their identity, elections, replication and membership changes.
+//!
+//! The rules are those of `server/src/bootstrap.rs` and `server/src/rpc/members.rs`.
+
+use ballast_api::supervision::exit;
+use ballast_operator::cluster::view::Transport;
+use ballast_operator::store::{Alarm, AlarmType, Change, Member};
+use rand::prelude::*;
+
+use super::kubelet::{Claim, Defect, Disk, Node, Pod};
+use super::{MIB, World};
+
+/// A founder derives both IDs from its flags, so founding again yields the same ones.
+pub(crate) const CLUSTER_ID: u64 = 0xc1;
+const FOUNDER_ID: u64 = 1;
+pub(crate) const LOG_END: u64 = 200_000;
+const HEALTH_INTERVAL_SECS: i64 = 5;
+const LEARNERS_MAX: usize = 2;
+
+#[derive(Clone, Default)]
+pub(crate) struct Raft {
+    pub members: Vec<Peer>,
+    /// 0 without a quorum.
+    pub leader: u64,
+    pub alarms: Vec<Alarm>,
+    pub revision: i64,
+    /// Bytes that a compaction would free.
+    pub history: i64,
+    /// Clients have been admitted, so there is data to lose.
+    pub has_data: bool,
+    election_at: Option<i64>,
+    members_added: u64,
+}
+
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub entry: Member,
+    pub ordinal: u32,
+    pub tls: bool,
+    has_run: bool,
+}
+
+/// A running member.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Process {
+    pub id: u64,
+    pub learner: bool,
+    /// Since when it has been in contact with a leader.
+    pub active_since: Option<i64>,
+    pub defragments_until: Option<i64>,
+    /// A copy of its claim's disk, as of the last tick.
+    pub disk: Disk,
+    tls: bool,
+    partitioned: bool,
+}
+
+impl Process {
+    /// Whether it is a voter and part of the quorum.
+    pub(crate) fn is_working(&self) -> bool {
+        !self.learner && self.active_since.is_some()
+    }
+}
+
+impl Raft {
+    pub(crate) fn member(&self, id: u64) -> Option<&Peer> {
+        self.members.iter().find(|peer| peer.entry.id == id)
+    }
+
+    pub(crate) fn at(&self, ordinal: u32) -> Option<&Peer> {
+        self.members.iter().find(|peer| peer.ordinal == ordinal)
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Peer> {
+        self.members.iter().filter(|peer| !peer.entry.learner)
+    }
+
+    pub(crate) fn is_corrupt(&self, member: u64) -> bool {
+        self.alarms.contains(&Alarm {
+            member,
+            kind: AlarmType::Corrupt,
+        })
+    }
+
+    pub(crate) fn bytes_in_use(&self) -> i64 {
+        200 * MIB + self.history
+    }
+
+    fn member_mut(&mut self, id: u64) -> &mut Peer {
+        self.members
+            .iter_mut()
+            .find(|peer| peer.entry.id == id)
+            .unwrap()
+    }
+}
+
+pub(crate) fn accepts(transport: Transport, tls: bool) -> bool {
+    matches!(
+        (transport, tls),
+        (Transport::Both, _) | (Transport::Tls, true) | (Transport::Plain, false)
+    )
+}
+
+fn can_dial(from: &Pod, to: &Pod, tls: bool, now: i64) -> bool {
+    accepts(to.facts.transport, tls) && (!tls || from.files.handshake(&to.files, now))
+}
+
+fn are_connected(a: &Pod, b: &Pod, now: i64) -> bool {
+    let (Some(p), Some(q)) = (&a.process, &b.process) else {
+        return false;
+    };
+    p.id == q.id
+        || (!p.partitioned
+            && !q.partitioned
+            && can_dial(a, b, q.tls, now)
+            && can_dial(b, a, p.tls, now))
+}
+
+impl World {
+    pub(crate) fn process(&self, peer: &Peer) -> Option<&Process> {
+        let process = self.pods.get(&peer.ordinal)?.process.as_ref();
+        process.filter(|process| process.id == peer.entry.id)
+    }
+
+    /// Starts a member on the claim with this index, or returns its exit status.
+    pub(super) fn start_member(
+        &mut self,
+        ordinal: u32,
+        pod: &Pod,
+        index: usize,
+    ) -> Result<Process, u8> {
+        let (_, tls) = *pod
+            .initial_cluster
+            .iter()
+            .find(|(n, _)| *n == ordinal)
+            .unwrap();
+        let id = match self.claims[index].disk.id {
+            Some(id) => id,
+            None if pod.founds => {
+                self.check_founding();
+                self.raft = Raft::default();
+                self.list(FOUNDER_ID, self.desired.peer_url(ordinal, tls), false);
+                self.claims[index].disk.applied = LOG_END;
+                FOUNDER_ID
+            }
+            None => self
+                .join(ordinal, tls, pod)
+                .inspect(|id| self.check_joining(index, *id))?,
+        };
+        self.claims[index].disk.id = Some(id);
+        self.raft.member(id).ok_or(exit::REMOVED)?;
+        Ok(Process {
+            id,
+            ..Process::default()
+        })
+    }
+
+    fn join(&self, ordinal: u32, tls: bool, pod: &Pod) -> Result<u64, u8> {
+        if pod.initial_cluster.len() == 1 {
+            return Err(exit::DATA_LOST);
+        }
+        let answered = pod.initial_cluster.iter().any(|(n, tls)| {
+            self.pods.get(n).is_some_and(|other| {
+                other
+                    .process
+                    .is_some_and(|p| p.disk.applied > 0 && !p.partitioned)
+                    && can_dial(pod, other, *tls, self.clock.now)
+            })
+        });
+        match self
+            .raft
+            .at(ordinal)
+            .filter(|peer| answered && peer.tls == tls)
+        {
+            Some(peer) if peer.has_run => Err(exit::DATA_LOST),
+            Some(peer) => Ok(peer.entry.id),
+            None => Err(1),
+        }
+    }
+
+    fn list(&mut self, id: u64, peer_url: String, learner: bool) {
+        let ordinal = self.desired.ordinal_of_url(&peer_url).unwrap();
+        let entry = Member {
+            id,
+            peer_url,
+            learner,
+        };
+        self.raft.members.push(Peer {
+            ordinal,
+            tls: entry.uses_tls(),
+            entry,
+            has_run: false,
+        });
+    }
+
+    pub(super) fn run_group(&mut self, secs: i64) {
+        self.run_members(secs);
+        self.elect();
+        let now = self.clock.now;
+        let leader = self
+            .raft
+            .member(self.raft.leader)
+            .map(|peer| &self.pods[&peer.ordinal]);
+        let follows = |pod| leader.is_some_and(|leader| are_connected(leader, pod, now));
+        let following: Vec<bool> = self.pods.values().map(follows).collect();
+        for (pod, follows) in self.pods.values_mut().zip(following) {
+            self.raft.has_data |= follows && pod.facts.marks.serving;
+            if let Some(process) = &mut pod.process {
+                process.active_since = follows.then_some(process.active_since.unwrap_or(now));
+                if follows && process.disk.applied < LOG_END && process.disk.defect.is_none() {
+                    self.clock.reached(now + 2);
+                }
+            }
+        }
+    }
+
+    fn run_members(&mut self, secs: i64) {
+        for Claim {
+            facts, disk, node, ..
+        } in &mut self.claims
+        {
+            let Some(pod) = self.pods.get_mut(&facts.ordinal) else {
+                continue;
+            };
+            let Some(process) = pod.process.as_mut().filter(|p| disk.id == Some(p.id)) else {
+                continue;
+            };
+            let Some(peer) = self
+                .raft
+                .members
+                .iter_mut()
+                .find(|m| m.entry.id == process.id)
+            else {
+                pod.process = None;
+                continue;
+            };
+            if process.active_since.is_some() {
+                let per_second = match disk.defect {
+                    Some(Defect::Stalled) if process.learner => 0,
+                    Some(Defect::Slow) if process.learner => 100,
+                    _ => LOG_END / 2,
+                };
+                disk.applied = LOG_END.min(disk.applied + per_second * secs as u64);
+            }
+            if process
+                .defragments_until
+                .take_if(|end| self.clock.reached(*end))
+                .is_some()
+            {
+                disk.free = 0;
+            }
+            peer.has_run |= disk.applied > 0;
+            (process.learner, process.tls) = (peer.entry.learner, peer.tls);
+            (process.disk, process.partitioned) = (*disk, matches!(node, Node::Partitioned));
+        }
+    }
+
+    fn can_lead(&self, peer: &Peer) -> bool {
+        let Some(own) = self.process(peer).and(self.pods.get(&peer.ordinal)) else {
+            return false;
+        };
+        let votes = self.pods.values().filter(|pod| {
+            matches!(pod.process, Some(Process { learner: false, .. }))
+                && are_connected(own, pod, self.clock.now)
+        });
+        votes.count() * 2 > self.raft.voters().count()
+    }
+
+    fn elect(&mut self) {
+        if self
+            .raft
+            .member(self.raft.leader)
+            .is_some_and(|peer| self.can_lead(peer))
+        {
+            return;
+        }
+        let candidates = self.raft.voters().filter(|peer| self.can_lead(peer));
+        let candidates: Vec<u64> = candidates.map(|peer| peer.entry.id).collect();
+        let time = self.raft.election_at.take().unwrap_or_else(|| self.soon());
+        self.raft.leader = 0;
+        match candidates.choose(&mut self.rng) {
+            Some(id) if self.clock.reached(time) => {
+                self.raft.leader = *id;
+                self.log(format_args!("  member {id} is elected"));
+            }
+            Some(_) => self.raft.election_at = Some(time),
+            None => {}
+        }
+    }
+
+    /// Has the leader validate and make a change.
+    pub(crate) fn change(&mut self, change: Change) -> Result<(), &'static str> {
+        self.validate(&change)?;
+        match change {
+            Change::AddLearner { peer_url } => {
+                self.raft.members_added += 1;
+                self.list(FOUNDER_ID + self.raft.members_added, peer_url, true);
+            }
+            Change::Promote(id) => self.raft.member_mut(id).entry.learner = false,
+            Change::Remove(id) => self.raft.members.retain(|peer| peer.entry.id != id),
+            Change::SetPeerUrl { id, peer_url } => {
+                let peer = self.raft.member_mut(id);
+                peer.entry.peer_url = peer_url;
+                peer.tls = peer.entry.uses_tls();
+            }
+            Change::MoveLeader(id) => self.raft.leader = id,
+            Change::Disarm(alarm) => self.raft.alarms.retain(|raised| *raised != alarm),
+            Change::Compact(_) => {
+                for claim in &mut self.claims {
+                    claim.disk.free += self.raft.history;
+                }
+                self.raft.history = 0;
+            }
+        }
+        Ok(())
+    }
+
+    /// The check for started voters is left out: a promoted learner has always started.
+    fn validate(&self, change: &Change) -> Result<(), &'static str> {
+        let process = |id: &u64| self.process(self.raft.member(*id)?);
+        let voters = self.raft.voters().count();
+        let is_healthy = |p: &&Process| {
+            p.id == self.raft.leader
+                || p.active_since
+                    .is_some_and(|t| self.clock.now - t > HEALTH_INTERVAL_SECS)
+        };
+        let healthy = self
+            .raft
+            .voters()
+            .filter_map(|peer| self.process(peer))
+            .filter(is_healthy)
+            .count();
+        let works = |id| process(id).is_some_and(Process::is_working);
+        Err(match change {
+            Change::AddLearner { .. } if voters > 1 && healthy <= voters.div_ceil(2) => {
+                "unhealthy cluster"
+            }
+            Change::AddLearner { .. } if self.raft.members.len() - voters >= LEARNERS_MAX => {
+                "too many learners"
+            }
+            Change::Promote(id)
+                if process(id).is_none_or(|p| p.disk.applied < LOG_END / 10 * 9) =>
+            {
+                "learner not ready"
+            }
+            Change::Remove(id) if works(id) && healthy - 1 < 1 + (voters - 1) / 2 => {
+                "unhealthy cluster"
+            }
+            Change::MoveLeader(id) if !works(id) => "bad leader transferee",
+            _ => return Ok(()),
+        })
+    }
+}

@@ -1,0 +1,273 @@
+//! Models what surrounds the operator: a store's objects, their nodes and its members.
+
+pub(crate) mod group;
+pub(crate) mod kubelet;
+pub(crate) mod secrets;
+
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::sync::Arc;
+
+use ballast_operator::clock;
+use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::plan::{Singleton, Step};
+use ballast_operator::cluster::validate::{Desired, Settings, validate};
+use ballast_operator::crd::conditions::{self, ConditionState, Status};
+use ballast_operator::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
+use rand::prelude::*;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use self::group::Raft;
+use self::kubelet::{CheckPod, Claim, Pod};
+use self::secrets::Secrets;
+use crate::operator::Operator;
+
+/// A midnight in UTC.
+pub(crate) const START: i64 = 20_000 * 86_400;
+pub(crate) const MIB: i64 = 1 << 20;
+const BACKUP_SECS: i64 = 20;
+
+pub(crate) mod image {
+    pub(crate) const FIRST: &str = "ballast:0.2.0";
+    pub(crate) const PATCHED: &str = "ballast:0.2.1";
+    /// Cannot be pulled, so it fails the check.
+    pub(crate) const MISSING: &str = "ballast:0.2.2";
+    /// Passes the check, and crashes as a member.
+    pub(crate) const CRASHING: &str = "ballast:0.2.3";
+    /// Passes the check, and reports intact data as damaged.
+    pub(crate) const MISREADING: &str = "ballast:0.2.4";
+    pub(crate) const BAD: [&str; 3] = [MISSING, CRASHING, MISREADING];
+}
+
+/// `PodInputs` with its hash, which is too slow to compute in every pass.
+pub(crate) struct Inputs {
+    pub hash: String,
+    pub image: String,
+    pub quota: i64,
+}
+
+impl Inputs {
+    pub(crate) fn of(inputs: PodInputs) -> Arc<Self> {
+        Arc::new(Self {
+            hash: inputs.hash(),
+            image: inputs.image,
+            quota: inputs.quota_bytes,
+        })
+    }
+
+    pub(crate) fn release(&self) -> Option<String> {
+        Some(self.image.strip_prefix("ballast:")?.to_owned())
+    }
+}
+
+/// The simulated time, and the next moment at which the model changes by itself.
+#[derive(Clone)]
+pub(crate) struct Clock {
+    pub now: i64,
+    pub next_event: Option<i64>,
+}
+
+impl Clock {
+    /// Whether `time` has come. If not, the simulation will not skip past it.
+    pub(crate) fn reached(&mut self, time: i64) -> bool {
+        if time > self.now {
+            self.next_event = Some(self.next_event.map_or(time, |next| next.min(time)));
+        }
+        time <= self.now
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct World {
+    pub clock: Clock,
+    pub rng: SmallRng,
+    spec: Value,
+    pub desired: Arc<Desired>,
+    pub inputs: Arc<Inputs>,
+    pub status: StoreClusterStatus,
+    /// The parsed `status.stableInputs`.
+    pub stable: Option<Arc<Inputs>>,
+    pub claims: Vec<Claim>,
+    pub pods: BTreeMap<u32, Pod>,
+    pub check: Option<CheckPod>,
+    pub services: Vec<Singleton>,
+    /// `minAvailable` of the disruption budget.
+    pub budget: Option<usize>,
+    pub secrets: Secrets,
+    pub backups: Vec<StoreBackup>,
+    pub backups_fail: bool,
+    /// No node has room for another volume.
+    pub nodes_full: bool,
+    pub raft: Raft,
+    pub operator: Operator,
+    /// The steps that were carried out, and when.
+    pub steps: Vec<(i64, Step)>,
+    /// The first invariant that was broken.
+    pub violation: Option<&'static str>,
+    /// None while nothing is traced, which is faster.
+    pub trace: Option<String>,
+}
+
+impl World {
+    /// A StoreCluster named `s` that was just created, with `patch` applied to a minimal spec.
+    pub(crate) fn new(patch: Value) -> Self {
+        let mut spec = json!({ "image": image::FIRST, "storage": { "size": "8Gi" } });
+        merge(&mut spec, patch);
+        let desired = desired(&spec, 1);
+        Self {
+            clock: Clock {
+                now: START,
+                next_event: None,
+            },
+            rng: SmallRng::seed_from_u64(0),
+            inputs: Inputs::of(PodInputs::of(&desired)),
+            spec,
+            desired,
+            status: StoreClusterStatus::default(),
+            stable: None,
+            claims: Vec::new(),
+            pods: BTreeMap::new(),
+            check: None,
+            services: Vec::new(),
+            budget: None,
+            secrets: Secrets::default(),
+            backups: Vec::new(),
+            backups_fail: false,
+            nodes_full: false,
+            raft: Raft::default(),
+            operator: Operator::default(),
+            steps: Vec::new(),
+            violation: None,
+            trace: None,
+        }
+    }
+
+    /// Merges `patch` into the spec.
+    pub(crate) fn edit(&mut self, patch: Value) {
+        self.log(format_args!("EDIT {patch}"));
+        merge(&mut self.spec, patch);
+        self.desired = desired(&self.spec, self.desired.generation.unwrap() + 1);
+        self.inputs = Inputs::of(PodInputs::of(&self.desired));
+        self.operator.attempts.clear();
+    }
+
+    pub(crate) fn start_trace(&mut self) {
+        self.trace = Some(format!("spec {}\n{}", self.spec, self.describe()));
+    }
+
+    pub(crate) fn log(&mut self, line: Arguments<'_>) {
+        if let Some(trace) = &mut self.trace {
+            trace.push_str(&format!("{:>6}s {line}\n", self.clock.now - START));
+        }
+    }
+
+    /// Lets `secs` pass, and everything but the operator act.
+    pub(crate) fn tick(&mut self, secs: i64) {
+        self.clock = Clock {
+            now: self.clock.now + secs,
+            next_event: None,
+        };
+        self.run_pods();
+        self.run_volumes();
+        self.run_group(secs);
+        self.probe_pods();
+        self.run_backups();
+    }
+
+    fn run_backups(&mut self) {
+        for backup in self.backups.iter_mut().filter(|b| !b.is_finished()) {
+            let (status, now) = (
+                backup.status.get_or_insert_default(),
+                clock::at(self.clock.now),
+            );
+            let started = status.start_time.get_or_insert(now.clone()).0.as_second();
+            if self.clock.reached(started + BACKUP_SECS) {
+                let outcome = if self.backups_fail {
+                    Status::False
+                } else {
+                    Status::True
+                };
+                let state = ConditionState::new(outcome, "Simulated", "");
+                conditions::set(
+                    &mut status.conditions,
+                    conditions::SUCCEEDED,
+                    state,
+                    None,
+                    &now,
+                );
+                status.completion_time = Some(now);
+            }
+        }
+    }
+
+    /// The trace and the present state.
+    pub(crate) fn report(&self) -> String {
+        format!(
+            "{}{}",
+            self.trace.as_deref().unwrap_or_default(),
+            self.describe()
+        )
+    }
+
+    fn describe(&self) -> String {
+        let members = self.raft.members.iter().map(|peer| {
+            let role = if peer.entry.learner {
+                "learner"
+            } else {
+                "voter"
+            };
+            let leads = if peer.entry.id == self.raft.leader {
+                ", leader"
+            } else {
+                ""
+            };
+            format!(
+                "  member {}: {} {role}{leads}\n",
+                peer.entry.id, peer.entry.peer_url
+            )
+        });
+        let pods = self.pods.iter().map(|(n, Pod { facts: p, .. })| {
+            let state = (p.presence, p.transport, &p.state);
+            format!("  pod s-{n}: {} {} {state:?}\n", p.claim, p.image)
+        });
+        let claims = self.claims.iter().map(
+            |Claim {
+                 facts, disk, node, ..
+             }| {
+                let (mark, state) = (facts.marks.member_id, (facts.presence, node, disk.defect));
+                format!(
+                    "  claim {}: marked {mark:?}, holds {:?} {state:?}\n",
+                    facts.name, disk.id
+                )
+            },
+        );
+        members.chain(pods).chain(claims).collect()
+    }
+}
+
+fn desired(spec: &Value, generation: i64) -> Arc<Desired> {
+    let mut cluster = StoreCluster::new("s", Deserialize::deserialize(spec).unwrap());
+    cluster.metadata.namespace = Some("ns".into());
+    cluster.metadata.uid = Some("uid".into());
+    cluster.metadata.generation = Some(generation);
+    cluster.metadata.creation_timestamp = Some(clock::at(START));
+    let settings = Settings {
+        store_repository: "ballast".into(),
+        pull_secrets: Vec::new(),
+        agent_image: "ballast-operator".into(),
+        agent_pull_policy: "Never".into(),
+    };
+    Arc::new(validate(&cluster, &settings).unwrap())
+}
+
+fn merge(target: &mut Value, patch: Value) {
+    match patch {
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                merge(&mut target[key], value);
+            }
+        }
+        value => *target = value,
+    }
+}

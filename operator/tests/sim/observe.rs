@@ -1,0 +1,184 @@
+//! Builds the planner's view of the model, as `cluster/observe` builds it from Kubernetes.
+
+use std::mem::take;
+
+use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::plan::Singleton;
+use ballast_operator::cluster::quorum::min_available;
+use ballast_operator::cluster::view::{
+    Authority, Certificates, Check, CheckState, Leaf, PodState, Presence, Response, Supply, View,
+};
+use ballast_operator::store::{Group, MemberReport};
+
+use crate::model::group::CLUSTER_ID;
+use crate::model::kubelet::{Node, Pod};
+use crate::model::{World, image};
+
+/// `is_current` is None for an absent object.
+fn presence(is_current: Option<bool>) -> Presence {
+    match is_current {
+        None => Presence::Absent,
+        Some(false) => Presence::Differs,
+        Some(true) => Presence::Current,
+    }
+}
+
+pub(crate) fn wanted_budget(view: &View) -> usize {
+    min_available(view.voters().count(), view.desired.replicas)
+}
+
+impl World {
+    /// Moves the status into the view. The pass puts it back.
+    pub(crate) fn observe(&mut self) -> View {
+        let mut view = View::new(self.desired.clone(), take(&mut self.status), self.clock.now);
+        view.inputs.clone_from(&self.inputs.hash);
+        view.stable_inputs = self.stable.as_ref().map(|inputs| inputs.hash.clone());
+        view.attempts.clone_from(&self.operator.attempts);
+        view.defragmentation = self.defragmentation();
+        view.backups.all.clone_from(&self.backups);
+        for claim in &self.claims {
+            let mut volume = claim.facts.clone();
+            volume.stranded =
+                matches!(claim.node, Node::Deleted) && self.pods.contains_key(&volume.ordinal);
+            view.add_volume(volume);
+        }
+        for (ordinal, pod) in &self.pods {
+            let slot = view.slot_mut(*ordinal);
+            slot.pod.insert(pod.facts.clone()).needs_check = pod.inputs.image != self.inputs.image;
+            slot.response = self.ask(pod);
+        }
+        let group = view.group_sources().first().map(|_| Group {
+            cluster_id: CLUSTER_ID,
+            leader: self.raft.leader,
+            members: self
+                .raft
+                .members
+                .iter()
+                .map(|peer| peer.entry.clone())
+                .collect(),
+            alarms: self.raft.alarms.clone(),
+        });
+        view.set_group(group);
+        view.check = self.observe_check(&view);
+        view.certificates = self.observe_secrets(&view);
+        let service = |which| presence(self.services.contains(&which).then_some(true));
+        view.peer_service = service(Singleton::PeerService);
+        view.client_service = service(Singleton::ClientService);
+        view.budget = if view.group.is_some() && (self.budget.is_some() || view.is_replicated()) {
+            presence(self.budget.map(|live| live == wanted_budget(&view)))
+        } else {
+            Presence::Current
+        };
+        view
+    }
+
+    fn ask(&self, pod: &Pod) -> Response {
+        let Some(process) = &pod.process else {
+            let has_address = pod.facts.deadline.is_none()
+                && match pod.facts.state {
+                    PodState::Failing { exit_status, .. } => exit_status.is_some(),
+                    PodState::Ready => true,
+                    PodState::NotReady => pod.acts_at <= self.clock.now,
+                    PodState::Unschedulable(_) | PodState::Terminated => false,
+                };
+            return if has_address {
+                Response::Failed("no answer".into())
+            } else {
+                Response::NotAsked
+            };
+        };
+        let tls = pod.facts.transport.has_tls();
+        let own = || self.secrets.leaves.get(&Holder::Operator);
+        if self.operator.cut_off
+            || (tls && !own().is_some_and(|own| own.handshake(&pod.files, self.clock.now)))
+        {
+            return Response::Failed("no connection".into());
+        }
+        Response::Report(MemberReport {
+            cluster_id: CLUSTER_ID,
+            id: process.id,
+            leader: process.active_since.map_or(0, |_| self.raft.leader),
+            learner: process.learner,
+            applied: process.disk.applied,
+            revision: self.raft.revision,
+            db_size: self.raft.bytes_in_use() + process.disk.free,
+            db_size_in_use: self.raft.bytes_in_use(),
+            quota: pod.inputs.quota,
+            release: pod.inputs.release(),
+            defragmenting: Some(process.defragments_until.is_some()),
+            certificate: tls.then(|| pod.files.serial.to_string()),
+            trust: tls.then(|| pod.files.trust.to_string()),
+            ..MemberReport::default()
+        })
+    }
+
+    fn observe_check(&self, view: &View) -> Option<Check> {
+        let check = self.check.as_ref()?;
+        let is_current =
+            check.inputs.image == self.inputs.image && check.tls == view.transport.has_tls();
+        let state = if view.now < check.ends_at {
+            CheckState::Running
+        } else if check.inputs.image == image::MISSING {
+            CheckState::Failed("ErrImagePull".into())
+        } else {
+            CheckState::Passed {
+                release: check.inputs.release(),
+            }
+        };
+        Some(Check {
+            ordinal: check.ordinal,
+            presence: presence(Some(is_current)),
+            state,
+        })
+    }
+
+    /// The endpoints in the client's Secret are not modelled, so a plain store has no Secrets.
+    fn observe_secrets(&self, view: &View) -> Certificates {
+        let (desired, secrets) = (&self.desired, &self.secrets);
+        let mut all = Certificates::default();
+        if view.transport.has_tls() || self.pods.values().any(|pod| pod.facts.transport.has_tls()) {
+            let live = secrets.authority.unwrap_or_default();
+            let signer = secrets
+                .authority
+                .filter(|a| a.generation == desired.tls.authority_generation)
+                .map(|a| a.signer);
+            all.authority = Some(Authority {
+                presence: presence(secrets.authority.map(|_| signer.is_some())),
+                trust: live.trust.to_string(),
+                extended_at: live.since,
+                overlapping: Some(live.trust) != signer,
+                ..Authority::default()
+            });
+            let occupied = view
+                .slots
+                .values()
+                .filter(|s| s.volume.is_some() || s.pod.is_some());
+            let members = occupied.map(|slot| Holder::Member(slot.ordinal));
+            for holder in members
+                .chain([Holder::Operator])
+                .chain(view.has_run().then_some(Holder::Client))
+            {
+                let files = secrets.leaves.get(&holder);
+                let leaf = Leaf {
+                    presence: presence(files.map(|f| f.trust == live.trust)),
+                    certificate: files.map(|f| f.serial.to_string()),
+                    not_after: files.map(|f| f.not_after),
+                    due: files
+                        .is_none_or(|f| f.not_after - view.now <= desired.tls.validity_secs / 3),
+                    switched_at: files.filter(|f| Some(f.signer) == signer).map(|f| f.since),
+                    supply: Supply::Ready,
+                };
+                all.leaves.insert(holder, leaf);
+            }
+        } else if secrets.authority.is_some() {
+            all.surplus.push(desired.authority_secret());
+        }
+        let surplus = secrets
+            .leaves
+            .keys()
+            .filter(|holder| !all.leaves.contains_key(holder));
+        all.surplus
+            .extend(surplus.map(|holder| desired.secret(holder)));
+        all
+    }
+}

@@ -1,0 +1,236 @@
+//! Runs the operator's passes over the model, with its backoff and its failures.
+
+use std::mem::take;
+
+use ballast_operator::clock;
+use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::plan::{Attempt, Decision, Step, is_rolled_out, plan};
+use ballast_operator::cluster::status;
+use ballast_operator::cluster::view::{Defragmentation, View};
+use ballast_operator::crd::LastDefragmentation;
+use ballast_operator::memory::QUICK_RETRIES;
+use rand::prelude::*;
+
+use crate::model::{Inputs, World};
+
+/// A store without a step for this long is stuck. It exceeds every deadline of the planner.
+const STUCK_SECS: i64 = 2000;
+/// A store that needs more passes is going in circles.
+const PASSES_MAX: u32 = 2000;
+/// The longest stretch of idle time that is skipped at once.
+const SKIP_SECS_MAX: i64 = 300;
+
+#[derive(Clone, Default)]
+pub(crate) struct Operator {
+    pub attempts: Vec<Attempt>,
+    /// The ordinal that this process is defragmenting, and its free bytes before.
+    pub defragmenting: Option<(u32, i64)>,
+    /// The chance that it dies before a write, and the chance that a reply is lost.
+    pub failure_percent: u32,
+    /// The name of the step whose requests are refused.
+    pub refused: Option<&'static str>,
+    /// It reaches the API server, but no member.
+    pub cut_off: bool,
+    /// Skips most status writes, as if they had failed. They would take most of the CPU time.
+    pub sparse_status: bool,
+    /// What the last pass found to do or to wait for.
+    pub pending: Vec<Step>,
+    pub passes: u64,
+    idle_secs: i64,
+}
+
+const KILLED: &str = "the operator is killed";
+const REFUSED: &str = "forbidden";
+
+impl World {
+    /// Runs passes until `is_done`, or until nothing more happens. Returns `is_done`.
+    pub(crate) fn run_until(&mut self, mut is_done: impl FnMut(&Self) -> bool) -> bool {
+        self.operator.idle_secs = 0;
+        self.tick(0);
+        for _ in 0..PASSES_MAX {
+            if self.violation.is_some() || self.operator.idle_secs > STUCK_SECS || is_done(self) {
+                break;
+            }
+            if !self.pass() {
+                break;
+            }
+        }
+        is_done(self)
+    }
+
+    pub(crate) fn run(&mut self) {
+        self.run_until(|_| false);
+    }
+
+    /// Runs one pass and the time until the next. Returns whether anything is left to happen.
+    pub(crate) fn pass(&mut self) -> bool {
+        let view = self.observe();
+        let decision = plan(&view);
+        self.operator.passes += 1;
+        self.operator
+            .attempts
+            .retain(|a| decision.pending.contains(&a.step));
+        self.log_waits(&decision);
+        let result = decision
+            .step
+            .is_action()
+            .then(|| self.attempt(&view, &decision.step));
+        if self.violation.is_some() {
+            return false;
+        }
+        let (done, was_defragmenting) = (result == Some(Ok(())), view.defragmentation.is_some());
+        let wanted = !self.operator.sparse_status || needs_status(&view, &decision);
+        let was_recorded = view.last_status.cluster_id.is_some();
+        if result != Some(Err(KILLED)) && wanted && self.call().is_ok() {
+            self.write_status(&view, &decision, done);
+        } else {
+            self.status = view.last_status;
+        }
+        self.operator.pending = decision.pending;
+        let is_busy = !self.operator.pending.is_empty()
+            || self.clock.next_event.is_some()
+            || !self.raft.alarms.is_empty()
+            || was_defragmenting
+            || !was_recorded;
+        if done {
+            self.operator.idle_secs = 0;
+            let secs = self.rng.random_range(0..2);
+            self.tick(secs);
+        } else if result.is_some() {
+            self.tick(2);
+        } else {
+            let skip = (self.operator.idle_secs * 2).clamp(5, SKIP_SECS_MAX);
+            let secs = self
+                .clock
+                .next_event
+                .map_or(skip, |time| skip.min(time - self.clock.now));
+            self.operator.idle_secs += secs;
+            self.tick(secs);
+        }
+        is_busy
+    }
+
+    /// Precedes each write. Fails if the operator dies first, which loses its memory.
+    pub(crate) fn call(&mut self) -> Result<(), &'static str> {
+        if self.is_unlucky() {
+            (self.operator.attempts, self.operator.defragmenting) = (Vec::new(), None);
+            return Err(KILLED);
+        }
+        Ok(())
+    }
+
+    fn is_unlucky(&mut self) -> bool {
+        let percent = self.operator.failure_percent;
+        percent > 0 && self.rng.random_ratio(percent, 100)
+    }
+
+    fn attempt(&mut self, view: &View, step: &Step) -> Result<(), &'static str> {
+        let mut result = self.check_step(view, step);
+        if let Err(violation) = result {
+            self.violation = Some(violation);
+        } else if self.operator.refused == Some(step.name()) {
+            result = Err(REFUSED);
+        } else {
+            result = self.apply(view, step);
+        }
+        if result.is_ok() {
+            self.steps.push((view.now, step.clone()));
+            if self.is_unlucky() {
+                result = Err("the reply is lost");
+            }
+        }
+        if self.trace.is_some() {
+            let error = result
+                .err()
+                .map(|why| format!(" -> {why}"))
+                .unwrap_or_default();
+            self.log(format_args!("{}{error}", step.message(&view.desired)));
+        }
+        if result != Err(KILLED) {
+            self.back_off(step, result.err());
+        }
+        result
+    }
+
+    /// Like `StoreMemory::record_attempt`, whose jitter does not come from the seed.
+    fn back_off(&mut self, step: &Step, error: Option<&str>) {
+        let attempts = &mut self.operator.attempts;
+        let earlier = attempts.iter().position(|a| a.step == *step);
+        let count = earlier.map_or(0, |index| attempts.swap_remove(index).count) + 1;
+        let secs = match error {
+            None if count <= 2 => 0,
+            _ if step.changes_group() && count <= QUICK_RETRIES => 1,
+            _ => 5 << (count - 1).min(6),
+        };
+        attempts.push(Attempt {
+            step: step.clone(),
+            count,
+            not_before: self.clock.now + secs,
+            refusal: error.filter(|why| *why == REFUSED).map(str::to_owned),
+        });
+    }
+
+    fn write_status(&mut self, view: &View, decision: &Decision, done: bool) {
+        self.status = status::compute(view, decision, done, &self.operator.attempts);
+        self.check_status();
+        if self.status.stable_inputs != view.last_status.stable_inputs {
+            self.stable = PodInputs::stable(&self.status).map(Inputs::of);
+        }
+        if has_defragmentation_result(view) {
+            self.operator.defragmenting = None;
+        }
+    }
+
+    pub(crate) fn lose_status(&mut self) {
+        take(&mut self.status);
+        self.stable = None;
+    }
+
+    /// The progress of the defragmentation that this process started.
+    pub(crate) fn defragmentation(&self) -> Option<Defragmentation> {
+        let (ordinal, free) = self.operator.defragmenting?;
+        let in_use = self.raft.bytes_in_use();
+        Some(match self.pods.get(&ordinal).and_then(|pod| pod.process) {
+            Some(process) if process.defragments_until.is_some() => Defragmentation::Running,
+            Some(process) if process.disk.free == 0 => {
+                Defragmentation::Ended(LastDefragmentation {
+                    member: Some(self.desired.member_name(ordinal)),
+                    time: clock::at(self.clock.now),
+                    before_bytes: in_use + free,
+                    after_bytes: in_use,
+                    in_use_bytes: Some(in_use),
+                })
+            }
+            _ => Defragmentation::Failed("the member stopped".into()),
+        })
+    }
+
+    fn log_waits(&mut self, decision: &Decision) {
+        if self.trace.is_none() {
+            return;
+        }
+        for step in &decision.pending {
+            if let Some(wait) = step
+                .as_wait()
+                .filter(|_| !self.operator.pending.contains(step))
+            {
+                self.log(format_args!("  ({:?}: {})", wait.reason, wait.message));
+            }
+        }
+    }
+}
+
+fn has_defragmentation_result(view: &View) -> bool {
+    matches!(
+        view.defragmentation,
+        Some(Defragmentation::Ended(_) | Defragmentation::Failed(_))
+    )
+}
+
+/// Whether this pass would record something that the planner's progress depends on.
+fn needs_status(view: &View, decision: &Decision) -> bool {
+    (view.group.is_some() && view.last_status.cluster_id.is_none())
+        || (view.stable_inputs.as_ref() != Some(&view.inputs) && is_rolled_out(view))
+        || decision.step.is_maintenance()
+        || has_defragmentation_result(view)
+}
