@@ -1,10 +1,11 @@
-//! Plants known bugs in the server, one patch at a time, and checks that the suites catch them.
+//! Plants known bugs in the server and the operator, one at a time, and checks that tests fail.
 //!
 //!     tree --copy--> cache/planted/tree --patch--> build --> the suite named in it --> must fail
 //!
 //! A patch is `e2e/planted/NAME.patch`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
 //! then a unified diff. SUITE is `diff`, `nemesis` or a test file in `e2e/tests`, and every named
-//! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults.
+//! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
+//! the operator's planner names only `operator-sim`.
 //!
 //! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
 //! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
@@ -35,7 +36,7 @@ const NEMESIS_MINUTES: &str = "10";
 const SHOWN_BYTES_MAX: usize = 4_000;
 const REPORT_HEAD: &str = "# Planted bugs
 
-`make planted` writes this page. It applies each patch in `e2e/planted` to a copy of the server, one
+`make planted` writes this page. It applies each patch in `e2e/planted` to a copy of the source, one
 at a time, and every suite that the patch names must fail. The last column shows where it did.
 
 `diff` runs its fixed edge cases (`edges`) and 10 random scripts of 1,000 operations from seed 1
@@ -228,6 +229,12 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
         .env("GIT_CEILING_DIRECTORIES", folder);
     run_checked(apply, "the patch does not apply")?;
     let target = folder.join("target");
+    if plant.caught_by == "operator-sim" {
+        return Ok(vec![(
+            plant.caught_by.clone(),
+            by_operator_sim(&tree, &target)?,
+        )]);
+    }
     let mut build = Command::new("cargo");
     build
         // `--workspace` selects the same dependency features as every other build.
@@ -263,6 +270,27 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
         }
     }
     Ok(found)
+}
+
+/// Runs only the random histories: a scripted scenario knows where to look.
+fn by_operator_sim(tree: &Path, target: &Path) -> Result<Option<String>> {
+    let cargo_test = |argument: &str| {
+        let mut command = Command::new("cargo");
+        command
+            .args(["test", "--workspace", "--locked", "--test", "sim", argument])
+            .current_dir(tree)
+            .env("CARGO_TARGET_DIR", target);
+        command
+    };
+    run_checked(
+        cargo_test("--no-run"),
+        "the planted operator does not compile",
+    )?;
+    failure_place(
+        cargo_test("random_histories"),
+        &target.join("debug/ballast"),
+        "history ",
+    )
 }
 
 fn by_diff(server: &Path) -> Result<Found> {
