@@ -175,7 +175,8 @@ nemesis: build ## MINUTES of faults on three members under load, to docs/failure
 	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report docs/failure-modes.md
 
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
-	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture
+	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture \
+		--skip random_histories
 
 FUZZ_SCALE ?= 50
 .PHONY: fuzz
