@@ -265,7 +265,8 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
 
 /// Makes a rename or a removal in the directory durable.
 fn sync_dir(folder: &Path) -> Result<(), AgentError> {
-    File::open(folder)
+    // The parent of a bare file name is the empty path.
+    File::open(Path::new(".").join(folder))
         .and_then(|f| f.sync_all())
         .map_err(io_error("sync", folder))
 }

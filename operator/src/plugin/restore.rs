@@ -135,6 +135,9 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
     if let Some(image) = &args.image {
         spec["image"] = json!(image);
     }
+    if spec["backup"].is_null() {
+        note("the new store takes no backups until spec.backup is set");
+    }
     Ok(spec)
 }
 
@@ -178,7 +181,6 @@ fn minimal(backup: Option<StoreBackup>) -> Fields {
     spec.insert("version".to_owned(), json!(env!("CARGO_PKG_VERSION")));
     // The default quota could be smaller than the data.
     spec.insert("quota".to_owned(), json!("60%"));
-    note("the new store takes no backups until spec.backup is set");
     spec
 }
 

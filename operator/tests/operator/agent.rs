@@ -119,7 +119,7 @@ fn exists(path: &Path) -> bool {
 }
 
 #[test]
-fn a_complete_backup_gets_its_final_name_and_is_reported() {
+fn pain17_a_complete_backup_gets_its_final_name_and_the_revision_in_its_file() {
     let sandbox = Sandbox::new(SAVE);
     let report = sandbox.backup().unwrap();
     assert_eq!(
@@ -167,7 +167,7 @@ fn the_error_quotes_the_stderr_of_the_command() {
 }
 
 #[test]
-fn a_restore_happens_once() {
+fn pain18_a_restore_is_one_offline_command_that_runs_once() {
     let sandbox = Sandbox::new("mkdir \"$5\"; echo restored > \"$5/db\"");
     sandbox.restore().unwrap();
     sandbox.restore().unwrap();

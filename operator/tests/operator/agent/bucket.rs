@@ -45,6 +45,7 @@ impl Bucket {
         let line = format!("{line} --s3={} --s3-key={KEY} --s3-secrets=~", self.target);
         let output = Command::new(env!("CARGO_BIN_EXE_ballast-operator"))
             .args(self.sandbox.words(&line))
+            .current_dir(self.sandbox.path(""))
             .env_clear()
             .env("SSL_CERT_FILE", "/dev/null")
             .env("AWS_METADATA_ENDPOINT", &self.service.endpoint)
@@ -78,7 +79,7 @@ fn large_snapshot(mebibytes: u8) -> Vec<u8> {
 }
 
 #[test]
-fn a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
+fn pain20_a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
     let (bucket, content) = (Bucket::new(), large_snapshot(33));
     bucket.write("snapshot", &content);
     bucket.run(BACKUP).unwrap();
@@ -109,7 +110,7 @@ fn a_failed_upload_leaves_neither_an_object_nor_parts() {
 }
 
 #[test]
-fn a_snapshot_with_a_wrong_or_missing_hash_is_neither_uploaded_nor_restored() {
+fn pain19_a_snapshot_with_a_wrong_or_missing_hash_is_neither_uploaded_nor_restored() {
     for (content, error) in [
         (vec![7; 1056], "is corrupt"),
         (vec![7; 1024], "is not a snapshot"),
@@ -181,7 +182,7 @@ fn an_unusable_secret_is_named_before_any_request() {
 }
 
 #[test]
-fn removal_deletes_exactly_one_key_and_may_be_repeated() {
+fn pain21_removal_deletes_exactly_one_key_and_may_be_repeated() {
     let bucket = Bucket::new();
     let keys = [KEY, "bk/a/b.db.copy", "bk/ab/b.db"];
     bucket.service.state().objects = keys.map(|key| (key.to_owned(), Vec::new())).into();
@@ -189,4 +190,17 @@ fn removal_deletes_exactly_one_key_and_may_be_repeated() {
         bucket.run("agent remove --file=~/b.db").unwrap();
         assert!(bucket.service.state().objects.keys().eq(&keys[1..]));
     }
+}
+
+#[test]
+fn a_restore_accepts_relative_paths() {
+    let bucket = Bucket::new();
+    bucket.run(BACKUP).unwrap();
+    bucket
+        .run("agent restore --ballast=./ballast --snapshot=copy --data-dir=data")
+        .unwrap();
+    assert_eq!(
+        fs::read(bucket.sandbox.path("data/db")).unwrap(),
+        snapshot()
+    );
 }
