@@ -229,10 +229,19 @@ fn progress(store: &Store) -> Result<Progress> {
             degraded.message
         );
     }
-    let result = format!(
-        "restored; connect to {} with Secret {}",
-        status.endpoint.as_deref().unwrap_or_default(),
-        status.client_secret_name.as_deref().unwrap_or_default()
-    );
-    Ok(store.progress(conditions::is_true(&status.conditions, READY), result))
+    // The Secret may follow Ready, and a single member in plain text may get none.
+    let secret = status
+        .client_secret_name
+        .as_ref()
+        .map(|name| format!(" with Secret {name}"));
+    let usable = conditions::is_true(&status.conditions, READY)
+        && (secret.is_some() || status.operations.is_empty());
+    let endpoint = status.endpoint.as_deref().unwrap_or_default();
+    Ok(store.progress(
+        usable,
+        format!(
+            "restored; connect to {endpoint}{}",
+            secret.unwrap_or_default()
+        ),
+    ))
 }
