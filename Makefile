@@ -59,7 +59,7 @@ up: packages ## a Kubernetes stored in Ballast, the operator, and a sample Store
 up-tools:
 	$(QUICK_E2E) prepare
 up-products:
-	MAKEFLAGS= MFLAGS= $(BUILD) --bin ballast --bin ballast-operator
+	MAKEFLAGS= MFLAGS= $(BUILD) --bin ballast --bin ballast-operator --bin kubectl-ballast
 
 # Any harness that is already built will do for these.
 ANY_E2E := $(firstword $(wildcard $(QUICK_E2E) $(E2E)) $(QUICK_E2E))

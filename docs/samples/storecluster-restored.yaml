@@ -7,6 +7,7 @@ metadata:
   namespace: default
 spec:
   version: 0.2.0
+  replicas: 3
   storage:
     size: 1Gi
   quota: 512Mi

@@ -1,5 +1,5 @@
-# A store that is backed up every minute and keeps five backups. It is defragmented when its
-# database is at least 16 MiB and 40% free.
+# Three members with mutual TLS, backed up to S3 every minute; five backups are kept. A member is
+# defragmented when its database is at least 16 MiB and 40% free.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:
@@ -7,7 +7,7 @@ metadata:
   namespace: default
 spec:
   version: 0.2.0
-  replicas: 1
+  replicas: 3
   storage:
     size: 1Gi
   quota: 512Mi
@@ -16,8 +16,12 @@ spec:
     retention:
       count: 5
     storage:
-      pvc:
-        size: 1Gi
+      # For a volume instead: pvc: {size: 1Gi}
+      s3:
+        endpoint: http://s3.kube-system.svc:9000
+        bucket: backups
+        credentialsSecretRef:
+          name: s3-credentials
   defragmentation:
     minSize: 16Mi
     minFreeRatioPercent: 40

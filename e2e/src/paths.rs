@@ -72,6 +72,11 @@ pub fn operator_binary() -> PathBuf {
     server_binary().with_file_name("ballast-operator")
 }
 
+/// The kubectl plugin under test, in the same directory as the server.
+pub fn plugin_binary() -> PathBuf {
+    server_binary().with_file_name("kubectl-ballast")
+}
+
 fn release_binary(name: &str) -> PathBuf {
     let target = std::env::var_os("CARGO_TARGET_DIR")
         .map_or_else(|| repository().join("target"), |dir| repository().join(dir));

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::kubernetes::cluster::{Cluster, Options};
 use crate::kubernetes::control_plane::{self, StoreKind};
-use crate::kubernetes::operator::{self, Sample};
+use crate::kubernetes::{operator, sample};
 use crate::progress::Progress;
 use crate::{packages, paths, process, tools};
 
@@ -53,13 +53,16 @@ pub async fn up(options: UpOptions) -> Result<()> {
         };
         Cluster::up(cluster, &progress).await?
     };
-    let sample = if options.operator {
-        Some(operator::install(&cluster, &progress).await?)
-    } else {
-        None
-    };
+    if options.operator {
+        operator::install(&cluster, &progress).await?;
+        sample::install(&cluster, &progress).await?;
+        tools::link(
+            "kubectl-ballast",
+            &std::path::absolute(paths::plugin_binary())?,
+        )?;
+    }
     progress.finish();
-    print_instructions(&cluster, sample.as_ref())
+    print_instructions(&cluster, options.operator)
 }
 
 /// Stops the cluster and deletes its state.
@@ -89,7 +92,7 @@ pub fn status(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn print_instructions(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> {
+fn print_instructions(cluster: &Cluster, with_sample: bool) -> Result<()> {
     say("");
     status(&cluster.options.name)?;
     let bin = paths::cache()?.join("bin");
@@ -105,17 +108,17 @@ fn print_instructions(cluster: &Cluster, sample: Option<&Sample>) -> Result<()> 
         cluster.kubeconfig(0).display()
     ));
     say("  kubectl get nodes,pods -A");
-    if let Some(sample) = sample {
+    if with_sample {
         say("  kubectl get storeclusters,storebackups -A");
-        say(&format!("  kubectl describe storecluster {}", sample.name));
+        say(&format!("  kubectl ballast status {}", sample::NAME));
         say("");
         say(&format!(
-            "A second control plane, stored in the StoreCluster {} at {}:",
-            sample.name, sample.url
+            "A tenant's control plane, stored in the StoreCluster {}:",
+            sample::NAME
         ));
         say(&format!(
             "  kubectl --kubeconfig={} get namespaces",
-            cluster.kubeconfig(operator::SAMPLE_API_SERVER).display()
+            cluster.kubeconfig(sample::API_SERVER).display()
         ));
     }
     let namespace = cluster.namespace().nsenter();

@@ -1,8 +1,8 @@
 //! Tests the life cycle of a StoreCluster on a real Kubernetes whose control plane runs on Ballast.
 //!
 //! The test drives the operator only through Kubernetes objects, as a user would. It uses the
-//! store's API only to write and verify data. It takes five minutes on idle cores and times out
-//! after fifteen.
+//! store's API only to write and verify data. Its manifests are those of release 0.1.0: one member,
+//! plain text, backups on a claim. `operator_scenarios` covers larger stores.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -40,7 +40,7 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: life, namespace: default}
 spec:
-  version: 0.2.0
+  version: 0.1.0
   storage: {size: 1Gi}
   quota: 128Mi
   backup:
@@ -62,7 +62,7 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata: {name: again, namespace: default}
 spec:
-  version: 0.2.0
+  version: 0.1.0
   storage: {size: 1Gi}
   quota: 128Mi
   bootstrap: {restore: {backupRef: {name: by-hand}, bumpRevision: 1000000000}}
@@ -79,10 +79,7 @@ async fn a_store_is_backed_up_defragmented_kept_within_quota_and_restored() -> R
 async fn run() -> Result<()> {
     let progress = Progress::new();
     let cluster = Cluster::up(Options::full("operator")?, &progress).await?;
-    operator::install_chart(&cluster, &progress)?;
-    cluster
-        .wait_available(operator::NAMESPACE, "ballast-operator", 2 * MINUTE)
-        .await?;
+    operator::install(&cluster, &progress).await?;
     let world = World {
         client: cluster.client(0).await?,
         cluster,
@@ -161,8 +158,8 @@ impl World {
 
     /// A channel to a store's client Service, from outside of the cluster's network.
     async fn connect(&self, name: &str) -> Result<Channel> {
-        let url = operator::service_url(&self.client, name).await?;
-        let inside: SocketAddr = url.trim_start_matches("http://").parse()?;
+        let service = operator::service_address(&self.client, &format!("{name}-client")).await?;
+        let inside = SocketAddr::new(service, 2379);
         // Each channel gets its own forwarder, because earlier channels are still in use.
         let forwarders = self.forwarders.fetch_add(1, Ordering::Relaxed);
         let forwarder = format!("forward-{name}-{forwarders}");
@@ -487,10 +484,12 @@ fn a_store_is_scaled_by_the_admin_of_its_namespace(world: &World) -> Result<()> 
     world.kubectl("create rolebinding owner --clusterrole=admin --user=owner")?;
     world.kubectl("wait storecluster/life --for=condition=Ready")?;
     world.kubectl("--as=owner scale storecluster/life --replicas=3")?;
-    world.kubectl("wait storecluster/life --for=condition=Degraded --timeout=60s")?;
+    world.kubectl(
+        "wait storecluster/life --for=jsonpath={.status.readyReplicas}=3 --timeout=180s",
+    )?;
     let table = world.kubectl("--as=owner get storecluster life")?;
     ensure!(
-        ["True", "1/3", "0.2.0"]
+        ["True", "3/3", "0.2.0"]
             .iter()
             .all(|cell| table.contains(cell)),
         "{table}"
@@ -508,8 +507,7 @@ fn nothing_waits_for_an_uninstalled_operator(world: &World) -> Result<()> {
 /// The API server enforces the CRD's CEL rules.
 fn a_refused_spec_says_why(world: &World) -> Result<()> {
     for (spec, fragment) in [
-        ("replicas: 2", "must be odd"),
-        ("storage: {size: 512Mi}", "must not shrink"),
+        ("replicas: 10", "less than or equal to 9"),
         ("quota: 512MB", "such as 8Gi"),
         ("security: {runAsUser: 7}", "must not change"),
         (
@@ -522,7 +520,7 @@ fn a_refused_spec_says_why(world: &World) -> Result<()> {
         ),
         (
             "bootstrap: {restore: {backupRef: {name: x}}}",
-            "must not be added or removed after creation",
+            "must not be added after creation",
         ),
     ] {
         let patch = ["patch", "storecluster", "life", "--type=merge", "--patch"];

@@ -336,19 +336,23 @@ impl Cluster {
         &self.namespace
     }
 
-    pub fn pki(&self) -> &Pki {
-        &self.pki
+    /// The running nodes, without those that a test has added.
+    pub fn initial_nodes(&self) -> Result<Vec<Node>> {
+        self.nodes(self.options.nodes)
     }
 
-    /// The running nodes.
-    pub fn nodes(&self) -> Result<Vec<Node>> {
+    fn nodes(&self, count: u8) -> Result<Vec<Node>> {
         node_ids(&self.options.name)
+            .take(count.into())
             .filter_map(|id| Node::find(id, &self.state).transpose())
             .collect()
     }
 
     pub fn node(&self, name: &str) -> Result<Node> {
-        let found = self.nodes()?.into_iter().find(|node| node.name == name);
+        let found = self
+            .nodes(NODES_MAX)?
+            .into_iter()
+            .find(|node| node.name == name);
         found.with_context(|| format!("no node named {name} runs"))
     }
 
@@ -402,7 +406,7 @@ fn node_ids(cluster: &str) -> impl Iterator<Item = NodeId> {
 }
 
 /// The first API server's URL inside the namespace.
-fn internal_api_url() -> String {
+pub fn internal_api_url() -> String {
     format!("https://{ADDRESS}:{FIRST_API_PORT}")
 }
 

@@ -17,3 +17,4 @@ pub mod operator;
 pub mod pki;
 pub mod provisioner;
 pub mod s3;
+pub mod sample;

@@ -1,74 +1,39 @@
-//! Installs the operator, the sample StoreCluster, and a second API server stored in the sample.
-//!
-//! Every step is idempotent, so `up` can run again.
+//! Installs the operator with its images, and waits for its objects.
 
-use std::fs;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use k8s_openapi::api::core::v1::Service;
 use kube::api::{Api, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Client, ResourceExt as _};
-use serde_json::Value;
 
-use super::cluster::{Cluster, api_server_name};
+use super::cluster::Cluster;
 use super::node::Node;
 use super::{addons, s3};
+use crate::image::Image;
 use crate::images;
 use crate::progress::Progress;
 use crate::wait::wait_for;
 use crate::{paths, tools};
 
-/// The index of the API server that is stored in the sample.
-pub const SAMPLE_API_SERVER: u16 = 1;
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";
 /// The store's image has this tag too, so that manifests written for that release still run.
 pub const EARLIER_TAG: &str = "0.1.0";
 const CHART: &str = "charts/ballast-operator";
-const SAMPLE: &str = "docs/samples/storecluster.yaml";
 
-/// The running sample StoreCluster.
-pub struct Sample {
-    pub name: String,
-    /// Its client URL inside the cluster's network namespace.
-    pub url: String,
-}
-
-/// Installs the operator and the sample, waits for a backup, and starts the second API server.
-pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<Sample> {
-    progress.stage("Operator");
-    install_chart(cluster, progress)?;
-    cluster
-        .wait_available(NAMESPACE, "ballast-operator", Duration::from_mins(2))
-        .await?;
-
-    progress.stage("Sample StoreCluster");
-    let manifest = fs::read_to_string(paths::repository().join(SAMPLE)).context(SAMPLE)?;
-    addons::apply(&cluster.kubeconfig(0), &manifest)?;
-    let manifest: Value = serde_yaml_ng::from_str(&manifest).context(SAMPLE)?;
-    let name = manifest["metadata"]["name"]
-        .as_str()
-        .context("the sample has no name")?
-        .to_owned();
-    let client = cluster.client(0).await?;
-    wait_cluster_ready(&client, &name, Duration::from_mins(3)).await?;
-
-    progress.stage("Its first backup");
-    wait_backup(&client, &name, Duration::from_mins(4)).await?;
-
-    progress.stage("A second kube-apiserver on it");
-    let url = service_url(&client, &name).await?;
-    start_second(cluster, &url).await?;
-    Ok(Sample { name, url })
-}
-
-/// Imports the images into the nodes, starts the S3 server and installs the chart.
-pub fn install_chart(cluster: &Cluster, progress: &Progress) -> Result<()> {
+/// Starts the S3 server, installs or upgrades the chart, and waits for the operator.
+pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
+    progress.stage("S3 server and operator");
     tools::ensure(&["helm", "s3"], progress)?;
     s3::start(cluster)?;
     s3::create_secret(cluster, "default")?;
-    cluster.nodes()?.iter().try_for_each(import_products)?;
+    cluster
+        .initial_nodes()?
+        .iter()
+        .try_for_each(import_products)?;
     let chart = paths::repository().join(CHART);
     let tag = format!("image.tag={}", images::RELEASE);
     addons::helm(
@@ -83,9 +48,23 @@ pub fn install_chart(cluster: &Cluster, progress: &Progress) -> Result<()> {
             "--create-namespace",
             "--set",
             &tag,
+            // The operator shares two cores with all members, and may be an unoptimised build.
+            "--set=resources.requests.cpu=300m",
         ],
-    )
-    .map(|_| ())
+    )?;
+    cluster
+        .wait_available(NAMESPACE, "ballast-operator", Duration::from_mins(2))
+        .await
+}
+
+/// Imports one of the harness's programs as the image `ballast.dev/e2e/<program>:1`.
+pub fn import_tool(cluster: &Cluster, program: &str) -> Result<()> {
+    let reference = format!("ballast.dev/e2e/{program}:1");
+    let archive = images::cached(&Image::of_program(&reference, &tools::path(program)?, &[])?)?;
+    cluster
+        .initial_nodes()?
+        .iter()
+        .try_for_each(|node| node.import(&archive))
 }
 
 /// Imports the images of the store and the operator.
@@ -124,7 +103,7 @@ pub fn condition(object: &DynamicObject, kind: &str, status: &str) -> bool {
         .any(|c| c["type"] == kind && c["status"] == status)
 }
 
-/// Waits until a StoreCluster is Ready. On timeout the error includes its status.
+/// Waits until a StoreCluster and all its members are ready. A timeout reports its status.
 pub async fn wait_cluster_ready(client: &Client, name: &str, timeout: Duration) -> Result<()> {
     let clusters = api(client.clone(), "StoreCluster");
     wait_for(
@@ -133,7 +112,8 @@ pub async fn wait_cluster_ready(client: &Client, name: &str, timeout: Duration) 
         || async {
             let object = clusters.get(name).await?;
             anyhow::ensure!(
-                condition(&object, "Ready", "True"),
+                condition(&object, "Ready", "True")
+                    && object.data["status"]["readyReplicas"] == object.data["spec"]["replicas"],
                 "{}",
                 object.data["status"]
             );
@@ -172,35 +152,13 @@ pub async fn wait_backup(client: &Client, cluster: &str, timeout: Duration) -> R
     .await
 }
 
-/// The URL of the store's client Service. It uses the IP address: only pods can resolve cluster
-/// names.
-pub async fn service_url(client: &Client, cluster: &str) -> Result<String> {
-    use k8s_openapi::api::core::v1::Service;
+/// The cluster IP of a Service in the default namespace. Only pods can resolve its name.
+pub async fn service_address(client: &Client, name: &str) -> Result<IpAddr> {
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
-    let service = services.get(&format!("{cluster}-client")).await?;
-    let address = service
+    let address = services
+        .get(name)
+        .await?
         .spec
-        .and_then(|spec| spec.cluster_ip)
-        .context("the Service has no cluster IP")?;
-    Ok(format!("http://{address}:2379"))
-}
-
-/// Starts an API server on the sample, unless it is running, and checks that it serves requests.
-async fn start_second(cluster: &Cluster, store: &str) -> Result<()> {
-    let name = api_server_name(SAMPLE_API_SERVER);
-    let process = match cluster.process(&name) {
-        Ok(process) if process.alive() => process,
-        _ => cluster.start_api_server(&name, SAMPLE_API_SERVER, store)?,
-    };
-    cluster.wait_ready(SAMPLE_API_SERVER, &process).await?;
-    let second = cluster.kubeconfig(SAMPLE_API_SERVER);
-    wait_for(
-        "the second API server answers",
-        Duration::from_mins(1),
-        || async {
-            let namespaces = addons::kubectl(&second, &["get", "namespaces", "-o", "name"], "")?;
-            Ok(namespaces.contains("namespace/default").then_some(()))
-        },
-    )
-    .await
+        .and_then(|spec| spec.cluster_ip);
+    Ok(address.context("the Service has no cluster IP")?.parse()?)
 }

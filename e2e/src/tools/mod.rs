@@ -215,7 +215,7 @@ impl Tool {
 }
 
 /// Points `<cache>/bin/<program>` at `target` atomically: another run may be starting the program.
-fn link(program: &str, target: &Path) -> Result<()> {
+pub(crate) fn link(program: &str, target: &Path) -> Result<()> {
     let bin = paths::cache()?.join("bin");
     fs::create_dir_all(&bin)?;
     let temporary = tempfile::Builder::new().make_in(&bin, |path| symlink(target, path))?;

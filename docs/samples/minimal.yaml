@@ -1,0 +1,5 @@
+# Three members with mutual TLS. Clients mount the Secret store-client.
+apiVersion: ballast.dev/v1alpha1
+kind: StoreCluster
+metadata: {name: store}
+spec: {version: 0.2.0, replicas: 3, storage: {size: 4Gi}}

@@ -1,0 +1,80 @@
+//! Installs the sample StoreCluster, and a tenant's API server that is stored in it.
+//!
+//! Every step is idempotent, so `up` can run again.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use serde_json::json;
+
+use super::cluster::{ADDRESS, Cluster};
+use super::pki::Pki;
+use super::{addons, control_plane, forward, operator};
+use crate::paths;
+use crate::progress::Progress;
+use crate::wait::wait_for_blocking;
+
+pub const NAME: &str = "sample";
+/// The index of the tenant's kubeconfig; see [`Cluster::kubeconfig`].
+pub const API_SERVER: u16 = 1;
+const TENANT: &str = "tenant-apiserver";
+const TIMEOUT: Duration = Duration::from_mins(4);
+
+/// Returns when all members are ready, the tenant's API server answers, and a backup exists.
+pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
+    progress.stage("Sample StoreCluster");
+    apply(cluster, "storecluster.yaml")?;
+    operator::import_tool(cluster, "kube-apiserver")?;
+    let client = cluster.client(0).await?;
+    operator::wait_cluster_ready(&client, NAME, TIMEOUT).await?;
+    progress.stage("A tenant's kube-apiserver on it");
+    start_tenant(cluster).await?;
+    progress.stage("Its first backup");
+    operator::wait_backup(&client, NAME, TIMEOUT)
+        .await
+        .map(drop)
+}
+
+fn apply(cluster: &Cluster, file: &str) -> Result<()> {
+    let path = paths::repository().join("docs/samples").join(file);
+    let manifest = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+    addons::apply(&cluster.kubeconfig(0), &manifest)
+}
+
+async fn start_tenant(cluster: &Cluster) -> Result<()> {
+    let folder = cluster.state().join("tenant-pki");
+    let pki = Pki::open(&folder);
+    // This file is written last.
+    if !pki.file("admin.key").exists() {
+        control_plane::prepare(&Pki::create(&folder)?, ADDRESS)?;
+    }
+    let mut secret =
+        json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "tenant-pki" } });
+    for file in [
+        "ca.crt",
+        "apiserver.crt",
+        "apiserver.key",
+        "sa.pub",
+        "sa.key",
+    ] {
+        secret["stringData"][file] = fs::read_to_string(pki.file(file))?.into();
+    }
+    addons::apply(&cluster.kubeconfig(0), &secret.to_string())?;
+    apply(cluster, "apiserver.yaml")?;
+    cluster.wait_available("default", TENANT, TIMEOUT).await?;
+
+    let service = operator::service_address(&cluster.client(0).await?, TENANT).await?;
+    let to = SocketAddr::new(service, 6443);
+    let (_, forwarded) =
+        forward::start(cluster.state(), "forward-tenant", cluster.namespace(), to)?;
+    let kubeconfig = cluster.kubeconfig(API_SERVER);
+    fs::write(
+        &kubeconfig,
+        pki.kubeconfig("admin", &format!("https://{forwarded}"))?,
+    )?;
+    wait_for_blocking("the tenant's API server answers", TIMEOUT, || {
+        addons::kubectl(&kubeconfig, &["get", "namespace", "default"], "").map(|_| Some(()))
+    })
+}
