@@ -50,7 +50,7 @@ impl Group {
             }
             Group::Kube => {
                 up::prepare(progress)?;
-                tools::ensure(&["etcd"], progress)
+                tools::ensure(&["etcd", "writer"], progress)
             }
         }
     }
@@ -195,6 +195,11 @@ const SUITES: &[Suite] = &[
     test("kube_leader_kill", Group::Kube, 400),
     test("kube_pods", Group::Kube, 400),
     test("operator_storecluster", Group::Kube, 1_000),
+    test("operator_scenarios", Group::Kube, 1_200),
+    Suite {
+        group: Group::Kube,
+        ..long("operator_scenarios_long", "operator_scenarios", 3_600)
+    },
     subcommand("etcd-common", Group::Peers, 900, &["peers", "etcd-common"]),
     subcommand("etcd-e2e", Group::Peers, 900, &["peers", "etcd-e2e"]),
     full_only(subcommand(
@@ -433,7 +438,14 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
 
 /// Removes the cluster of a killed suite, which would otherwise slow down the following suites.
 fn remove_clusters() {
-    for name in ["objects", "compaction", "members", "pods", "operator"] {
+    for name in [
+        "objects",
+        "compaction",
+        "members",
+        "pods",
+        "operator",
+        "scenarios",
+    ] {
         if let Err(error) = Cluster::down_by_name(name) {
             say(&format!("failed to remove cluster {name}: {error:#}"));
         }

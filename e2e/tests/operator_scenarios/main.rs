@@ -1,0 +1,275 @@
+//! Takes StoreClusters through their life on a real Kubernetes, the way a user would.
+//!
+//! A scenario is one store in its own namespace, and a list of steps. Scenarios run side by side,
+//! since most of their time is waiting. `BALLAST_STEPS=a,b` selects scenarios or steps by name, and
+//! `BALLAST_E2E_CLUSTER=up` uses the running cluster of `make up`.
+
+mod certificates;
+mod crashes;
+mod data;
+mod hundred;
+mod members;
+mod rights;
+mod situations;
+mod store;
+mod updates;
+mod world;
+mod writer;
+
+use std::sync::Mutex;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::suites::rounds;
+use ballast_e2e::up::say;
+use ballast_e2e::wait::now;
+
+use store::Store;
+use world::World;
+use writer::Writer;
+
+/// How many scenarios run at a time.
+const PARALLEL: usize = 3;
+
+type Action = fn(&Store<'_>) -> Result<()>;
+
+#[derive(Clone, Copy)]
+struct Scenario {
+    name: &'static str,
+    create: Action,
+    steps: &'static [(&'static str, Action)],
+    /// Whether a writer runs throughout the steps.
+    load: bool,
+    operator: Operator,
+    full_only: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Operator {
+    Shared,
+    /// No other scenario runs at the same time.
+    Exclusive,
+    /// Exclusive, and killed after every action that it takes.
+    Crashing,
+}
+
+const DEFAULT: Scenario = Scenario {
+    name: "",
+    create: |store| store.create("replicas: 3"),
+    steps: &[],
+    load: true,
+    operator: Operator::Shared,
+    full_only: false,
+};
+
+/// The steps that stop all writes on purpose.
+const OUTAGES: [&str; 2] = ["hibernate", "no-space"];
+
+const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "members",
+        create: |store| store.create("replicas: 1"),
+        steps: &[
+            ("grow-to-3", |store| store.scale(3)),
+            ("grow-to-5", |store| store.scale(5)),
+            ("shrink-to-3", |store| store.scale(3)),
+            ("delete-pod", members::delete_pod),
+            ("delete-claim", members::delete_claim),
+            ("hibernate", members::hibernate),
+        ],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "updates",
+        steps: &[
+            ("options", updates::options),
+            ("image", updates::image),
+            ("certificates", certificates::reissue),
+            ("authority", certificates::rotate_authority),
+        ],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "nodes",
+        create: |store| members::create_with_own_node(store, 3),
+        steps: &[("drain", members::drain), ("lose-node", members::lose_node)],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "samples",
+        create: data::create_from_five_lines,
+        steps: &[("rights", rights::check), ("tenant", data::tenant)],
+        load: false,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "data",
+        steps: &[
+            ("s3-restore", data::restore_from_s3),
+            ("full-volume", data::full_volume),
+        ],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "plain",
+        create: |store| store.create("replicas: 3, tls: {mode: Disabled}"),
+        steps: &[
+            ("to-tls", certificates::enable),
+            ("refuse-plaintext", certificates::refuse_plaintext),
+            ("own-secrets", certificates::own_secrets),
+        ],
+        full_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "mistakes",
+        create: |store| store.create("replicas: 3, quota: 64Mi"),
+        steps: &[
+            ("bad-image", updates::bad_image),
+            ("bad-option", updates::bad_option),
+            ("storage-class", members::storage_class),
+            ("no-space", data::no_space),
+        ],
+        full_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "single",
+        create: |store| store.create("replicas: 1, update: {strategy: Surge}"),
+        steps: &[("surge", updates::options)],
+        full_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "crashes",
+        create: |store| store.create("replicas: 1"),
+        steps: &[
+            ("crash-grow-to-3", |store| store.scale(3)),
+            ("crash-grow-to-5", |store| store.scale(5)),
+            ("crash-shrink-to-3", |store| store.scale(3)),
+            ("crash-delete-claim", members::delete_claim),
+            ("crash-image", updates::image),
+            ("crash-authority", certificates::rotate_authority),
+        ],
+        operator: Operator::Crashing,
+        full_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "large",
+        create: data::create_fragmented,
+        steps: &[("defragment", data::defragment)],
+        operator: Operator::Exclusive,
+        full_only: true,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "hundred",
+        create: hundred::create,
+        steps: &[("idle", hundred::idle)],
+        load: false,
+        operator: Operator::Exclusive,
+        full_only: true,
+        ..DEFAULT
+    },
+];
+
+/// Whether this is `make test-full`.
+fn is_full() -> bool {
+    rounds(0, 1) == 1
+}
+
+#[test]
+fn stores_keep_every_write_and_explain_their_problems() -> Result<()> {
+    let names = std::env::var("BALLAST_STEPS").unwrap_or_default();
+    let names: Vec<&str> = names.split_terminator(',').collect();
+    let all: Vec<Scenario> = SCENARIOS.iter().copied().chain(situations::all()).collect();
+    for name in &names {
+        ensure!(
+            all.iter()
+                .any(|scenario| scenario.selected(&[name]).count() > 0),
+            "BALLAST_STEPS: no scenario or step is named {name}"
+        );
+    }
+    let selected = all
+        .iter()
+        .filter(|scenario| scenario.selected(&names).count() > 0);
+    let (alone, together): (Vec<&Scenario>, _) =
+        selected.partition(|scenario| scenario.operator != Operator::Shared);
+
+    let world = World::start()?;
+    let failed = Mutex::new(Vec::new());
+    let run = |scenario: &Scenario| {
+        let store = Store::new(&world, scenario.name, "store");
+        let result = scenario.run(&store, &names);
+        if let Err(error) = &result {
+            say(&format!(
+                "FAILED {}: {error:#}\n{}",
+                scenario.name,
+                store.describe()
+            ));
+            failed.lock().expect("no holder panics").push(scenario.name);
+        }
+        let keep = result.is_err() && std::env::var_os("BALLAST_E2E_KEEP").is_some();
+        if !keep && let Err(error) = store.clean_up() {
+            say(&format!("FAILED to delete {}: {error:#}", scenario.name));
+            failed.lock().expect("no holder panics").push(scenario.name);
+        }
+    };
+    let queue = Mutex::new(together.into_iter());
+    let next = || queue.lock().expect("no holder panics").next();
+    std::thread::scope(|scope| {
+        for _ in 0..PARALLEL {
+            scope.spawn(|| std::iter::from_fn(next).for_each(run));
+        }
+    });
+    alone.into_iter().for_each(run);
+    let failed = failed.into_inner()?;
+    ensure!(failed.is_empty(), "failed: {}", failed.join(","));
+    Ok(())
+}
+
+impl Scenario {
+    fn selected(&self, names: &[&str]) -> impl Iterator<Item = &(&'static str, Action)> {
+        let whole =
+            names.contains(&self.name) || names.is_empty() && (is_full() || !self.full_only);
+        self.steps
+            .iter()
+            .filter(move |(step, _)| whole || names.contains(step))
+    }
+
+    fn run(&self, store: &Store<'_>, names: &[&str]) -> Result<()> {
+        store.create_namespace()?;
+        if self.operator == Operator::Crashing {
+            crashes::during(store, || self.run_steps(store, names))
+        } else {
+            self.run_steps(store, names)
+        }
+    }
+
+    fn run_steps(&self, store: &Store<'_>, names: &[&str]) -> Result<()> {
+        (self.create)(store).context("creating the store")?;
+        let writer = self.load.then(|| Writer::start(store)).transpose()?;
+        let mut interrupted = Vec::new();
+        for (step, action) in self.selected(names) {
+            let start = now();
+            action(store).context(*step)?;
+            let mut line = format!("{step:<18} {:>3} s", start.elapsed().as_secs());
+            if let Some(writer) = &writer {
+                let report = writer.report().context(*step)?;
+                line += &format!("  {report}");
+                if !report.is_within_bound() && !OUTAGES.contains(step) {
+                    line += "  OVER THE BOUND";
+                    interrupted.push(step);
+                }
+            }
+            store.say(&line);
+        }
+        writer.as_ref().map(Writer::verify).transpose()?;
+        // `make test` must pass on a loaded machine.
+        ensure!(
+            interrupted.is_empty() || !is_full(),
+            "writes paused too long or too often in {interrupted:?}"
+        );
+        Ok(())
+    }
+}

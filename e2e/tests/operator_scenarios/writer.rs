@@ -1,0 +1,119 @@
+//! Runs `e2e/go/writer` in a pod that mounts the store's client Secret, and reads its findings.
+
+use std::fmt;
+
+use anyhow::{Result, ensure};
+use serde::Deserialize;
+
+use crate::store::Store;
+use crate::world::{list, text, until};
+
+/// A step may cause one gap between acknowledged writes, shorter than this.
+const GAP_SECONDS_MAX: f64 = 2.5;
+
+const POD: &str = r"
+apiVersion: v1
+kind: Pod
+metadata: {name: writer}
+spec:
+  restartPolicy: Never
+  containers:
+    - name: writer
+      image: ballast.dev/e2e/writer:1
+      imagePullPolicy: Never
+      resources: {requests: {cpu: 50m}}
+      args: [/store]
+      volumeMounts: [{name: store, mountPath: /store}]
+  volumes: [{name: store, secret: {secretName: store-client}}]
+";
+
+pub(crate) struct Writer<'a>(&'a Store<'a>);
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Report {
+    acknowledged: u64,
+    failed: u64,
+    #[serde(default)]
+    gap_seconds: Vec<f64>,
+    last_error: String,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn start(store: &'a Store<'a>) -> Result<Self> {
+        store.apply(POD)?;
+        let writer = Self(store);
+        writer.report()?;
+        Ok(writer)
+    }
+
+    /// What happened since the last report. It waits for further writes, so that no gap is open.
+    pub(crate) fn report(&self) -> Result<Report> {
+        let mut total = Report::default();
+        let mut at_first = None;
+        until("writes are acknowledged", || {
+            let part: Report =
+                serde_json::from_value(self.0.get("pods/writer:8080/proxy/report")?)?;
+            total.acknowledged += part.acknowledged;
+            total.failed += part.failed;
+            total.gap_seconds.extend(part.gap_seconds);
+            if part.failed > 0 {
+                total.last_error = part.last_error;
+            }
+            ensure!(
+                total.acknowledged > *at_first.get_or_insert(total.acknowledged)
+                    && part.failed == 0,
+                "{total}"
+            );
+            Ok(())
+        })?;
+        Ok(total)
+    }
+
+    /// Checks that every endpoint has every acknowledged write, all from one cluster.
+    pub(crate) fn verify(&self) -> Result<()> {
+        let status = self.0.status()?;
+        let verdict = until("the writer reads from all endpoints", || {
+            let verdict = self.0.get("pods/writer:8080/proxy/verify")?;
+            ensure!(verdict["endpoints"] == list(&status["endpoints"]).len());
+            Ok(verdict)
+        })?;
+        let lost = list(&verdict["lost"]);
+        ensure!(
+            lost.is_empty(),
+            "{} writes are lost, such as {}",
+            lost.len(),
+            lost[0]
+        );
+        let id = u64::from_str_radix(text(&status["clusterID"]), 16)?;
+        ensure!(
+            list(&verdict["clusterIds"]) == [id],
+            "the cluster ID is {id}: {verdict}"
+        );
+        self.0.say(&format!(
+            "all {} acknowledged writes are on {} endpoints",
+            verdict["checked"], verdict["endpoints"]
+        ));
+        Ok(())
+    }
+}
+
+impl Report {
+    pub(crate) fn is_within_bound(&self) -> bool {
+        self.gap_seconds.len() <= 1 && self.gap_seconds.iter().all(|gap| *gap < GAP_SECONDS_MAX)
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:>6} writes, gaps {:.2?} s",
+            self.acknowledged, self.gap_seconds
+        )?;
+        if self.failed > 0 {
+            write!(f, ", {} failed ({:.90})", self.failed, self.last_error)?;
+        }
+        Ok(())
+    }
+}
