@@ -9,6 +9,7 @@ mod crashes;
 mod data;
 mod hundred;
 mod members;
+mod plugin;
 mod rights;
 mod situations;
 mod store;
@@ -107,6 +108,17 @@ const SCENARIOS: &[Scenario] = &[
             ("s3-restore", data::restore_from_s3),
             ("full-volume", data::full_volume),
         ],
+        ..DEFAULT
+    },
+    Scenario {
+        name: "plugin",
+        create: plugin::create,
+        steps: &[
+            ("inspect", plugin::inspect),
+            ("maintain", plugin::maintain),
+            ("recover", plugin::recover),
+        ],
+        load: false,
         ..DEFAULT
     },
     Scenario {

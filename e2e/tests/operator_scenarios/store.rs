@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::s3;
 use ballast_e2e::up::say;
-use ballast_e2e::{command, images, paths};
+use ballast_e2e::{command, images, paths, tools};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
@@ -79,7 +79,8 @@ impl<'a> Store<'a> {
     pub(crate) fn plugin(&self, line: &str) -> Result<String> {
         let mut plugin = Command::new(paths::plugin_binary());
         plugin.env("KUBECONFIG", self.world.cluster.kubeconfig(0));
-        command::stdout(plugin.args(line.split(' ')).args(["-n", self.namespace]))
+        plugin.env("PATH", tools::path("kubectl")?.with_file_name(""));
+        command::stdout(plugin.args(["-n", self.namespace]).args(line.split(' ')))
     }
 
     /// A StoreCluster whose spec has these fields, given in YAML's flow style.

@@ -27,7 +27,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn start() -> Result<Self> {
         let (runtime, progress) = (Runtime::new()?, Progress::new());
-        tools::ensure(&["writer"], &progress)?;
+        tools::ensure(&["writer", "etcdctl"], &progress)?;
         let (guard, cluster) = if let Ok(name) = std::env::var("BALLAST_E2E_CLUSTER") {
             (None, Cluster::attach(&name)?)
         } else {
