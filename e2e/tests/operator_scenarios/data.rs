@@ -64,8 +64,11 @@ pub(crate) fn tenant(store: &Store<'_>) -> Result<()> {
         .map(|m| text(&m["node"]))
         .collect();
     ensure!(nodes.len() == 2 && is(&status, "Encrypted"), "{status}");
-    // Its scheduled backups would count as writes of an idle operator.
-    sample.patch("backup: {suspend: true}")
+    if world.guard.is_some() {
+        // The sample is never idle, which would disturb later scenarios.
+        sample.kubectl("delete deployment/tenant-apiserver stc/sample --wait=false")?;
+    }
+    Ok(())
 }
 
 /// The spec's field for backups to this bucket.

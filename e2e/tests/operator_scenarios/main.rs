@@ -181,7 +181,6 @@ const SCENARIOS: &[Scenario] = &[
         load: false,
         operator: Operator::Exclusive,
         full_only: true,
-        ..DEFAULT
     },
 ];
 

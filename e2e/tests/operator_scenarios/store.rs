@@ -37,7 +37,7 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn say(&self, line: &str) {
-        say(&format!("{:<9} {line}", self.namespace));
+        say(&format!("{:<12} {line}", self.namespace));
     }
 
     pub(crate) fn create_namespace(&self) -> Result<()> {

@@ -21,7 +21,8 @@ pub(crate) struct World {
     pub runtime: Runtime,
     /// Its tasks run in the cluster's network namespace, where Services and pods are reachable.
     pub inside: Runtime,
-    _guard: Option<Guard>,
+    /// None on a cluster that was running already.
+    pub guard: Option<Guard>,
 }
 
 impl World {
@@ -47,7 +48,7 @@ impl World {
             cluster,
             runtime,
             inside,
-            _guard: guard,
+            guard,
         })
     }
 
