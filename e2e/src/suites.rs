@@ -125,6 +125,7 @@ const fn full_only(suite: Suite) -> Suite {
 }
 
 const SUITES: &[Suite] = &[
+    test("wire_auth", Group::Wire, 300),
     test("wire_etcdctl", Group::Wire, 180),
     test("wire_gateway", Group::Wire, 120),
     test("wire_metrics", Group::Wire, 120),
@@ -191,6 +192,7 @@ const SUITES: &[Suite] = &[
     // Starting a cluster takes half a minute when the machine is idle, and three when it is not.
     full_only(test("kube_kubeadm", Group::Kube, 900)),
     test("kube_objects", Group::Kube, 300),
+    full_only(test("kamaji_tenant", Group::Kube, 600)),
     test("kube_compaction", Group::Kube, 400),
     test("kube_leader_kill", Group::Kube, 400),
     test("kube_pods", Group::Kube, 400),
