@@ -135,8 +135,8 @@ impl AuthStore {
         })
     }
 
-    /// Takes over another member's answer to [`Self::use_token`]. An answer from an older auth
-    /// revision is ignored, because the token may have been revoked since.
+    /// Adds a token that did not come through the log. Returns false if it was verified at an older
+    /// auth revision, because it may have been revoked since.
     pub fn adopt_token(&self, digest: &str, user: &Principal) -> bool {
         let accounts = self.accounts();
         let is_current = user.revision >= accounts.revision();

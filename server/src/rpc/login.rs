@@ -74,12 +74,18 @@ async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
         Tokens::None => Err(Error::AuthFailed.into()),
         Tokens::Jwt(jwt) => jwt.issue(&user, Clock::default().wall()),
         Tokens::Simple(_) => {
-            require_support(context).await?;
             let token = tokens::generate();
+            let digest = tokens::digest(token.as_bytes());
+            // An old member must not lock out the administrator who could remove it. The token then
+            // stays out of the log, and other members ask this one for it.
+            if require_support(context).await.is_err() {
+                let is_current = context.auth.adopt_token(&digest, &user);
+                return Ok(is_current.then_some(token).ok_or(Error::AuthOldRevision)?);
+            }
             let request = pb::InternalAuthenticateRequest {
                 name: user.name.clone(),
                 password: String::new(),
-                simple_token: tokens::digest(token.as_bytes()),
+                simple_token: digest,
             };
             context.propose_once(user, request).await?;
             Ok(token)
@@ -88,7 +94,7 @@ async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
 }
 
 /// Fails while a member runs a release without auth commands. A member whose release is unknown
-/// holds up only the cluster's first auth command, so that an outage does not stop logins.
+/// holds up only the cluster's first auth command, so that an outage does not stop later ones.
 pub(super) async fn require_support(context: &Context) -> Result<(), Status> {
     let is_first = context.auth.epoch().revision() == FIRST_REVISION;
     let check = |member: pb::Member| async move {
