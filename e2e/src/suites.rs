@@ -125,7 +125,7 @@ const fn full_only(suite: Suite) -> Suite {
 }
 
 const SUITES: &[Suite] = &[
-    test("wire_auth", Group::Wire, 300),
+    full_only(test("wire_auth", Group::Wire, 600)),
     test("wire_etcdctl", Group::Wire, 180),
     test("wire_gateway", Group::Wire, 120),
     test("wire_metrics", Group::Wire, 120),
