@@ -20,6 +20,7 @@
 //! etcd: go.etcd.io/bbolt.
 
 pub mod check;
+mod create;
 pub mod etcd;
 pub mod read;
 pub mod receive;
@@ -28,6 +29,7 @@ pub mod verify;
 pub mod write;
 
 pub use check::check;
+pub use create::{FileWriter, KeysSnapshot};
 pub use read::{BoltFile, Bucket, Cursor, Value};
 pub use receive::{PageReceiver, StreamedLeaves};
 pub use status::{SnapshotStatus, Trailer, status, verify_trailer};

@@ -27,6 +27,8 @@ use crate::schema::{Table, auth, meta};
 
 /// The revisioned records' bucket.
 pub const KEY: &str = "key";
+pub const LEASE: &str = "lease";
+pub const ALARM: &str = "alarm";
 pub const META: &str = "meta";
 pub const CLUSTER: &str = "cluster";
 pub const MEMBERS: &str = "members";
@@ -35,13 +37,13 @@ pub const AUTH: &str = "auth";
 
 /// Every bucket that etcd creates, ascending.
 pub const BUCKETS: [&str; 10] = [
-    "alarm",
+    ALARM,
     AUTH,
     "authRoles",
     "authUsers",
     CLUSTER,
     KEY,
-    "lease",
+    LEASE,
     MEMBERS,
     MEMBERS_REMOVED,
     META,
@@ -67,8 +69,8 @@ const DOWNGRADE: &[u8] = b"downgrade";
 pub fn bucket_of(table: Table) -> Option<&'static str> {
     match table {
         Table::Key => Some(KEY),
-        Table::Lease => Some("lease"),
-        Table::Alarm => Some("alarm"),
+        Table::Lease => Some(LEASE),
+        Table::Alarm => Some(ALARM),
         Table::Auth => Some(AUTH),
         Table::AuthUser => Some("authUsers"),
         Table::AuthRole => Some("authRoles"),

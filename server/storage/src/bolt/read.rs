@@ -148,6 +148,26 @@ impl BoltFile {
         Ok(None)
     }
 
+    /// The keys and values of a top-level bucket, ascending, without any nested buckets. A missing
+    /// bucket is empty.
+    pub fn scan(
+        &self,
+        name: &str,
+    ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), StorageError>>, StorageError> {
+        let mut cursor = self.bucket(name.as_bytes())?.map(|it| self.cursor(&it));
+        let entries = std::iter::from_fn(move || cursor.as_mut()?.next().transpose());
+        Ok(entries.filter_map(|entry| match entry {
+            Ok((key, Value::Bytes(value))) => Some(Ok((key, value))),
+            Ok((_, Value::Bucket(_))) => None,
+            Err(error) => Some(Err(error)),
+        }))
+    }
+
+    /// Collects [`Self::scan`], for a small bucket.
+    pub fn entries(&self, name: &str) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+        self.scan(name)?.collect()
+    }
+
     /// The entries of a bucket, ascending.
     pub fn cursor(&self, bucket: &Bucket) -> Cursor<'_> {
         Cursor {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::etcd::{self, MetaEntry};
-use super::{BoltFile, Trailer, Value, check, verify_trailer};
+use super::{BoltFile, Trailer, check, verify_trailer};
 use crate::check::Problems;
 use crate::error::StorageError;
 use crate::mvcc::history::History;
@@ -129,14 +129,9 @@ fn each(
     bucket: &str,
     each: &mut dyn FnMut(&[u8], Bytes),
 ) -> Result<(), StorageError> {
-    let Some(bucket) = file.bucket(bucket.as_bytes())? else {
-        return Ok(());
-    };
-    let mut entries = file.cursor(&bucket);
-    while let Some((key, value)) = entries.next()? {
-        if let Value::Bytes(value) = value {
-            each(&key, value);
-        }
+    for entry in file.scan(bucket)? {
+        let (key, value) = entry?;
+        each(&key, value);
     }
     Ok(())
 }
