@@ -10,12 +10,18 @@ mod changes;
 mod check;
 mod client;
 mod defrag;
+mod etcd_wal;
 mod etcdutl;
 mod exit_status;
+mod export;
+mod import;
+mod mirror;
+mod offline;
 mod rebuild;
 mod server;
 mod snapshot;
 mod systemd;
+mod target;
 mod top;
 mod wal;
 
@@ -47,8 +53,17 @@ const USAGE: &str = "Usage:
   ballast --version
     Print the version.
 
-  ballast snapshot save|status|verify|restore FILE [flags]
+  ballast snapshot save|status|verify|restore|restore-prefix FILE [flags]
     Save, inspect or restore a snapshot in etcd's format. Add -h for details.
+
+  ballast import SOURCE --data-dir DIR [flags]
+    Create a data directory from etcd's, from a snapshot, or from kine's SQLite file.
+
+  ballast mirror run|report|cutover --data-dir DIR [flags]
+    Keep a copy of a running etcd, compare the two, and cut over to the copy.
+
+  ballast export SOURCE --data-dir DIR [flags]
+    Create a data directory for etcd from a stopped member or a snapshot.
 
   ballast check DIR
     Verify the data of a stopped member without changing it.
@@ -86,6 +101,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some("changes") => changes::run(&args[1..]),
         Some("check") => check::run(&args[1..]),
         Some("defrag") => defrag::run(&args[1..]),
+        Some("export") => run_tool("ballast export", &args[1..], export::run),
+        Some("import") => run_tool("ballast import", &args[1..], import::run),
+        Some("mirror") => run_tool("ballast mirror", &args[1..], mirror::run),
         Some("rebuild") => rebuild::run(&args[1..]),
         Some("snapshot") => snapshot::run(&args[1..]),
         Some("top") => top::run(&args[1..]),
@@ -175,6 +193,40 @@ fn parse<A: clap::Parser>(command: &str, args: &[String], on_error: u8) -> Resul
         let _ = error.print();
         ExitCode::from(if error.use_stderr() { on_error } else { 0 })
     })
+}
+
+/// Runs a tool that returns its output.
+fn run_tool<A: clap::Parser>(
+    command: &str,
+    args: &[String],
+    tool: fn(&A) -> anyhow::Result<String>,
+) -> ExitCode {
+    let args = match parse(command, args, EXIT_USAGE) {
+        Ok(args) => args,
+        Err(code) => return code,
+    };
+    logging::start_default();
+    match tool(&args) {
+        Ok(text) => {
+            print(&text);
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            print_error(&format!("Error: {}", with_causes(&error)));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Formats an error and those of its causes that it does not quote already.
+fn with_causes(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 /// Prints a command's output. Exits if it cannot be written.

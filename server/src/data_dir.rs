@@ -3,7 +3,8 @@
 //!     DIR/member/lock        held while a server runs
 //!     DIR/member/db          the database
 //!     DIR/member/wal         the log, unless --wal-dir says otherwise
-//!     DIR/member.restoring   a running or interrupted restore
+//!     DIR/member.restoring   a running or interrupted restore or import
+//!     DIR/member.mirroring   a mirror of etcd before its cut-over
 //!
 //! Promises: another program's directory is left untouched, and the error says what to do.
 
@@ -19,6 +20,8 @@ pub const DIR_MODE: u32 = 0o700;
 
 /// The staging directory of a restore, renamed to `member` when it is complete.
 pub const RESTORING: &str = "member.restoring";
+/// The directory of a mirror, renamed to `member` by the cut-over.
+pub const MIRRORING: &str = "member.mirroring";
 
 /// Whether the directory has no data: it is missing, empty, or holds only an interrupted restore.
 pub fn is_free(dir: &Path) -> bool {
@@ -54,6 +57,8 @@ pub enum DataDirError {
         "{path} contains an interrupted restore: restore again, or remove {RESTORING} in it to start with an empty store"
     )]
     InterruptedRestore { path: PathBuf },
+    #[error("{path} contains a mirror: finish it with `ballast mirror cutover`")]
+    Mirror { path: PathBuf },
 }
 
 /// A locked data directory.
@@ -72,6 +77,11 @@ impl DataDir {
         foreign::check_data_dir(dir)?;
         if dir.join(RESTORING).exists() && !member.exists() {
             return Err(DataDirError::InterruptedRestore {
+                path: dir.to_owned(),
+            });
+        }
+        if dir.join(MIRRORING).exists() {
+            return Err(DataDirError::Mirror {
                 path: dir.to_owned(),
             });
         }

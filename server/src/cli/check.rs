@@ -62,12 +62,12 @@ pub(super) fn run(args: &[String]) -> ExitCode {
 }
 
 #[derive(Debug, Default)]
-struct Facts {
+pub(super) struct Facts {
     database: Option<DatabaseFacts>,
-    log: Option<LogFacts>,
+    pub(super) log: Option<LogFacts>,
 }
 
-fn inspect(
+pub(super) fn inspect(
     dir: &Path,
     wal_dir: Option<&Path>,
     problems: &mut Problems,
@@ -106,7 +106,7 @@ fn inspect(
 
 /// Takes a shared lock, which excludes a server but not other checks. A copied directory may have
 /// no lock file.
-fn lock(dir: &Path, member: &Path) -> Result<Option<File>, DataDirError> {
+pub(super) fn lock(dir: &Path, member: &Path) -> Result<Option<File>, DataDirError> {
     let path = member.join("lock");
     let file = match File::open(&path) {
         Ok(file) => file,

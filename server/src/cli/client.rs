@@ -11,16 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::error::Error as EtcdError;
-use ballast_api::etcdserverpb::AuthenticateRequest;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
+use ballast_api::etcdserverpb::lease_client::LeaseClient;
+use ballast_api::etcdserverpb::{AuthenticateRequest, LeaseTimeToLiveRequest};
+use ballast_api::leasepb::Lease;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tower::service_fn;
 
 use crate::net::url::Url;
@@ -31,6 +35,7 @@ use crate::tls::{Tls, TlsError};
 /// By default etcd disconnects a client that pings more often than every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
+const CONCURRENT_CALLS: usize = 64;
 /// The refusals after which a new token helps.
 const STALE_TOKEN: [EtcdError; 3] = [
     EtcdError::InvalidAuthToken,
@@ -42,7 +47,7 @@ const STALE_TOKEN: [EtcdError; 3] = [
 pub(super) type Channel = InterceptedService<transport::Channel, Token>;
 
 // Not a doc comment, which clap would print as the description of each command that includes it.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(super) struct ClientArgs {
     /// The client URLs of members, separated by commas.
@@ -104,6 +109,34 @@ impl ClientError {
     pub(super) fn is(&self, error: EtcdError) -> bool {
         matches!(self, Self::Call { status, .. } if status.message() == error.text())
     }
+
+    /// Whether the connection or the member failed, rather than refused the request.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable(_) => true,
+            Self::Call { status, .. } => matches!(
+                status.code(),
+                Code::Unavailable
+                    | Code::Unknown
+                    | Code::Internal
+                    | Code::Cancelled
+                    | Code::DeadlineExceeded
+            ),
+            Self::BadArgs(_) | Self::Tls(_) | Self::Runtime(_) => false,
+        }
+    }
+}
+
+/// From now on SIGINT and SIGTERM complete the returned future instead of ending the process.
+pub(super) fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
 }
 
 /// A runtime whose worker drives the connections, so the future given to `block_on` may block.
@@ -233,6 +266,24 @@ impl Connection {
             }
             answer => answer,
         }
+    }
+
+    /// Looks up the TTL that each lease was granted with. It is 0 for a lease that has ended.
+    pub(super) async fn leases(
+        &self,
+        ids: impl Iterator<Item = i64>,
+    ) -> Result<Vec<Lease>, ClientError> {
+        let lookups = stream::iter(ids).map(|id| async move {
+            let request = LeaseTimeToLiveRequest { id, keys: false };
+            let call = async |channel| LeaseClient::new(channel).lease_time_to_live(request).await;
+            let ttl = self.call(call).await?.granted_ttl;
+            Ok(Lease {
+                id,
+                ttl,
+                remaining_ttl: 0,
+            })
+        });
+        lookups.buffered(CONCURRENT_CALLS).try_collect().await
     }
 
     /// Adds the endpoint to an error, such as one from a response stream.

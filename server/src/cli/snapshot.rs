@@ -1,4 +1,4 @@
-//! `ballast snapshot save|status|verify|restore`: handles snapshot files in etcd's format.
+//! `ballast snapshot`: saves, inspects and restores snapshot files in etcd's format.
 //!
 //! Promises: flags, output and errors are those of etcdctl and etcdutl. A truncated or modified
 //! file is refused before anything is written. A saved file or a restored directory gets its final
@@ -11,13 +11,16 @@
 
 mod inspect;
 mod restore;
+mod restore_prefix;
 mod save;
+mod save_prefix;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context as _, bail};
 use ballast_storage::StorageError;
-use ballast_storage::bolt::{self, Trailer};
+use ballast_storage::bolt::{self, BoltFile, Trailer, etcd};
 use ballast_storage::check::Problems;
 use clap::{Parser, Subcommand};
 
@@ -26,6 +29,8 @@ use crate::logging;
 pub(super) use inspect::human_bytes;
 use inspect::{StatusArgs, Verify, run_status, run_verify};
 use restore::{Restore, run_restore};
+use restore_prefix::{RestorePrefix, run_restore_prefix};
+pub(super) use save::download;
 use save::{Save, run_save};
 
 /// etcdutl's exit status for invalid arguments (cobrautl.ExitBadArgs).
@@ -51,6 +56,8 @@ enum Command {
     Verify(Verify),
     /// Creates a member's data directory from a file.
     Restore(Restore),
+    /// Writes the keys of one prefix from a file into a running store.
+    RestorePrefix(RestorePrefix),
 }
 
 /// Why a command failed.
@@ -61,16 +68,8 @@ enum Failure {
     BadArgs(String),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    #[error("{op} {path}: {source}")]
-    Io {
-        op: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
     #[error("snapshot must be requested to one selected node, not multiple [{0}]")]
     SeveralEndpoints(String),
-    #[error(transparent)]
-    Client(#[from] ClientError),
     #[error("sha256 checksum not found [bytes: {0}]")]
     NoChecksum(u64),
     #[error("snapshot missing hash but --skip-hash-check=false")]
@@ -79,8 +78,6 @@ enum Failure {
     WrongHash { expected: String, got: String },
     #[error("snapshot file integrity check failed. 1 errors found.\n{0}")]
     Damaged(StorageError),
-    #[error("data-dir {0:?} not empty or could not be read")]
-    DataDirNotEmpty(PathBuf),
     #[error("{} problems found:\n{}", .0.len(), .0.messages.join("\n"))]
     Problems(Problems),
     #[error("wal-dir {0:?} exists")]
@@ -95,9 +92,10 @@ pub(super) fn run(args: &[String]) -> ExitCode {
     logging::start_default();
     let done = match args.command {
         Command::Save(args) => run_save(&args),
-        Command::Status(args) => run_status(&args),
-        Command::Verify(args) => run_verify(&args),
+        Command::Status(args) => run_status(&args).map_err(Into::into),
+        Command::Verify(args) => run_verify(&args).map_err(Into::into),
         Command::Restore(args) => run_restore(&args),
+        Command::RestorePrefix(args) => run_restore_prefix(&args),
     };
     match done {
         Ok(text) => {
@@ -105,9 +103,9 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            super::print_error(&format!("Error: {error}"));
-            match error {
-                Failure::BadArgs(_) | Failure::Client(ClientError::BadArgs(_)) => {
+            super::print_error(&format!("Error: {}", super::with_causes(&error)));
+            match (error.downcast_ref(), error.downcast_ref()) {
+                (Some(Failure::BadArgs(_)), _) | (_, Some(ClientError::BadArgs(_))) => {
                     ExitCode::from(EXIT_BAD_ARGS)
                 }
                 _ => ExitCode::FAILURE,
@@ -116,9 +114,20 @@ pub(super) fn run(args: &[String]) -> ExitCode {
     }
 }
 
-fn io(op: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
-    let path = path.to_owned();
-    move |source| Failure::Io { op, path, source }
+/// Opens a file that is a snapshot and has the right hash.
+pub(super) fn open_verified(path: &Path) -> anyhow::Result<BoltFile> {
+    let not_a_snapshot = || format!("{} is not a complete snapshot", path.display());
+    let file = BoltFile::open(path).with_context(not_a_snapshot)?;
+    file.bucket(etcd::KEY.as_bytes())?
+        .with_context(not_a_snapshot)?;
+    match check_hash(path, false) {
+        Err(Failure::MissingHash) => bail!(
+            "{} has no hash: it is truncated, or is etcd's database without its log",
+            path.display()
+        ),
+        checked => checked.with_context(|| format!("{} is damaged", path.display()))?,
+    }
+    Ok(file)
 }
 
 /// Verifies the SHA-256 hash at the end of the file.
@@ -133,12 +142,5 @@ fn check_hash(file: &Path, skip: bool) -> Result<(), Failure> {
             expected: hex::encode(expected),
             got: hex::encode(got),
         }),
-    }
-}
-
-fn parent(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if parent != Path::new("") => parent,
-        _ => Path::new("."),
     }
 }

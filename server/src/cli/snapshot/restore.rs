@@ -1,39 +1,21 @@
 //! `ballast snapshot restore`: creates a data directory for a new cluster from a snapshot file.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, bail};
 use ballast_storage::backend::Kind;
 use ballast_storage::bolt::BoltFile;
-use ballast_storage::dirs;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
 
-use super::{Failure, check_hash, io, parent};
-use crate::config::{Config, flags};
-use crate::{cluster, data_dir};
+use super::{Failure, check_hash};
+use crate::cli::target::{Staging, TargetArgs, check_free};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Restore {
     file: PathBuf,
-    /// The data directory to create. Defaults to `NAME.etcd`.
-    #[arg(long, default_value = "")]
-    data_dir: String,
     /// The member's WAL directory, which must not exist yet.
     #[arg(long, default_value = "")]
     wal_dir: String,
-    /// The members of the new cluster, as name=URL.
-    #[arg(long, default_value = flags::INITIAL_CLUSTER.default)]
-    initial_cluster: String,
-    /// Makes the IDs of the new cluster and its members unique.
-    #[arg(long, default_value = flags::INITIAL_CLUSTER_TOKEN.default)]
-    initial_cluster_token: String,
-    /// This member's peer URLs.
-    #[arg(long, default_value = flags::INITIAL_ADVERTISE_PEER_URLS.default)]
-    initial_advertise_peer_urls: String,
-    /// This member's name.
-    #[arg(long, default_value = flags::NAME.default)]
-    name: String,
     /// Accept a file with a missing or wrong hash, such as a copy of etcd's member/snap/db.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", default_value = "false")]
@@ -55,37 +37,28 @@ pub(super) struct Restore {
     /// Accepted for compatibility with etcdutl; has no effect.
     #[arg(long, default_value_t = 0)]
     initial_memory_map_size: u64,
+    #[command(flatten)]
+    target: TargetArgs,
 }
 
-pub(super) fn run_restore(args: &Restore) -> Result<String, Failure> {
+pub(super) fn run_restore(args: &Restore) -> Result<String> {
     if (args.bump_revision > 0) != args.mark_compacted {
         let text = "--mark-compacted required if --revision-bump > 0";
-        return Err(Failure::BadArgs(text.to_owned()));
+        bail!(Failure::BadArgs(text.to_owned()));
     }
-    let config = server_config(args).map_err(Failure::BadArgs)?;
-    let mut initial_cluster = config.initial_cluster.clone();
-    // Unlike a server, a restore does not derive the list from the member's name.
-    if !args.initial_cluster.is_empty() {
-        initial_cluster.text.clone_from(&args.initial_cluster);
+    let target = args.target.resolve();
+    let target = target.map_err(|error| Failure::BadArgs(error.to_string()))?;
+    if Path::new(&args.wal_dir).exists() {
+        bail!(Failure::WalDirExists(args.wal_dir.clone().into()));
     }
-    let members = initial_cluster.members().map_err(Failure::BadArgs)?;
-    let wal_dir = config.wal_dir.as_deref().filter(|wal_dir| wal_dir.exists());
-    if let Some(wal_dir) = wal_dir {
-        return Err(Failure::WalDirExists(wal_dir.to_owned()));
-    }
-    let data_dir = &config.data_dir;
-    if !data_dir::is_free(data_dir) {
-        return Err(Failure::DataDirNotEmpty(data_dir.clone()));
-    }
+    let data_dir = &target.data_dir;
+    check_free(data_dir)?;
     check_hash(&args.file, args.skip_hash_check)?;
     let file = BoltFile::open(&args.file)?;
-    let founders = cluster::founders(&members, &config.initial_cluster_token);
-    let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
-    let own = founders.iter().find(|member| member.name == config.name);
     let options = RestoreOptions {
-        cluster_id: cluster::cluster_id(&ids),
-        member_id: own.map_or(0, |member| member.id),
-        members: founders,
+        cluster_id: target.cluster_id(&[]),
+        member_id: target.member_id,
+        members: target.members,
         engine: args.storage_engine,
         revision_bump: args.bump_revision,
         disable_auth: args.disable_auth,
@@ -96,7 +69,9 @@ pub(super) fn run_restore(args: &Restore) -> Result<String, Failure> {
         cluster_id = %format!("{:x}", options.cluster_id),
         "restoring snapshot"
     );
-    let report = restore_into(&file, data_dir, &options)?;
+    let staging = Staging::temporary(data_dir)?;
+    let report = restore(&file, &staging.join("db"), &options)?;
+    staging.publish()?;
     tracing::info!(
         path = %args.file.display(),
         data_dir = %data_dir.display(),
@@ -106,65 +81,6 @@ pub(super) fn run_restore(args: &Restore) -> Result<String, Failure> {
         "restored snapshot"
     );
     Ok(summary(&report))
-}
-
-/// Validates the flags that restore shares with the server, by the server's rules.
-fn server_config(args: &Restore) -> Result<Config, String> {
-    let given = [
-        (flags::NAME, &args.name),
-        (flags::DATA_DIR, &args.data_dir),
-        (flags::WAL_DIR, &args.wal_dir),
-        (flags::INITIAL_CLUSTER, &args.initial_cluster),
-        (flags::INITIAL_CLUSTER_TOKEN, &args.initial_cluster_token),
-        (
-            flags::INITIAL_ADVERTISE_PEER_URLS,
-            &args.initial_advertise_peer_urls,
-        ),
-    ];
-    let words: Vec<String> = given
-        .iter()
-        .filter(|(_, value)| !value.is_empty())
-        .map(|(flag, value)| format!("--{}={value}", flag.name))
-        .collect();
-    // ETCD_ variables configure servers, not restores.
-    Config::load(&words, &[]).map_err(|stop| stop.to_string())
-}
-
-/// Builds in a staging directory and renames it, so that a server never finds a partial database.
-fn restore_into(
-    file: &BoltFile,
-    data_dir: &Path,
-    options: &RestoreOptions,
-) -> Result<RestoreReport, Failure> {
-    let is_new = !data_dir.exists();
-    let staging = data_dir.join(data_dir::RESTORING);
-    if staging.exists() {
-        // Left by an interrupted restore.
-        fs::remove_dir_all(&staging).map_err(io("remove", &staging))?;
-    }
-    DirBuilder::new()
-        .recursive(true)
-        .mode(data_dir::DIR_MODE)
-        .create(&staging)
-        .map_err(io("create", &staging))?;
-    let built = restore(file, &staging.join("db"), options)
-        .map_err(Failure::from)
-        .and_then(|report| {
-            dirs::sync(&staging)?;
-            let member = data_dir.join("member");
-            fs::rename(&staging, &member).map_err(io("rename to", &member))?;
-            dirs::sync(data_dir)?;
-            dirs::sync(parent(data_dir))?;
-            Ok(report)
-        });
-    if built.is_err() {
-        // Best effort: the next attempt removes any leftovers.
-        let _ = fs::remove_dir_all(&staging);
-        if is_new {
-            let _ = fs::remove_dir(data_dir);
-        }
-    }
-    built
 }
 
 /// Summarizes what was restored and what was dropped.
@@ -220,8 +136,8 @@ mod tests {
 
     #[test]
     fn the_new_cluster_is_checked_by_the_servers_rules() {
-        let config = server_config(&restore_args(&[])).unwrap();
-        assert_eq!(config.data_dir, Path::new("default.etcd"));
+        let target = restore_args(&[]).target.resolve().unwrap();
+        assert_eq!(target.data_dir, Path::new("default.etcd"));
         let words = ["--initial-cluster", "b=http://h:1"];
         let error = run_restore(&restore_args(&words)).unwrap_err().to_string();
         assert!(

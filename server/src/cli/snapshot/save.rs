@@ -5,12 +5,14 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, bail};
 use ballast_api::etcdserverpb::SnapshotRequest;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use ballast_storage::dirs;
+use clap::builder::NonEmptyStringValueParser;
 
-use super::{Failure, check_hash, io, parent};
-use crate::cli::client::{self, ClientArgs};
+use super::{Failure, check_hash, save_prefix};
+use crate::cli::client::{self, ClientArgs, Connection};
+use crate::cli::target;
 
 /// Only the owner may read a store.
 const FILE_MODE: u32 = 0o600;
@@ -18,48 +20,51 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Debug, clap::Args)]
 pub(super) struct Save {
     file: PathBuf,
+    /// Save only the current keys with this prefix, and their leases.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(super) fn run_save(args: &Save) -> Result<String, Failure> {
+pub(super) fn run_save(args: &Save) -> Result<String> {
     if args.client.endpoints.len() > 1 {
-        return Err(Failure::SeveralEndpoints(args.client.endpoints.join(" ")));
+        bail!(Failure::SeveralEndpoints(args.client.endpoints.join(" ")));
     }
-    let runtime = client::runtime()?;
-    let mut part = args.file.clone().into_os_string();
-    part.push(".part");
-    let part = PathBuf::from(part);
-    let saved = runtime
-        .block_on(fetch(&args.client, &part))
-        .and_then(|version| {
-            // Hash the file on disk, not the stream that was received.
-            check_hash(&part, false).map_err(|error| match error {
-                Failure::MissingHash => {
-                    Failure::NoChecksum(fs::metadata(&part).map_or(0, |part| part.len()))
-                }
-                other => other,
-            })?;
-            fs::rename(&part, &args.file).map_err(io("rename to", &args.file))?;
-            dirs::sync(parent(&args.file))?;
-            Ok(version)
-        });
+    let part = args.file.with_added_extension("part");
+    let saved = client::runtime()?.block_on(save(args, &part));
     if saved.is_err() {
         // Best effort: a leftover file is harmless, and the next save overwrites it.
         let _ = fs::remove_file(&part);
     }
-    let version = saved?;
-    let mut text = format!("Snapshot saved at {}\n", args.file.display());
-    if !version.is_empty() {
-        text.push_str(&format!("Server version {version}\n"));
+    saved
+}
+
+async fn save(args: &Save, part: &Path) -> Result<String> {
+    let member = args.client.connect().await?;
+    let details = match &args.prefix {
+        Some(prefix) => save_prefix::save(&member, prefix, part).await?,
+        None => match download(&member, part).await?.as_str() {
+            "" => String::new(),
+            version => format!("Server version {version}\n"),
+        },
+    };
+    // Hash the file on disk, not the stream that was received.
+    match check_hash(part, false) {
+        Err(Failure::MissingHash) => bail!(Failure::NoChecksum(fs::metadata(part)?.len())),
+        checked => checked?,
     }
-    Ok(text)
+    target::rename(part, &args.file)?;
+    Ok(format!(
+        "Snapshot saved at {}\n{details}",
+        args.file.display()
+    ))
 }
 
 /// Downloads the snapshot to `part` and syncs it. Returns the storage version that the member
 /// reports.
-async fn fetch(client: &ClientArgs, part: &Path) -> Result<String, Failure> {
-    let member = client.connect().await?;
+pub(in crate::cli) async fn download(member: &Connection, part: &Path) -> Result<String> {
+    let failed = |op| move || format!("{op} {}", part.display());
     let status = |status| member.error(status);
     let request = async |channel| {
         let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
@@ -72,12 +77,12 @@ async fn fetch(client: &ClientArgs, part: &Path) -> Result<String, Failure> {
         .truncate(true)
         .mode(FILE_MODE)
         .open(part)
-        .map_err(io("open", part))?;
+        .with_context(failed("open"))?;
     let mut version = String::new();
     while let Some(chunk) = chunks.message().await.map_err(status)? {
-        file.write_all(&chunk.blob).map_err(io("write", part))?;
+        file.write_all(&chunk.blob).with_context(failed("write"))?;
         version = chunk.version;
     }
-    file.sync_all().map_err(io("sync", part))?;
+    file.sync_all().with_context(failed("sync"))?;
     Ok(version)
 }

@@ -9,8 +9,8 @@ use std::path::Path;
 use crate::error::StorageError;
 
 /// The text of the refusal.
-const ADVICE: &str = "this is the data directory of an etcd; ballast does not open it. Take a snapshot of that etcd with \
-                      `etcdctl snapshot save FILE` and make a new directory from it with \
+const ADVICE: &str = "this is the data directory of an etcd; ballast does not open it. Make a new directory from it with \
+                      `ballast import ETCD_DIR --data-dir DIR`, or from a snapshot with \
                       `ballast snapshot restore FILE --data-dir DIR`";
 
 /// Refuses a data directory (the parent of `member/`) that holds an etcd log or database.

@@ -1,0 +1,181 @@
+//! `ballast export`: creates a data directory for etcd from a stopped member or a snapshot.
+//!
+//!     member/snap/db       keys, leases and users; the members of the new cluster
+//!     member/snap/*.snap   a Raft snapshot, so that a member added later is sent the database
+//!     member/wal/*.wal     the IDs, and the position of that snapshot
+//!
+//! The database names no storage or cluster version. etcd then takes it for one of release 3.5 and
+//! upgrades it to its own, so the same directory suits every release from that one on.
+//!
+//! Promises: the source is only read. Log entries that its database lacks are exported too.
+//!
+//! etcd: Restore in etcdutl/snapshot/v3_snapshot.go.
+
+mod raft_snapshot;
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_storage::bolt::etcd::{self, MetaEntry, meta_key};
+use ballast_storage::bolt::{BoltFile, FileWriter};
+use ballast_storage::check::Problems;
+use ballast_storage::schema::Table;
+use ballast_storage::wal::dump;
+use ballast_storage::{LogPosition, Revision, dirs};
+use prost::Message as _;
+
+use super::offline::{self, Replay};
+use super::target::{self, Staging, Target, TargetArgs};
+use super::{check, etcd_wal, import, snapshot};
+use crate::data_dir::DIR_MODE;
+use crate::raft::entry::KIND_REQUEST;
+
+/// The position of the exported state in the new cluster's log.
+const START: LogPosition = LogPosition { term: 1, index: 1 };
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Creates a data directory for etcd, with the same revisions
+#[derive(Debug, clap::Parser)]
+pub(super) struct Args {
+    /// The data directory of a stopped member, or a snapshot.
+    source: PathBuf,
+    /// The member's --wal-dir, if it had one.
+    #[arg(long)]
+    source_wal_dir: Option<PathBuf>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(super) fn run(args: &Args) -> Result<String> {
+    let target = args.target.resolve()?;
+    let wal_dir = args.source_wal_dir.as_deref();
+    let is_dir = import::is_data_dir(&args.source, wal_dir)?;
+    let staging = Staging::temporary(&target.data_dir)?;
+    let mut text = String::new();
+    let source = if is_dir {
+        let (file, last) = snapshot_of(&args.source, wal_dir, &staging.scratch()?)?;
+        text += &format!("the log ends at term {}, index {}\n", last.term, last.index);
+        file
+    } else {
+        snapshot::open_verified(&args.source)?
+    };
+    if let alarms @ 1.. = source.entries(etcd::ALARM)?.len() {
+        text += &format!("warning: dropped {alarms} alarms of the old members\n");
+    }
+    let (snap, wal) = (staging.join("snap"), staging.join("wal"));
+    dirs::make(&snap, DIR_MODE)?;
+    dirs::make(&wal, DIR_MODE)?;
+    let (revision, bytes) = write_database(&source, &snap.join("db"), &target)?;
+    let cluster_id = target.cluster_id(&[revision.cast_unsigned()]);
+    let name = format!("{:016x}-{:016x}.snap", START.term, START.index);
+    write(&snap, &name, &raft_snapshot::encode(&target, START))?;
+    let segment = etcd_wal::new_segment(cluster_id, target.member_id, target.member_ids(), START);
+    write(&wal, etcd_wal::FIRST_SEGMENT, &segment)?;
+    staging.publish()?;
+    Ok(format!(
+        "{text}exported revision {revision}, cluster ID {cluster_id:x}; \
+         etcd's --quota-backend-bytes must exceed {bytes}\n"
+    ))
+}
+
+/// Replays the member's whole log on a copy of its database. Returns a snapshot of the result, and
+/// the end of the log.
+fn snapshot_of(
+    dir: &Path,
+    wal_dir: Option<&Path>,
+    scratch: &Path,
+) -> Result<(BoltFile, LogPosition)> {
+    let member = dir.join("member");
+    let _lock = check::lock(dir, &member)?;
+    let mut problems = Problems::default();
+    let facts = check::inspect(dir, wal_dir, &mut problems)?;
+    ensure!(problems.is_empty(), "{}", problems.messages.join("\n"));
+    target::copy(&member.join("db"), &scratch.join("db"))?;
+    let store = offline::open(&scratch.join("db"))?;
+    let mut last = store.applied();
+    let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    if facts.log.is_some() {
+        let replay = Replay::new(&store)?;
+        dump::entries(&wal_dir, &mut |entry| {
+            // An entry of an earlier term was replaced by an installed snapshot.
+            if entry.position > last {
+                let next = last.index + 1;
+                last = entry.position;
+                ensure!(
+                    last.index == next,
+                    "{} lacks entry {next}",
+                    wal_dir.display()
+                );
+                if entry.kind == KIND_REQUEST {
+                    replay.apply(&offline::decode(next, entry.payload)?);
+                }
+            }
+            Ok(())
+        })?;
+    } else {
+        ensure!(
+            last.index == 0,
+            "{} has no log: pass the member's --wal-dir as --source-wal-dir",
+            wal_dir.display()
+        );
+    }
+    let path = scratch.join("snapshot.db");
+    let failed = || format!("write {}", path.display());
+    let mut file = File::create(&path).with_context(failed)?;
+    let mut stream = store
+        .snapshot(&|| true)?
+        .expect("the snapshot is never cancelled");
+    while let Some(chunk) = stream.next_chunk(CHUNK_BYTES)? {
+        file.write_all(&chunk).with_context(failed)?;
+    }
+    drop(stream);
+    store.close()?;
+    Ok((BoltFile::open(&path)?, last))
+}
+
+/// Copies the data and replaces what describes the cluster. Returns the revision and the size.
+fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(i64, u64)> {
+    let members = target.members.iter().map(|member| {
+        let key = Table::Member.key(&member.id.to_be_bytes());
+        (key.into(), member.encode_to_vec().into())
+    });
+    let buckets = etcd::small_buckets(&members.collect(), START, -1).map_err(anyhow::Error::msg)?;
+    let mut out = FileWriter::create(path)?;
+    let mut revision = 1;
+    for (name, mut entries) in buckets {
+        if name == etcd::META {
+            entries.retain(|(key, _)| key != meta_key::STORAGE_VERSION);
+            for (key, value) in source.entries(name)? {
+                if let MetaEntry::ScheduledCompact(at) | MetaEntry::FinishedCompact(at) =
+                    etcd::meta_entry(&key, &value).map_err(anyhow::Error::msg)?
+                {
+                    revision = revision.max(at);
+                    entries.push((key, value));
+                }
+            }
+            entries.sort();
+        }
+        out.bucket((name, entries))?;
+        if etcd::table_of(name.as_bytes()).is_some() && name != etcd::ALARM {
+            for entry in source.scan(name)? {
+                let (key, value) = entry?;
+                if name == etcd::KEY
+                    && let Some((at, _)) = Revision::from_bytes(&key)
+                {
+                    revision = revision.max(at.main);
+                }
+                out.entry(key, value)?;
+            }
+        }
+    }
+    Ok((revision, out.finish()?.metadata()?.len()))
+}
+
+fn write(dir: &Path, name: &str, contents: &[u8]) -> Result<()> {
+    let path = dir.join(name);
+    fs::write(&path, contents).with_context(|| format!("write {}", path.display()))?;
+    dirs::sync(&path)?;
+    Ok(dirs::sync(dir)?)
+}

@@ -1,0 +1,143 @@
+//! Records a mirror's source and the results of its comparisons, in a file beside its database.
+//!
+//! Promises: the file is replaced atomically, so it can be read while the mirror runs. Its size
+//! does not grow, and a mismatch stays in it for good.
+
+use std::fmt;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_storage::dirs;
+use serde::{Deserialize, Serialize};
+
+use crate::cli::target;
+use crate::clock::Clock;
+use crate::data_dir::MIRRORING;
+
+pub(super) const FILE: &str = "mirror.json";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// Random; distinguishes this mirror's alarm.
+    pub(super) mirror_id: u32,
+    pub(super) source_cluster_id: String,
+    pub(super) started: String,
+    /// Full copies. One after the first means that a compaction overtook the mirror.
+    pub(super) snapshots: u64,
+    /// Revisions that came through the watch.
+    pub(super) revisions: u64,
+    pub(super) leases: usize,
+    /// The source's state just before its users and roles were copied.
+    pub(super) auth: Option<AuthState>,
+    pub(super) checks: u64,
+    pub(super) mismatches: u64,
+    pub(super) last_check: Option<Check>,
+    pub(super) first_mismatch: Option<Check>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AuthState {
+    pub(super) enabled: bool,
+    pub(super) revision: u64,
+}
+
+/// One comparison of HashKV.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Check {
+    pub(super) time: String,
+    pub(super) revision: i64,
+    pub(super) compact_revision: i64,
+    pub(super) source_hash: u32,
+    pub(super) mirror_hash: u32,
+}
+
+pub(super) fn now() -> String {
+    let now = jiff::Timestamp::try_from(Clock::default().wall());
+    format!("{:.0}", now.unwrap_or_default())
+}
+
+impl Report {
+    /// The report of a mirror, before or after its cut-over.
+    pub(super) fn find(data_dir: &Path) -> Result<Self> {
+        let paths = [MIRRORING, "member"].map(|dir| data_dir.join(dir).join(FILE));
+        let path = paths.iter().find(|path| path.try_exists().unwrap_or(true));
+        Self::load(path.with_context(|| format!("{} holds no mirror", data_dir.display()))?)
+    }
+
+    pub(super) fn load(path: &Path) -> Result<Self> {
+        let failed = || format!("read {}", path.display());
+        serde_json::from_slice(&fs::read(path).with_context(failed)?).with_context(failed)
+    }
+
+    pub(super) fn save(&self, path: &Path) -> Result<()> {
+        let part = path.with_extension("part");
+        fs::write(&part, self.to_json()).with_context(|| format!("write {}", part.display()))?;
+        dirs::sync(&part)?;
+        target::rename(&part, path)
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        serde_json::to_string_pretty(self).expect("strings and numbers have a JSON form") + "\n"
+    }
+
+    pub(super) fn add(&mut self, check: Check) {
+        self.checks += 1;
+        if check.source_hash != check.mirror_hash {
+            self.mismatches += 1;
+            self.first_mismatch.get_or_insert_with(|| check.clone());
+        }
+        self.last_check = Some(check);
+    }
+
+    pub(super) fn verdict(&self) -> Result<()> {
+        ensure!(
+            self.checks > 0,
+            "the mirror has not been compared with its source yet"
+        );
+        ensure!(
+            self.mismatches == 0,
+            "the mirror has differed from its source"
+        );
+        Ok(())
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "source:     cluster {}, since {}",
+            self.source_cluster_id, self.started
+        )?;
+        writeln!(f, "snapshots:  {}", self.snapshots)?;
+        writeln!(f, "revisions:  {}", self.revisions)?;
+        writeln!(f, "leases:     {}", self.leases)?;
+        if let Some(AuthState { enabled, revision }) = self.auth {
+            let state = if enabled { "enabled" } else { "disabled" };
+            writeln!(f, "auth:       {state}, revision {revision}")?;
+        }
+        writeln!(
+            f,
+            "checks:     {}, with {} mismatches",
+            self.checks, self.mismatches
+        )?;
+        if let Some(check) = &self.last_check {
+            writeln!(f, "last check: {check}")?;
+        }
+        if let Some(check) = &self.first_mismatch {
+            writeln!(f, "mismatch:   {check}")?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}, revision {}, source hash {}, mirror hash {}",
+            self.time, self.revision, self.source_hash, self.mirror_hash
+        )
+    }
+}

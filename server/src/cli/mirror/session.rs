@@ -1,0 +1,300 @@
+//! Brings a mirror up to date over one connection to its source, and compares the two.
+//!
+//!     keys           a snapshot, then a watch; versions are computed here, not copied
+//!     compactions    from the compact revision in the source's HashKV
+//!     leases         listed at each check
+//!     users, roles   from a snapshot if they changed: no other call returns password hashes
+//!
+//! The database's own revision is the point to resume from, so no other record of it can be stale.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Result, bail, ensure};
+use ballast_api::error::Error as EtcdError;
+use ballast_api::etcdserverpb as pb;
+use ballast_api::mvccpb::event::EventType;
+use ballast_storage::bolt::{BoltFile, etcd};
+use ballast_storage::mvcc::{HashKv, RestoreOptions, Store, restore};
+use ballast_storage::schema::Table;
+use pb::auth_client::AuthClient;
+use pb::kv_client::KvClient;
+use pb::lease_client::LeaseClient;
+use pb::maintenance_client::MaintenanceClient;
+use prost::Message as _;
+use tonic::Code;
+
+use super::feed::Feed;
+use super::report::{self, AuthState, Check, Report};
+use crate::cli::client::{ClientError, Connection};
+use crate::cli::target::{self, Staging};
+use crate::cli::{offline, snapshot};
+use crate::data_dir::MIRRORING;
+
+/// A mirror's locked directory.
+pub(super) struct Mirror {
+    /// None until the first snapshot is loaded.
+    store: Option<Arc<Store>>,
+    pub(super) staging: Staging,
+    pub(super) report: Report,
+}
+
+impl Mirror {
+    /// Opens or creates the directory, once the source has answered a read.
+    pub(super) async fn open(data_dir: &Path, source: &Connection) -> Result<Self> {
+        let cluster_id = read_header(source, 0).await?.cluster_id;
+        let staging = Staging::resumable(data_dir, MIRRORING)?;
+        let (db, report) = (staging.join("db"), staging.join(report::FILE));
+        let report = if report.exists() {
+            Report::load(&report)?
+        } else {
+            Report {
+                mirror_id: rand::random(),
+                source_cluster_id: format!("{cluster_id:x}"),
+                started: report::now(),
+                ..Report::default()
+            }
+        };
+        let store = db.exists().then(|| offline::open(&db)).transpose()?;
+        Ok(Self {
+            store,
+            staging,
+            report,
+        })
+    }
+
+    pub(super) fn close(&mut self) -> Result<()> {
+        if let Some(store) = self.store.take() {
+            store.close()?;
+        }
+        self.save_report()
+    }
+
+    fn save_report(&self) -> Result<()> {
+        self.report.save(&self.staging.join(report::FILE))
+    }
+
+    /// The database, if the source still has the history that follows it.
+    async fn resumable(&self, source: &Connection) -> Result<Option<Arc<Store>>> {
+        let found = format!("{:x}", read_header(source, 0).await?.cluster_id);
+        let expected = &self.report.source_cluster_id;
+        ensure!(
+            found == *expected,
+            "this is a mirror of cluster {expected}, not of cluster {found}"
+        );
+        let Some(store) = &self.store else {
+            return Ok(None);
+        };
+        let revision = store.view().revision();
+        match read_header(source, revision).await {
+            Ok(_) => Ok(Some(Arc::clone(store))),
+            Err(error) if error.is(EtcdError::Compacted) => {
+                tracing::warn!(
+                    revision,
+                    "the source has compacted past the mirror; copying it again"
+                );
+                Ok(None)
+            }
+            Err(error) if error.is(EtcdError::FutureRev) => bail!(
+                "the source is behind the mirror's revision {revision}: if it was restored from a \
+                 backup, start a new mirror in an empty directory"
+            ),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Replaces the database with a snapshot of the source.
+    async fn copy(&mut self, source: &Connection) -> Result<Arc<Store>> {
+        let auth = auth_state(source).await?;
+        let (scratch, db) = (self.staging.scratch()?, self.staging.join("db"));
+        let file = download(source, &scratch).await?;
+        let restored = restore(&file, &scratch.join("new"), &RestoreOptions::default())?;
+        tracing::info!(revision = restored.revision, unknown = ?restored.unknown, "copied the source");
+        self.close()?;
+        if db.exists() {
+            target::rename(&db, &scratch.join("old"))?;
+        }
+        target::rename(&scratch.join("new"), &db)?;
+        self.staging.keep();
+        self.staging.remove_scratch()?;
+        self.report.auth = Some(auth);
+        self.report.snapshots += 1;
+        self.save_report()?;
+        Ok(Arc::clone(self.store.insert(offline::open(&db)?)))
+    }
+}
+
+/// A mirror that is connected to its source.
+pub(super) struct Session<'a> {
+    mirror: &'a mut Mirror,
+    source: &'a Connection,
+    pub(super) store: Arc<Store>,
+    feed: Feed,
+}
+
+impl<'a> Session<'a> {
+    pub(super) async fn start(mirror: &'a mut Mirror, source: &'a Connection) -> Result<Self> {
+        let store = match mirror.resumable(source).await? {
+            Some(store) => store,
+            None => mirror.copy(source).await?,
+        };
+        // One revision early, because a watch from exactly the compact revision can lack events.
+        let feed = Feed::open(source, store.view().revision()).await?;
+        Ok(Self {
+            mirror,
+            source,
+            store,
+            feed,
+        })
+    }
+
+    /// The revision of the last write that the source has acknowledged, or a later one.
+    pub(super) async fn source_revision(&self) -> Result<i64> {
+        Ok(read_header(self.source, 0).await?.revision)
+    }
+
+    /// Applies the source's revisions up to `last`. May be cancelled at any time.
+    pub(super) async fn apply_until(&mut self, last: i64) -> Result<()> {
+        let mut current = self.store.view().revision();
+        while current < last {
+            let next = self.feed.next().await;
+            let (revision, events) = next.map_err(|status| self.source.error(status))?;
+            if revision <= current {
+                continue;
+            }
+            let mut txn = self.store.begin(self.store.applied());
+            for event in events {
+                match (event.r#type(), event.kv.unwrap_or_default()) {
+                    (EventType::Put, kv) => drop(txn.put(kv.key, kv.value, kv.lease)?),
+                    (EventType::Delete, kv) => drop(txn.delete_range(&kv.key, &[])?),
+                }
+            }
+            ensure!(
+                txn.revision() == revision,
+                "the source's revision {revision} does not follow from the mirror's {current}"
+            );
+            current = txn.commit().revision;
+            self.mirror.report.revisions += 1;
+            if let Some(failure) = self.store.failure() {
+                return Err(failure.into());
+            }
+            // Signals and timeouts must get a turn while events keep coming.
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Catches up in everything, syncs the database, and fails unless the hashes are equal.
+    pub(super) async fn check(&mut self) -> Result<HashKv> {
+        // HashKV is not linearizable, so this read makes the member catch up with its leader.
+        self.source_revision().await?;
+        let request = pb::HashKvRequest { revision: 0 };
+        let call = async |channel| MaintenanceClient::new(channel).hash_kv(request).await;
+        let theirs = self.source.call(call).await?;
+        let revision = theirs.header.unwrap_or_default().revision;
+        self.apply_until(revision).await?;
+        if theirs.compact_revision > self.store.view().compact_revision() {
+            let mut txn = self.store.begin(self.store.applied());
+            txn.compact(theirs.compact_revision)?;
+            txn.commit();
+        }
+        let ours = self.store.hash_kv(0)?;
+        self.copy_leases().await?;
+        self.copy_auth().await?;
+        self.store.flush()?;
+        let check = Check {
+            time: report::now(),
+            revision,
+            compact_revision: theirs.compact_revision,
+            source_hash: theirs.hash,
+            mirror_hash: ours.hash,
+        };
+        self.mirror.report.add(check.clone());
+        self.mirror.save_report()?;
+        ensure!(
+            ours.hash == theirs.hash,
+            "the mirror differs from its source: {check}"
+        );
+        tracing::info!(revision, hash = ours.hash, "the mirror equals its source");
+        Ok(ours)
+    }
+
+    async fn copy_leases(&mut self) -> Result<()> {
+        let list = async |channel| {
+            let mut client = LeaseClient::new(channel).max_decoding_message_size(usize::MAX);
+            client.lease_leases(pb::LeaseLeasesRequest {}).await
+        };
+        let listed = self.source.call(list).await?.leases;
+        let mut leases = self
+            .source
+            .leases(listed.iter().map(|lease| lease.id))
+            .await?;
+        leases.retain(|lease| lease.ttl > 0);
+        self.mirror.report.leases = leases.len();
+        let entries = leases.iter().map(|lease| {
+            (
+                lease.id.to_be_bytes().to_vec().into(),
+                lease.encode_to_vec().into(),
+            )
+        });
+        offline::replace_table(&self.store, Table::Lease, entries)
+    }
+
+    /// Returns once the copy is current: the fence does not stop changes to users and roles.
+    async fn copy_auth(&mut self) -> Result<()> {
+        loop {
+            let state = Some(auth_state(self.source).await?);
+            if state == self.mirror.report.auth {
+                return Ok(());
+            }
+            let file = download(self.source, &self.mirror.staging.scratch()?).await?;
+            for table in offline::AUTH_TABLES {
+                let bucket = etcd::bucket_of(table).expect("etcd has a bucket for each auth table");
+                offline::replace_table(&self.store, table, file.entries(bucket)?)?;
+            }
+            self.store.flush()?;
+            self.mirror.report.auth = state;
+            self.mirror.staging.remove_scratch()?;
+        }
+    }
+}
+
+async fn download(source: &Connection, dir: &Path) -> Result<BoltFile> {
+    tracing::info!("downloading a snapshot of the source");
+    let path = dir.join("snapshot.db");
+    snapshot::download(source, &path).await?;
+    snapshot::open_verified(&path)
+}
+
+/// Makes a linearizable read at `revision`, where 0 is the current one.
+async fn read_header(
+    source: &Connection,
+    revision: i64,
+) -> Result<pb::ResponseHeader, ClientError> {
+    let request = pb::RangeRequest {
+        key: "\0".into(),
+        revision,
+        count_only: true,
+        ..pb::RangeRequest::default()
+    };
+    let call = async |channel| KvClient::new(channel).range(request.clone()).await;
+    Ok(source.call(call).await?.header.unwrap_or_default())
+}
+
+async fn auth_state(source: &Connection) -> Result<AuthState> {
+    let call = async |channel| {
+        AuthClient::new(channel)
+            .auth_status(pb::AuthStatusRequest {})
+            .await
+    };
+    let status = match source.call(call).await {
+        Err(ClientError::Call { status, .. }) if status.code() == Code::Unimplemented => {
+            bail!("a mirror needs etcd 3.5 or later: stop the source and use `ballast import`");
+        }
+        answer => answer?,
+    };
+    Ok(AuthState {
+        enabled: status.enabled,
+        revision: status.auth_revision,
+    })
+}

@@ -1,0 +1,129 @@
+//! Changes a database that no server has open: replays log entries, and assigns it to a new member.
+//!
+//! Promises: entries take effect through the server's own applier. The database's log position
+//! stays as it is, so that a new database remains the state before its cluster's first entry.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use ballast_api::etcdserverpb::InternalRaftRequest;
+use ballast_storage::backend::current;
+use ballast_storage::mvcc::{HashKv, Store, StoreOptions};
+use ballast_storage::schema::Table;
+use bytes::Bytes;
+
+use super::target::Target;
+use crate::apply::{Applier, Apply as _};
+use crate::bootstrap::{Identity, save_identity};
+use crate::clock::Clock;
+use crate::command::Kind;
+use crate::lease::Lessor;
+use crate::raft::entry::decode_command;
+use crate::replica::Replica;
+
+pub(super) const AUTH_TABLES: [Table; 3] = [Table::Auth, Table::AuthUser, Table::AuthRole];
+
+/// Opens the existing database in `dir`, with small caches.
+pub(super) fn open(dir: &Path) -> Result<Arc<Store>> {
+    let store = Store::open(StoreOptions {
+        dir: dir.to_owned(),
+        engine: current::find(dir)?.0,
+        value_cache_bytes: 0,
+        engine_cache_bytes: 16 << 20,
+        compaction_batch_limit: 10_000,
+        compaction_sleep: Duration::ZERO,
+        batch_interval: Duration::from_secs(1),
+        batch_limit: 10_000,
+    })?;
+    store.set_log_synced(store.applied().index);
+    Ok(store)
+}
+
+/// Applies the entries of a log that its database did not hold yet.
+#[derive(Debug)]
+pub(super) struct Replay(Applier);
+
+impl Replay {
+    pub(super) fn new(store: &Arc<Store>) -> Result<Self> {
+        let no_member = Identity {
+            cluster_id: 0,
+            member_id: 0,
+            founds: false,
+            known: Vec::new(),
+        };
+        let lessor = Lessor::new(Clock::default(), None);
+        Ok(Self(
+            Replica::load(&no_member, Arc::clone(store), lessor)?.applier(),
+        ))
+    }
+
+    /// Applies a command. One that its cluster refused is refused here too.
+    pub(super) fn apply(&self, request: &InternalRaftRequest) {
+        match Kind::of(request) {
+            // These describe the old cluster.
+            Kind::MemberAttributes(_) | Kind::ClusterVersion(_) | Kind::Downgrade(_) => {}
+            _ => drop(self.0.apply(self.0.store.applied(), request)),
+        }
+    }
+}
+
+/// Decodes a command of etcd's log or of Ballast's. An unknown command or field is an error.
+pub(super) fn decode(index: u64, command: Bytes) -> Result<InternalRaftRequest> {
+    let command = decode_command(command).with_context(|| format!("log entry {index}"))?;
+    Ok(Arc::unwrap_or_clone(command.0))
+}
+
+/// Replaces the contents of a small table in one transaction.
+pub(super) fn replace_table(
+    store: &Store,
+    table: Table,
+    entries: impl IntoIterator<Item = (Bytes, Bytes)>,
+) -> Result<()> {
+    let mut old: BTreeMap<_, _> = store.table(table)?.into_iter().collect();
+    let mut txn = store.begin(store.applied());
+    for (key, value) in entries {
+        if old.remove(&key).as_ref() != Some(&value) {
+            txn.table_put(table, &key, value);
+        }
+    }
+    for key in old.keys() {
+        txn.table_delete(table, key);
+    }
+    txn.commit();
+    Ok(())
+}
+
+/// Makes the database that of `target` and closes it. `hash` is its current HashKV. Returns a
+/// summary, which is the same for every member that got the same data.
+pub(super) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<String> {
+    let leases = store.table(Table::Lease)?;
+    let mut sum = leases
+        .iter()
+        .fold(hash.hash, |sum, (id, _)| crc32c::crc32c_append(sum, id));
+    for table in AUTH_TABLES {
+        for (_, value) in store.table(table)? {
+            sum = crc32c::crc32c_append(sum, &value);
+        }
+    }
+    let contents = [hash.hash_revision, hash.compact_revision, sum.into()];
+    let cluster_id = target.cluster_id(&contents.map(i64::cast_unsigned));
+    replace_table(store, Table::Alarm, [])?;
+    replace_table(store, Table::Member, [])?;
+    let identity = Identity {
+        cluster_id,
+        member_id: target.member_id,
+        founds: true,
+        known: target.members.clone(),
+    };
+    save_identity(store, &identity)?;
+    store.close()?;
+    Ok(format!(
+        "revision {}, hash {}, {} leases, cluster ID {cluster_id:x}",
+        hash.hash_revision,
+        hash.hash,
+        leases.len()
+    ))
+}
