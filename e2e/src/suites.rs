@@ -189,6 +189,11 @@ const SUITES: &[Suite] = &[
     test("chart", Group::Install, 400),
     test("install_packages", Group::Install, 240),
     full_only(test("install_cargo", Group::Install, 1_800)),
+    test("migration", Group::Kube, 400),
+    Suite {
+        group: Group::Kube,
+        ..long("migration_long", "migration", 1_800)
+    },
     // Starting a cluster takes half a minute when the machine is idle, and three when it is not.
     full_only(test("kube_kubeadm", Group::Kube, 900)),
     test("kube_objects", Group::Kube, 300),

@@ -1,0 +1,219 @@
+//! Moves the store of a running kube-apiserver from etcd to Ballast and back.
+//!
+//! `BALLAST_ROUNDS` is the live data in MB; eleven times as much is written.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_api::error::Error as EtcdError;
+use ballast_e2e::bench::application::send;
+use ballast_e2e::command::stdout;
+use ballast_e2e::kubernetes::pki::Pki;
+use ballast_e2e::store_server::{Client, Program, StoreServer, free_port};
+use ballast_e2e::storm::hash;
+use ballast_e2e::suites::rounds;
+use ballast_e2e::tools;
+use ballast_e2e::up::say;
+use ballast_e2e::wait::{TIMEOUT, now, wait_for};
+use ballast_testkit::process::ServerProcess;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::Method;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::support::{ballast, creating, ctl, endpoints, import, list, put_all, start_mirror};
+
+const PASSES: u64 = 11;
+const VALUE_BYTES: usize = 8000;
+const KEYS_PER_TXN: usize = 25;
+const ETCD_FLAGS: [&str; 3] = [
+    "--quota-backend-bytes=8000000000",
+    "--unsafe-no-fsync",
+    "--snapshot-count=1000",
+];
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_control_plane_moves_in_and_out_with_equal_hashes_and_growing_revisions() -> Result<()> {
+    let megabytes = rounds(2, 500);
+    let mut etcd = StoreServer::start(&Program::etcd()?, &ETCD_FLAGS).await?;
+    let mut revision = 0;
+    for pass in 1..PASSES {
+        if pass > 1 {
+            ctl(&etcd, "", &format!("compact {revision} --physical"))?;
+        }
+        revision = overwrite(&etcd.client()?, megabytes, pass).await?;
+    }
+    let mut api = ApiServer::start(&etcd).await?;
+    api.write_and_list().await?;
+
+    // Each store takes over the address of the one before, so the API server only reconnects.
+    let address = etcd.config().clone();
+    let mut ours = StoreServer::prepare_at(&Program::under_test()?, &[], address.clone())?;
+    let mut mirror = start_mirror(&etcd, &ours, "").await?;
+    ctl(&etcd, "", &format!("compact {revision} --physical"))?;
+    overwrite(&etcd.client()?, megabytes, PASSES).await?;
+    api.write_and_list().await?;
+    mirror.signal(Signal::TERM)?;
+    ensure!(mirror.wait_exit(TIMEOUT).await?.success(), mirror.log());
+    let writer = tokio::spawn(write_until_refused(etcd.client()?));
+    say(&stdout(
+        creating(&ours, "mirror cutover").arg(endpoints(&etcd)),
+    )?);
+    let acknowledged = writer.await??;
+    let last = hash(&etcd.client()?, 0).await?;
+    let snapshot = etcd.folder().join("snapshot.db");
+    stdout(
+        ballast("snapshot save")
+            .arg(&snapshot)
+            .arg(endpoints(&etcd)),
+    )?;
+    etcd.kill()?;
+    ours.restart().await?;
+    assert_eq!(hash(&ours.client()?, last.revision).await?, last);
+    assert_eq!(list(&ours, "/acknowledged/").await?.len(), acknowledged);
+    api.write_and_list().await?;
+
+    for source in [etcd.data_dir(), snapshot] {
+        let started = now();
+        let imported = import(&source).await?;
+        say(&format!(
+            "imported, checked and started in {:.1?}",
+            started.elapsed()
+        ));
+        assert_eq!(hash(&imported.client()?, 0).await?, last);
+    }
+    drop(etcd);
+
+    api.write_and_list().await?;
+    let last = hash(&ours.client()?, 0).await?;
+    ours.kill()?;
+    let mut etcd = StoreServer::prepare_at(&Program::etcd()?, &ETCD_FLAGS, address)?;
+    let started = now();
+    stdout(creating(&etcd, "export").arg(ours.data_dir()))?;
+    say(&format!("exported in {:.1?}", started.elapsed()));
+    etcd.restart().await?;
+    assert_eq!(hash(&etcd.client()?, last.revision).await?, last);
+    api.write_and_list().await
+}
+
+/// Writes every key once, with values that do not compress. Returns the last revision.
+async fn overwrite(client: &Client, megabytes: usize, seed: u64) -> Result<i64> {
+    let mut noise = vec![0_u8; VALUE_BYTES * KEYS_PER_TXN];
+    StdRng::seed_from_u64(seed).fill(&mut noise[..]);
+    let noise = &Bytes::from(noise);
+    stream::iter(0..megabytes * 1_000_000 / noise.len())
+        .map(|txn| {
+            let pair = move |(n, value)| (format!("/bulk/{txn}/{n}"), noise.slice_ref(value));
+            put_all(client, noise.chunks(VALUE_BYTES).enumerate().map(pair), 0)
+        })
+        .buffered(4)
+        .try_fold(0, |last, revision| async move { Ok(revision.max(last)) })
+        .await
+}
+
+/// Returns the number of writes that etcd acknowledged before the cut-over.
+async fn write_until_refused(client: Client) -> Result<usize> {
+    let mut pace = tokio::time::interval(Duration::from_millis(2));
+    let mut count = 0;
+    loop {
+        pace.tick().await;
+        match put_all(
+            &client,
+            [(format!("/acknowledged/{count}"), Bytes::new())],
+            0,
+        )
+        .await
+        {
+            Ok(_) => count += 1,
+            Err(error) if error.to_string().contains(EtcdError::Corrupt.text()) => {
+                return Ok(count);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// A kube-apiserver on loopback, and the objects that it has acknowledged.
+struct ApiServer {
+    process: ServerProcess,
+    client: kube::Client,
+    objects: Vec<Value>,
+    revision: i64,
+    _folder: tempfile::TempDir,
+}
+
+impl ApiServer {
+    async fn start(store: &StoreServer) -> Result<Self> {
+        let (folder, port) = (tempfile::tempdir()?, free_port());
+        let pki = Pki::create(folder.path())?;
+        pki.api_server_extras()?;
+        pki.server("server", &["127.0.0.1"])?;
+        pki.client("admin", "admin", &["system:masters"])?;
+        let flags = format!(
+            "--etcd-servers=http://{} --etcd-compaction-interval=0 --secure-port={port}
+            --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
+            --tls-cert-file=server.crt --tls-private-key-file=server.key --client-ca-file=ca.crt
+            --service-account-key-file=sa.pub --service-account-signing-key-file=sa.key
+            --service-account-issuer=https://127.0.0.1:{port}",
+            store.endpoint()
+        );
+        let mut command = Command::new(tools::path("kube-apiserver")?);
+        command.args(flags.split_whitespace()).current_dir(&folder);
+        let config = pki.kubeconfig("admin", &format!("https://127.0.0.1:{port}"))?;
+        let (config, options) = (
+            Kubeconfig::from_yaml(&config)?,
+            KubeConfigOptions::default(),
+        );
+        Ok(Self {
+            process: ServerProcess::spawn(&mut command)?,
+            client: kube::Config::from_custom_kubeconfig(config, &options)
+                .await?
+                .try_into()?,
+            objects: Vec::new(),
+            revision: 0,
+            _folder: folder,
+        })
+    }
+
+    /// Creates an object, which must get a higher revision. All earlier ones must be unchanged.
+    async fn write_and_list(&mut self) -> Result<()> {
+        let object = json!({"metadata": {"generateName": "moved-"}});
+        let create = || async {
+            send(&self.client, Method::POST, CONFIG_MAPS, &object)
+                .await
+                .map(Some)
+        };
+        let created = wait_for("a write through the API server", TIMEOUT, create).await;
+        let metadata = created.with_context(|| self.process.log())?["metadata"].take();
+        let revision: i64 = metadata["resourceVersion"]
+            .as_str()
+            .context("no version")?
+            .parse()?;
+        assert!(
+            revision > self.revision,
+            "{revision} after {}",
+            self.revision
+        );
+        self.revision = revision;
+        self.objects.push(metadata);
+        let list = || async {
+            let request = http::Request::get(CONFIG_MAPS).body(Vec::new())?;
+            Ok(Some(self.client.request::<Value>(request).await?))
+        };
+        let listed = wait_for("a list through the API server", TIMEOUT, list).await?;
+        let items = listed["items"].as_array().context("no items")?;
+        for object in &self.objects {
+            assert!(
+                items.iter().any(|item| item["metadata"] == *object),
+                "{object} in {listed}"
+            );
+        }
+        Ok(())
+    }
+}
