@@ -118,6 +118,10 @@ impl RaftNode {
         group: &mut Group<'_>,
         change: &Change,
     ) -> Result<u64, ProposeError> {
+        if matches!(change, Change::AddVoter { .. } | Change::AddLearner { .. }) {
+            let prepared = timeout(self.timeout, self.prepare_for_new_member()).await;
+            prepared.map_err(|_| ProposeError::Timeout)??;
+        }
         let _changing = ChangeInFlight::new(self);
         let proposed = timeout(self.timeout, self.propose_change(&group.base, change));
         let proposed = proposed.await.map_err(|_| ProposeError::Timeout)?;

@@ -56,6 +56,8 @@ pub struct RaftNode {
     pub(super) log: LogStore,
     /// At startup, no leader had written to the log.
     pub(super) started_empty: bool,
+    /// At startup, the database held no data.
+    pub(super) database_was_blank: bool,
     pub(super) member_id: u64,
     peers: Arc<Peers>,
     forwarder: Forwarder,
@@ -106,11 +108,13 @@ enum NotApplied {
 impl RaftNode {
     /// Opens the log, initializes a new cluster from the founders if needed, and starts Raft.
     /// Returns once the log is recovered, without waiting for a leader.
+    // Long because it wires all parts of the node.
     pub async fn start(
         options: RaftOptions,
         store: Arc<Store>,
         apply: Arc<dyn Apply>,
     ) -> Result<Arc<Self>, StartError> {
+        let database_was_blank = super::initial_state::is_blank(&store)?;
         let parts = open_parts(&options, &store, apply).await?;
         let applied = parts.machine.applied();
         let snapshots = OutgoingSnapshots::default();
@@ -155,6 +159,7 @@ impl RaftNode {
             wal: parts.wal,
             log: parts.log,
             started_empty,
+            database_was_blank,
             member_id: options.member_id,
             forwarder: Forwarder::new(Arc::clone(&options.peers), Arc::clone(&parts.forwarded)),
             peers: options.peers,
@@ -192,6 +197,7 @@ impl RaftNode {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).run_barriers());
         tokio::spawn(Arc::clone(self).watch_disks(store));
+        tokio::spawn(Arc::clone(self).prepare_for_learners());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
         tokio::spawn(Arc::clone(self).purge_regularly(snapshot_count, catchup_entries));
     }

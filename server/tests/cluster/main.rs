@@ -16,6 +16,7 @@ mod lost_disk;
 mod membership;
 mod no_majority;
 mod replication;
+mod restored;
 mod rolling;
 mod supervision;
 mod tls;
