@@ -40,7 +40,7 @@ logLevel: info
 
 resources:
   requests:
-    cpu: 10m
+    cpu: 100m
     memory: 64Mi
   limits:
     memory: 256Mi

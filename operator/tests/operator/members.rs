@@ -248,3 +248,35 @@ async fn nothing_is_recreated_for_a_store_that_is_being_deleted_or_gone() {
     assert_eq!(world.kube.names(SERVICES), ["sample-client"]);
     assert!(world.kube.names(PODS).is_empty());
 }
+
+#[tokio::test]
+async fn a_single_member_is_ready_only_with_its_client_secret() {
+    let world = World::new();
+    world.apply(json!({ "version": "0.2.0" }));
+    world.store.set_report(Some(report()));
+    world
+        .converge_checking(|| {
+            let has_secret = world.kube.get(SECRETS, "sample-client").is_some();
+            assert!(has_secret || world.condition("Ready")["status"] != "True");
+        })
+        .await;
+    world.assert_up_to_date();
+}
+
+#[tokio::test]
+async fn a_restored_store_does_not_grow_under_the_first_release() {
+    let world = World::running(json!({})).await;
+    let restore = json!({ "backupName": "b", "backupRevision": 1, "time": "2026-03-01T00:00:00Z" });
+    world.kube.change(
+        CLUSTERS,
+        "sample",
+        json!({ "status": { "restore": restore } }),
+    );
+    world.edit(json!({ "replicas": 3 }));
+    world.converge().await;
+    assert_eq!(
+        world.status_and_reason("Degraded"),
+        "True ReplicasNotSupported"
+    );
+    assert_eq!(world.member_ids(), [1]);
+}

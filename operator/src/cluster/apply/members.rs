@@ -39,9 +39,6 @@ impl Applier<'_> {
     ) -> Applied {
         let target = required(self.live.targets.get(&ordinal))?.clone();
         let before = required(self.slot(ordinal)?.report())?.clone();
-        if cause == DefragCause::Requested {
-            self.clear_request(ordinal, requests::DEFRAGMENT).await?;
-        }
         let (store, name) = (self.store.clone(), self.view.desired.member_name(ordinal));
         let result = DefragmentationResult::default();
         memory.defragmentation = Some(result.clone());
@@ -49,6 +46,10 @@ impl Applier<'_> {
             let ended = run(store.as_ref(), &target, &name, &before).await;
             result.get_or_init(|| ended.map_err(|error| format!("{name}: {error}")));
         });
+        // After the start: if the operator dies here, the request is repeated instead of lost.
+        if cause == DefragCause::Requested {
+            self.clear_request(ordinal, requests::DEFRAGMENT).await?;
+        }
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
-use super::{Reason, Step, blocker, repair};
+use super::{Reason, Step, blocker, grow, repair};
 use crate::cluster::names::ordinal_of;
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::store::{AlarmType, Group};
@@ -21,6 +21,12 @@ pub(super) fn store(view: &View) -> Option<Step> {
             "the CORRUPT alarm is raised and writes are refused: \
              see which member it names with `kubectl ballast members {store}`"
         ))),
+        Some(_) if view.desired.replicas > 1 && grow::cannot_replicate(view) => {
+            Some(Reason::ReplicasNotSupported.wait(format!(
+                "release 0.1 cannot add members to a restored store: \
+             upgrade spec.version with `kubectl edit stc {store}`"
+            )))
+        }
         Some(group) => unknown_member(view, group),
         None if !view.has_run() => None,
         None if view.volumes().next().is_none() => Some(Reason::VolumeLost.wait(format!(
@@ -141,6 +147,10 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
     let name = view.name(slot);
     let overdue = view.is_replicated() && is_overdue(view, pod);
     let down = |what: &str| {
+        if view.group.is_none() {
+            // The advice for a lost quorum is given once, for the store.
+            return Reason::MemberDown.wait(format!("{name} {what}"));
+        }
         let node = pod
             .node
             .as_ref()

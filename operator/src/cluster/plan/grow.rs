@@ -12,6 +12,9 @@ use crate::store::{Group, Member};
 /// The number of members that the store should have now. It exceeds `replicas` while temporary
 /// members cover for one that must be restarted or replaced.
 pub(super) fn size(view: &View) -> u32 {
+    if cannot_replicate(view) {
+        return 1;
+    }
     let desired = &view.desired;
     let replicas = desired.replicas;
     let any = |needs: &dyn Fn(&Slot) -> bool| {
@@ -38,6 +41,13 @@ pub(super) fn size(view: &View) -> u32 {
     } else {
         replicas
     }
+}
+
+/// Release 0.1, which reports no release, may not send restored data to a new member.
+pub(super) fn cannot_replicate(view: &View) -> bool {
+    view.last_status.restore.is_some()
+        && view.voters().count() == 1
+        && view.reports().any(|report| report.release.is_none())
 }
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {

@@ -49,7 +49,7 @@ reasons! {
     WithSpec: Paused, Hibernated, Fenced;
     ByIntervention: InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
-        MemberLost, UnknownMember, CertificateInvalid;
+        MemberLost, UnknownMember, CertificateInvalid, ReplicasNotSupported;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.

@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 
 use super::backups::backup_ready;
 use crate::clock;
+use crate::cluster::names::Holder;
 use crate::cluster::plan::{
     Attempt, Decision, Ends, Reason, Step, active_backup, is_defragmenting, is_outdated,
     is_rolled_out,
 };
-use crate::cluster::view::{Transport, View};
+use crate::cluster::view::{Presence, Transport, View};
 use crate::crd::StoreClusterStatus;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
 use crate::quantity::human;
@@ -92,11 +93,12 @@ fn members_match_spec(view: &View) -> bool {
 }
 
 /// The Ready condition: the recorded cluster has a quorum, and the Service routes to a member. A
-/// new store first becomes Ready with all of its members.
+/// new store first becomes Ready with all of its members and its client Secret.
 fn ready(status: &StoreClusterStatus, view: &View, decision: &Decision) -> ConditionState {
-    let is_forming = view.stable_inputs.is_none()
-        && !conditions::is_true(&status.conditions, conditions::READY)
-        && !is_rolled_out(view);
+    let client = view.certificates.leaves.get(&Holder::Client);
+    let lacks_secret = client.is_some_and(|leaf| leaf.presence == Presence::Absent);
+    let is_forming = !conditions::is_true(&status.conditions, conditions::READY)
+        && (lacks_secret || (view.stable_inputs.is_none() && !is_rolled_out(view)));
     let serves = (status.ready_replicas > 0 || is_being_adopted(status, view))
         && view.client_service.is_usable()
         && !view.has_alarm(AlarmType::Corrupt);
