@@ -8,6 +8,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_e2e::store_server::{Program, StoreServer, etcdctl};
 use ballast_testkit::http;
 
+/// Ballast's own service, and the two that etcd does not list before their first call.
+const EXTRA_SERVICES: [&str; 3] = [
+    "ballast.v1.Insight",
+    "v3electionpb.Election",
+    "v3lockpb.Lock",
+];
+
 /// A family: its type, and the label names and buckets of its series.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Family {
@@ -64,7 +71,7 @@ fn families(text: &str) -> BTreeMap<String, Family> {
             }
             family.labels.insert(name.to_owned());
         }
-        if !method[0].is_empty() {
+        if !method[0].is_empty() && !EXTRA_SERVICES.contains(&method[0].as_str()) {
             family.methods.insert(method.join("/"));
         }
     }
