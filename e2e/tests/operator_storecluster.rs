@@ -165,7 +165,17 @@ impl World {
         let forwarder = format!("forward-{name}-{forwarders}");
         let state = self.cluster.state();
         let (_, outside) = forward::start(state, &forwarder, self.cluster.namespace(), inside)?;
-        Ok(Channel::from_shared(format!("http://{outside}"))?.connect_lazy())
+        let channel = Channel::from_shared(format!("http://{outside}"))?.connect_lazy();
+        // kube-proxy learns of a ready member no sooner than the operator does.
+        wait_for("the Service routes", Duration::from_mins(1), || async {
+            let request = RangeRequest {
+                key: "k".into(),
+                ..RangeRequest::default()
+            };
+            KvClient::new(channel.clone()).range(request).await?;
+            Ok(Some(channel.clone()))
+        })
+        .await
     }
 
     /// Waits until `wanted` accepts the StoreCluster, and returns its status.
