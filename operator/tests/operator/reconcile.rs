@@ -477,3 +477,15 @@ async fn a_member_of_another_cluster_is_reported_and_gets_no_clients() {
     assert_eq!(world.status_and_reason("Ready"), "False WrongCluster");
     assert!(world.pod("sample-0")["metadata"]["labels"]["ballast.dev/serving"].is_null());
 }
+
+#[tokio::test]
+async fn a_pass_does_not_read_the_objects_of_other_stores() {
+    let world = World::running(json!({})).await;
+    let metadata = json!({ "name": "other-0", "labels": { "ballast.dev/cluster": "other" } });
+    for kind in [BACKUPS, PODS, CLAIMS] {
+        world.kube.put(kind, json!({ "metadata": metadata }));
+    }
+    world.kube.listed();
+    world.pass().await.unwrap();
+    assert_eq!(world.kube.listed(), 3, "one pod and two claims");
+}

@@ -23,6 +23,7 @@ struct State {
     objects: BTreeMap<(String, String), Value>,
     version: u64,
     writes: Vec<String>,
+    listed: usize,
     refuse: Vec<(String, u16)>,
 }
 
@@ -108,6 +109,11 @@ impl FakeKube {
     /// The writes since the last call, as `METHOD path`.
     pub(crate) fn writes(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().unwrap().writes)
+    }
+
+    /// The number of objects that lists have returned since the last call.
+    pub(crate) fn listed(&self) -> usize {
+        std::mem::take(&mut self.state.lock().unwrap().listed)
     }
 
     async fn answer(&self, request: Request<Body>) -> Response<Body> {
@@ -237,7 +243,7 @@ impl State {
         self.store(collection, name, object)
     }
 
-    fn list(&self, collection: &str, query: &str) -> Response<Body> {
+    fn list(&mut self, collection: &str, query: &str) -> Response<Body> {
         let query = query.replace("%3D", "=").replace("%2F", "/");
         let selector = query
             .split('&')
@@ -255,6 +261,7 @@ impl State {
             .filter(|((c, _), object)| c == collection && matches(object))
             .map(|(_, object)| object)
             .collect();
+        self.listed += items.len();
         let version = self.version.to_string();
         success(json!({
             "apiVersion": "v1",
