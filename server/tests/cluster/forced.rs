@@ -3,7 +3,7 @@
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::wait::eventually;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, Member};
 
 async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let request = pb::MemberListRequest { linearizable: true };
@@ -126,6 +126,7 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
         FORCE,
         "--snapshot-count=100",
         "--snapshot-catchup-entries=10",
+        "--log-level=debug",
     ];
     let mut cluster = Cluster::start(1, &flags).await;
     cluster.drop_flag(FORCE);
@@ -140,14 +141,26 @@ async fn installing_a_snapshot_does_not_force_a_new_cluster_again() {
         moved.unwrap();
     }
     cluster.members[0].pause();
-    for n in 0..500 {
-        cluster.members[1].put_eventually("k", &n.to_string()).await;
+    // A paused member's socket still takes entries, up to the stream's window of 2 MiB.
+    let (writer, large) = (&cluster.members[1], "x".repeat(1 << 20));
+    for _ in 0..4 {
+        writer.put_eventually("k", &large).await;
     }
+    eventually("the purge of entries that the member lacks", || async {
+        for _ in 0..100 {
+            writer.put_eventually("k", "small").await;
+        }
+        let mut logs = cluster.members.iter().map(Member::log);
+        logs.find(|log| log.contains("no snapshot for a member"))
+    })
+    .await;
+    writer.put_eventually("k", "last").await;
     cluster.members[0].resume();
     cluster.members[0].wait_for_log("restarting to open").await;
     cluster.wait_for_equal_hashes().await;
+    cluster.ready().await;
     assert!(member_ids(&cluster).await.contains(&behind));
     for member in &cluster.members {
-        assert_eq!(member.get("k").await.unwrap().as_deref(), Some("499"));
+        assert_eq!(member.get("k").await.unwrap().as_deref(), Some("last"));
     }
 }
