@@ -42,6 +42,8 @@ struct History {
     read_to: i64,
     /// The store's revision at the time of the read, for the response headers.
     current: i64,
+    /// The memory of `commits` if this read allocated it, and 0 if they are the ring's.
+    loaded_bytes: usize,
 }
 
 /// A watcher of the group, and the (commit, event) indexes that this round found for it.
@@ -130,6 +132,7 @@ impl Hub {
                 read_to: commits.last().map_or(head.max(from - 1), |c| c.revision),
                 commits,
                 current: head,
+                loaded_bytes: 0,
             });
         }
         if from > view.revision() {
@@ -138,11 +141,14 @@ impl Hub {
                 commits: Vec::new(),
                 read_to: from - 1,
                 current: view.revision(),
+                loaded_bytes: 0,
             });
         }
         let (events, next) = view.events(from, HISTORY_BYTES_MAX)?;
+        let commits = Commit::from_history(events);
         Ok(History {
-            commits: Commit::from_history(events),
+            loaded_bytes: commits.iter().map(|commit| commit.bytes).sum(),
+            commits,
             read_to: next - 1,
             current: view.revision(),
         })
@@ -242,6 +248,7 @@ impl Hub {
                 }
             }
         }
+        charge(&core, &mut by_stream, history.loaded_bytes);
         for (stream, events) in by_stream {
             core.mailbox(stream)
                 .put_history(events, history.current.max(read_to), read_to);
@@ -250,6 +257,20 @@ impl Hub {
             core.mailbox(stream).sub_unsynced();
         }
         self.set_changed(&core);
+    }
+}
+
+/// Divides the loaded history among the connections whose streams keep it alive. Otherwise a client
+/// that never reads could hold one round's worth for each stream that it opens.
+fn charge(core: &Core, by_stream: &mut HashMap<u32, Events>, loaded_bytes: usize) {
+    if loaded_bytes == 0 {
+        return;
+    }
+    let referenced_bytes: usize = by_stream.values().map(Events::bytes).sum();
+    let sharing = referenced_bytes.div_ceil(loaded_bytes);
+    for (stream, events) in by_stream {
+        let account = &core.mailbox(*stream).account;
+        events.charge = Some(account.charge_response(events.bytes() / sharing));
     }
 }
 

@@ -35,6 +35,7 @@ use super::metrics::WatchMetrics;
 use super::read_progress::ReadProgress;
 use super::ring::Ring;
 use super::watcher_set::{KeyRange, Target, WatcherId, WatcherSet};
+use crate::net::account::Account;
 
 /// Commits and bytes that the dispatcher takes at once.
 const DISPATCH_COMMITS_MAX: usize = 128;
@@ -525,8 +526,8 @@ pub(crate) struct StreamHandle {
 }
 
 impl StreamHandle {
-    pub(crate) fn open(hub: &Arc<Hub>) -> Self {
-        let mailbox = Arc::new(Mailbox::new(hub.metrics.pending_events.clone()));
+    pub(crate) fn open(hub: &Arc<Hub>, account: Account) -> Self {
+        let mailbox = Arc::new(Mailbox::new(hub.metrics.pending_events.clone(), account));
         let mut core = hub.core.lock();
         let entry = Some(StreamEntry {
             mailbox: mailbox.clone(),

@@ -10,6 +10,7 @@ use std::task::Poll;
 use ballast_storage::mvcc::Event;
 
 use super::{CreateWatch, Delivery, Hub, KeyRange, StreamHandle, WatcherId};
+use crate::net::account::Account;
 
 /// Why a [`LocalWatch`] has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub(crate) struct LocalWatch {
 impl LocalWatch {
     /// Watches `ranges` for events after `revision`. Events are ordered within each range.
     pub(crate) fn after(hub: &Arc<Hub>, revision: i64, ranges: &[KeyRange]) -> Self {
-        let stream = StreamHandle::open(hub);
+        let stream = StreamHandle::open(hub, Account::default());
         let watchers = ranges.iter().zip(0..).map(|(range, slot)| {
             let create = CreateWatch {
                 range: range.clone(),

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 
 use super::commit::Commit;
+use crate::net::account::{Account, Charge};
 
 /// Pending entries per stream, 12 bytes each.
 const PENDING_ENTRIES_MAX: usize = 64 << 10;
@@ -34,6 +35,8 @@ pub(crate) struct Entry {
 pub(crate) struct Events {
     pub(crate) commits: Vec<Arc<Commit>>,
     pub(crate) entries: Vec<Entry>,
+    /// The stream's part of the memory of commits that were read from the store.
+    pub(crate) charge: Option<Charge>,
 }
 
 impl Events {
@@ -70,6 +73,8 @@ pub(crate) enum Delivery {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     inner: Mutex<Inner>,
+    /// The account of the stream's connection.
+    pub(crate) account: Account,
     entries: AtomicUsize,
     bytes: AtomicUsize,
     /// The gauge of pending events, shared by all streams.
@@ -103,9 +108,10 @@ pub(crate) struct Position {
 }
 
 impl Mailbox {
-    pub(crate) fn new(pending: IntGauge) -> Self {
+    pub(crate) fn new(pending: IntGauge, account: Account) -> Self {
         Self {
             inner: Mutex::default(),
+            account,
             pending,
             entries: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -132,7 +138,7 @@ impl Mailbox {
         if self.is_closed() {
             return;
         }
-        self.account(&events);
+        self.count(&events);
         inner.up_to = inner.up_to.max(up_to);
         inner.deliveries.push(Delivery::Live(events));
         wake(inner);
@@ -144,7 +150,7 @@ impl Mailbox {
         if self.is_closed() {
             return;
         }
-        self.account(&events);
+        self.count(&events);
         inner.floor = inner.floor.max(read_to);
         inner
             .deliveries
@@ -234,7 +240,7 @@ impl Mailbox {
         })
     }
 
-    fn account(&self, events: &Events) {
+    fn count(&self, events: &Events) {
         self.pending.add(events.entries.len() as i64);
         self.entries
             .fetch_add(events.entries.len(), Ordering::SeqCst);

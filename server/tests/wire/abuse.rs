@@ -12,8 +12,11 @@ use futures::{Stream, StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper_util::rt::TokioExecutor;
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
 use prost::Message as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use crate::connection::connect;
@@ -147,6 +150,41 @@ async fn a_client_that_never_reads_is_disconnected_and_others_are_not() {
             .canceled
     );
     assert_peak_below(&server, before + 300);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_watches_of_history_cannot_fill_the_memory() {
+    let mut server = Server::start_with(&[SMALL_BUDGET]);
+    // The responses are tiny, but each event keeps its whole revision in memory.
+    let puts = [put("k", "v"), put("unwatched", vec![7; 1_000_000])].map(|put| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(put)),
+    });
+    let txn = pb::TxnRequest {
+        success: puts.into(),
+        ..Default::default()
+    };
+    for _ in 0..40 {
+        server.kv().await.txn(txn.clone()).await.unwrap();
+    }
+    server.restart();
+    let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        key: "k".into(),
+        start_revision: 1,
+        ..Default::default()
+    });
+    let endpoint = Endpoint::new(server.url()).unwrap();
+    let endpoint = endpoint.initial_stream_window_size(1);
+    let unread = parking_lot::Mutex::new(Vec::new());
+    eventually("an eviction", || async {
+        let mut client = WatchClient::new(endpoint.connect_lazy());
+        let request_union = Some(create.clone());
+        let watch = client.watch(stream::iter([pb::WatchRequest { request_union }]));
+        let responses = watch.await;
+        unread.lock().push((client, responses));
+        assert!(unread.lock().len() < 200, "no connection was closed");
+        server.log().contains(EVICTED).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -173,7 +173,7 @@ impl Session {
         needs_leader: bool,
     ) -> Self {
         Self {
-            stream: StreamHandle::open(&shared.hub),
+            stream: StreamHandle::open(&shared.hub, caller.account.clone()),
             leader_lost: needs_leader.then(|| {
                 require_leader::lost(shared.leadership.clone(), shared.config.election_timeout)
                     .fuse()

@@ -320,7 +320,7 @@ async fn an_empty_stream_and_a_future_watcher_receive_no_progress() {
 #[test]
 fn a_stream_that_closes_with_a_pending_progress_request_is_freed() {
     let server = Server::start();
-    let stream = StreamHandle::open(&server.hub);
+    let stream = StreamHandle::open(&server.hub, crate::net::account::Account::default());
     let revision = server.put("k", b"v");
     assert_eq!(stream.progress(revision, true), None);
     stream.close(std::iter::empty());
