@@ -19,6 +19,7 @@ pub mod probe;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
@@ -108,6 +109,7 @@ pub struct Peers {
     dial: Dial,
     clock: Clock,
     known: RwLock<HashMap<u64, PeerState>>,
+    requests_received: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -132,6 +134,7 @@ impl Peers {
             dial,
             clock,
             known: RwLock::default(),
+            requests_received: AtomicU64::default(),
         }
     }
 
@@ -234,7 +237,13 @@ impl Peers {
     /// Records a request from a member. It proves only the inbound direction, so after a failed
     /// request only a reply makes the member active again.
     pub fn record_request(&self, id: u64) {
+        self.requests_received.fetch_add(1, Ordering::Relaxed);
         self.mark_active(id, false);
+    }
+
+    /// The number of requests from all members since the start.
+    pub fn requests_received(&self) -> u64 {
+        self.requests_received.load(Ordering::Relaxed)
     }
 
     fn mark_active(&self, id: u64, answered: bool) {
@@ -288,6 +297,13 @@ impl Peers {
     /// When the member became reachable. None if it is unreachable.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.known.read().get(&id)?.active_since
+    }
+
+    /// The members that did not answer the last request to them.
+    pub fn unreachable(&self) -> Vec<u64> {
+        let known = self.known.read();
+        let silent = known.iter().filter(|(_, peer)| peer.unanswered);
+        silent.map(|(id, _)| *id).collect()
     }
 
     /// The number of reachable peers.

@@ -7,8 +7,10 @@ use std::fmt::Write;
 use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
 use http::StatusCode;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Http, Reply, not_found, text};
+use crate::clock::Clock;
 use crate::metrics;
 
 /// The checks of /livez and /readyz, in the order in which they are reported.
@@ -132,11 +134,16 @@ impl Http {
             serializable,
             ..Default::default()
         };
-        match tokio::time::timeout(self.request_timeout, self.context.range(&request)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("etcdserver: request timed out".to_owned()),
+        let deadline = Instant::from_std(Clock::default().now()) + self.request_timeout;
+        let read = timeout_at(deadline, self.context.range(&request)).await;
+        read.map_err(|_| "etcdserver: request timed out")?
+            .map_err(|status| status.message().to_owned())?;
+        // The read uses only connections that this member opened. In etcd it needs the others' too.
+        if !serializable {
+            let reached = timeout_at(deadline, self.context.raft.wait_until_reachable()).await;
+            reached.map_err(|_| "the other members cannot connect to this one")?;
         }
+        Ok(())
     }
 
     async fn run(&self, kind: &str, checks: &[Check], query: &Query) -> Reply {

@@ -18,6 +18,8 @@ use crate::logging::Limit;
 /// The delay between two probes of the same member.
 const INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest time between two probes from a member that runs.
+pub(crate) const GAP_MAX: Duration = INTERVAL.saturating_add(PING_TIMEOUT);
 /// The rate limit for warnings about slow peers.
 const SLOW_LINES_PER_SECOND_MAX: u32 = 1;
 
@@ -40,7 +42,29 @@ pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
 
 /// Pings a member, and fails if it does not reply within `timeout`.
 pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingReply, Status> {
-    let answer = tokio::time::timeout(timeout, client.ping(PingRequest {})).await;
+    send(client, PingRequest::default(), timeout).await
+}
+
+/// Asks a member which members it cannot reach, after a new attempt to reach this one. None if it
+/// does not reply.
+pub(crate) async fn unreachable_from(peers: &Peers, id: u64) -> Option<Vec<u64>> {
+    let mut client = peers.client(id, Purpose::Control)?;
+    let request = PingRequest { call_back: true };
+    let reply = send(&mut client, request, 2 * PING_TIMEOUT).await.ok()?;
+    Some(reply.unreachable)
+}
+
+/// Probes a member now, without waiting for its turn.
+pub(crate) async fn refresh(peers: &Peers, id: u64) {
+    probe(peers, id, Duration::MAX).await;
+}
+
+async fn send(
+    client: &mut Client,
+    request: PingRequest,
+    timeout: Duration,
+) -> Result<PingReply, Status> {
+    let answer = tokio::time::timeout(timeout, client.ping(request)).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("ping timed out")));
     answer.map(Response::into_inner)
 }
@@ -56,7 +80,7 @@ pub async fn supports_auth(peers: &Peers, id: u64, ask: bool) -> Option<bool> {
     };
     let (supports, is_down) = last()?;
     if supports != Some(true) && (ask || !is_down) {
-        probe(peers, id, Duration::MAX).await;
+        refresh(peers, id).await;
     }
     last()?.0
 }

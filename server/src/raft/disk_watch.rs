@@ -9,12 +9,10 @@
 //! etcd: exits on a full disk, and sends no heartbeats while it waits for a sync.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_storage::mvcc::Store;
-use openraft::ServerState;
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use crate::peer::{Purpose, probe};
@@ -37,8 +35,6 @@ pub(super) struct DiskWatch {
     hang: Mutex<Option<DiskFault>>,
     /// This member is the leader, has a disk fault, and found no successor.
     no_successor: AtomicBool,
-    /// The last term in which this member resigned; 0 for none.
-    resigned_term: AtomicU64,
 }
 
 /// How long pending work has made no progress. It adds up check intervals instead of reading a
@@ -72,7 +68,7 @@ impl RaftNode {
     /// Whether proposals should wait for the next leader. openraft cannot report this, because it
     /// blocks while it saves the successor's term to a stalled disk.
     pub(super) fn is_resigning(&self) -> bool {
-        let resigned = self.disk.resigned_term.load(Ordering::Acquire);
+        let resigned = self.resigned_term.load(Ordering::Acquire);
         (resigned != 0 && resigned == self.published.borrow().term)
             || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
     }
@@ -110,18 +106,7 @@ impl RaftNode {
         }
     }
 
-    /// The term in which this member leads and has not resigned. Uses openraft's state instead of
-    /// `is_leader`, because an elected leader that cannot apply also blocks the cluster.
-    fn term_to_resign(&self) -> Option<u64> {
-        let metrics = self.raft().server_metrics();
-        let server = metrics.borrow_watched();
-        let term = server.vote.leader_id.term;
-        let resigned = term == self.disk.resigned_term.load(Ordering::Acquire);
-        (server.state == ServerState::Leader && !resigned).then_some(term)
-    }
-
-    /// Starts a leadership transfer, or returns false if there is no successor. If the transfer
-    /// fails, an election follows, because openraft has stopped sending heartbeats.
+    /// Starts a leadership transfer, or returns false if there is no successor.
     async fn resign(&self, term: u64, fault: DiskFault) -> bool {
         let Some(successor) = self.successor(fault).await else {
             return false;
@@ -131,12 +116,7 @@ impl RaftNode {
             transferee_member_id = %format!("{successor:x}"),
             "transferring leadership because of a disk fault; check this member's disk"
         );
-        self.disk.resigned_term.store(term, Ordering::Release);
-        self.raft()
-            .trigger()
-            .transfer_leader(successor)
-            .await
-            .is_ok()
+        self.resign_to(term, successor).await
     }
 
     /// The healthy voter with the longest log, if the healthy voters form a quorum.

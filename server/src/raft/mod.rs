@@ -12,6 +12,7 @@ mod empty_log;
 pub mod entry;
 mod failure;
 mod forward;
+mod inbound;
 mod initial_state;
 mod leadership;
 mod lease_read;

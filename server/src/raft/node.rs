@@ -9,7 +9,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::refusal::Reason;
@@ -67,6 +67,8 @@ pub struct RaftNode {
     pub(super) vote_delay: VoteDelay,
     pub(super) leader_contact: LeaderContact,
     pub(super) disk: DiskWatch,
+    /// The last term in which this member resigned; 0 for none.
+    pub(super) resigned_term: AtomicU64,
     pub(super) wake_leadership: Notify,
     /// When this member learned of the current leader.
     pub(super) elected_at: parking_lot::Mutex<Option<std::time::Instant>>,
@@ -169,6 +171,7 @@ impl RaftNode {
             vote_delay: VoteDelay::new(had_leader, shortest_election),
             leader_contact: LeaderContact::default(),
             disk: DiskWatch::default(),
+            resigned_term: AtomicU64::default(),
             wake_leadership: Notify::new(),
             elected_at: parking_lot::Mutex::default(),
             applied,
@@ -197,6 +200,7 @@ impl RaftNode {
         tokio::spawn(Arc::clone(self).follow_leadership());
         tokio::spawn(Arc::clone(self).run_barriers());
         tokio::spawn(Arc::clone(self).watch_disks(store));
+        tokio::spawn(Arc::clone(self).watch_inbound());
         tokio::spawn(Arc::clone(self).prepare_for_learners());
         tokio::spawn(Arc::clone(self).promote_pending_voters());
         tokio::spawn(Arc::clone(self).purge_regularly(snapshot_count, catchup_entries));

@@ -5,8 +5,11 @@
 //!
 //! etcd: MoveLeader and TransferLeadership in server/etcdserver/server.go.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 
 use crate::clock::Clock;
@@ -53,6 +56,24 @@ impl RaftNode {
             && self
                 .progress_of(id)
                 .is_some_and(|(matched, last)| matched + LAG_MAX >= last)
+    }
+
+    /// The term in which this member leads and has not resigned. Uses openraft's state instead of
+    /// `is_leader`, because an elected leader that cannot apply also blocks the cluster.
+    pub(super) fn term_to_resign(&self) -> Option<u64> {
+        let metrics = self.raft().server_metrics();
+        let server = metrics.borrow_watched();
+        let term = server.vote.leader_id.term;
+        let resigned = term == self.resigned_term.load(Ordering::Acquire);
+        (server.state == ServerState::Leader && !resigned).then_some(term)
+    }
+
+    /// Starts a transfer whose end this member may not see. If it fails, an election follows,
+    /// because openraft has stopped sending heartbeats.
+    pub(super) async fn resign_to(&self, term: u64, successor: u64) -> bool {
+        self.resigned_term.store(term, Ordering::Release);
+        let trigger = self.raft().trigger();
+        trigger.transfer_leader(successor).await.is_ok()
     }
 
     /// Transfers the leadership before a shutdown, to spare clients an election timeout.

@@ -28,6 +28,7 @@ use crate::context::Context;
 use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{self, MemberIdentity};
+use crate::peer::probe;
 use crate::raft::snapshot;
 use crate::version::Version;
 
@@ -213,11 +214,16 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::PingRequest>,
     ) -> Result<Response<peerpb::PingReply>, Status> {
-        self.admit(request)?;
+        let from = self.check_sender(&request)?;
+        let peers = self.0.raft.peers();
+        if request.get_ref().call_back {
+            probe::refresh(peers, from).await;
+        }
         Ok(Response::new(peerpb::PingReply {
             snapshot_format: snapshot::FORMAT,
             disk_fault: self.0.raft.disk_fault().is_some(),
             auth: true,
+            unreachable: peers.unreachable(),
         }))
     }
 

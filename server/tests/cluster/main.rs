@@ -12,6 +12,7 @@ mod failover;
 mod fair_share;
 mod forced;
 mod harness;
+mod inbound;
 mod lost_disk;
 mod membership;
 mod no_majority;

@@ -1,0 +1,82 @@
+//! Detects that the other members cannot connect to this one, and then gives up the leadership.
+//!
+//! A member's own connections carry its requests and their replies. So a leader behind a closed
+//! peer port, or a stale DNS record, keeps its quorum while no follower can forward anything to it.
+//!
+//! Promises: a member counts as cut off only if the others form a quorum without it. Otherwise the
+//! fault may be theirs, and this member the only one that can still serve.
+//!
+//! etcd: sends on streams that the receiver has opened, so such a leader is voted out.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use crate::peer::probe;
+use crate::raft::node::RaftNode;
+
+impl RaftNode {
+    /// Returns once this member is not cut off. That usually takes two round trips to one voter.
+    pub async fn wait_until_reachable(&self) {
+        while !self.successors_if_cut_off().await.is_empty() {
+            tokio::time::sleep(self.heartbeat).await;
+        }
+    }
+
+    /// Asks the other voters only when their probes have stopped arriving.
+    pub(super) async fn watch_inbound(self: Arc<Self>) {
+        let mut stopping = self.stopping();
+        let watching = async {
+            loop {
+                let received = self.peers().requests_received();
+                tokio::time::sleep(probe::GAP_MAX).await;
+                if self.peers().requests_received() == received {
+                    self.resign_if_cut_off().await;
+                }
+            }
+        };
+        tokio::select! {
+            () = watching => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
+    }
+
+    async fn resign_if_cut_off(&self) {
+        let Some(term) = self.term_to_resign() else {
+            return;
+        };
+        let successors = self.successors_if_cut_off().await.into_iter();
+        if let Some(successor) = successors.max_by_key(|id| self.progress_of(*id)) {
+            tracing::warn!(
+                transferee_member_id = %format!("{successor:x}"),
+                "transferring leadership because no member can connect to this one; check its peer URLs, DNS and firewall"
+            );
+            self.resign_to(term, successor).await;
+        }
+    }
+
+    /// The voters that reach a quorum, if none reaches this member.
+    async fn successors_if_cut_off(&self) -> Vec<u64> {
+        let others = self.other_voters();
+        let mut successors = Vec::new();
+        if !is_quorum_without_this_member(&others, &[]) {
+            return successors;
+        }
+        let ask = |id| async move { (id, probe::unreachable_from(self.peers(), id).await) };
+        let mut replies: FuturesUnordered<_> = others.iter().copied().map(ask).collect();
+        while let Some((id, unreachable)) = replies.next().await {
+            match unreachable {
+                Some(ids) if !ids.contains(&self.member_id()) => return Vec::new(),
+                Some(ids) if is_quorum_without_this_member(&others, &ids) => successors.push(id),
+                _ => {}
+            }
+        }
+        successors
+    }
+}
+
+fn is_quorum_without_this_member(other_voters: &[u64], unreachable: &[u64]) -> bool {
+    let reachable = other_voters.iter().filter(|id| !unreachable.contains(id));
+    2 * reachable.count() > other_voters.len() + 1
+}
