@@ -29,7 +29,7 @@ use self::expected::{Expected, Extent, Outcome};
 use crate::progress::Progress;
 use crate::store_server::Program;
 use crate::up::say;
-use crate::{paths, tools, wait};
+use crate::{packages, paths, tools, wait};
 
 /// Which suite to run, and how.
 #[derive(Debug, clap::Args)]
@@ -222,7 +222,11 @@ fn run_suite(args: &Args, program: &Program, extent: Extent, skips: &str) -> Res
         Extent::Long | Extent::Filtered => definition.long_budget,
     };
     let budget = args.budget_secs.map_or(default, Duration::from_secs);
-    let mut command = go_command(&definition);
+    let mut command = if args.suite.is_etcd_suite() {
+        go_in_own_network()?
+    } else {
+        go_command(&definition)
+    };
     command
         .args(["tool", "test2json", "-t", "-p", definition.package])
         .arg(&built.binary)
@@ -287,6 +291,7 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
             for file in ["go.mod", "go.sum"] {
                 std::fs::copy(source.join(file), work.join(file))?;
             }
+            copy_sample_configuration(definition, &work)?;
             let replace = format!("-replace={}=./module", definition.module);
             go(&work, &["mod", "edit", &replace])?;
             let package = format!("{}/{}", definition.module, definition.package);
@@ -325,6 +330,19 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
     // Renamed last, so that an interrupted build is not mistaken for a finished one.
     std::fs::rename(work.join("suite.tmp"), &built.binary)?;
     Ok(built)
+}
+
+/// Puts etcd's sample configuration above the tests' module, where its repository has it.
+fn copy_sample_configuration(definition: &Definition, work: &Path) -> Result<()> {
+    const SAMPLE: &str = "etcd.conf.yml.sample";
+    let go = |arguments: &[&str]| run_go(definition, work, arguments);
+    let version = go(&["list", "-m", "-f", "{{.Version}}", definition.module])?;
+    let root = format!("go.etcd.io/etcd/v3@{}", version.trim());
+    go(&["mod", "download", &root])?;
+    let folder = go(&["list", "-m", "-f", "{{.Dir}}", &root])?;
+    std::fs::copy(Path::new(folder.trim()).join(SAMPLE), work.join(SAMPLE))
+        .with_context(|| format!("copy {SAMPLE} of {root}"))?;
+    Ok(())
 }
 
 /// Removes the data directories that some of etcd's tests leave behind and expect to be absent.
@@ -383,6 +401,20 @@ fn go_command(definition: &Definition) -> Command {
     let mut command = Command::new("go");
     command.envs(definition.toolchain.map(|name| ("GOTOOLCHAIN", name)));
     command
+}
+
+/// Runs Go in a new network namespace. etcd's tests use fixed ports, and one of them needs a
+/// default route whose source is not a loopback address.
+fn go_in_own_network() -> Result<Command> {
+    const SCRIPT: &str = r#"
+        ip link set lo up
+        ip address add 192.0.2.1/32 dev lo
+        ip route add default dev lo src 192.0.2.1
+        exec go "$@""#;
+    packages::ensure_named(&["iproute2"])?;
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--map-root-user", "sh", "-ec", SCRIPT, "sh"]);
+    Ok(command)
 }
 
 fn run_go(definition: &Definition, folder: &Path, arguments: &[&str]) -> Result<String> {
