@@ -8,7 +8,8 @@
 use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::asn1_rs::Tag;
+use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Certificate};
 
 /// The names in a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +26,11 @@ impl Names {
         // Go uses the last common name if there are several.
         let common_name = parsed.subject().iter_common_name().last();
         let mut names = Names {
-            common_name: common_name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
+            common_name: match common_name {
+                // Without its name, a limited certificate would count as an unlimited one.
+                Some(name) => Some(text(name)?),
+                None => None,
+            },
             ..Names::default()
         };
         let alternatives = parsed.subject_alternative_name().ok()?;
@@ -97,6 +102,23 @@ impl Names {
     }
 }
 
+/// Decodes the string types that Go accepts in a name. Like Go, it reads T61String as Latin-1.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let (units, []) = bytes.as_chunks() else {
+                return None;
+            };
+            let units = units.strip_suffix(&[[0, 0]]).unwrap_or(units);
+            let units = units.iter().copied().map(u16::from_be_bytes);
+            char::decode_utf16(units).map(Result::ok).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
+    }
+}
+
 fn address(bytes: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Some(IpAddr::from(v4));
@@ -116,6 +138,27 @@ fn covers(host: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_common_name_is_read_in_any_encoding_or_the_certificate_is_refused() {
+        use rcgen::DnValue;
+
+        let (name, key) = ("etcd_backup", rcgen::KeyPair::generate().unwrap());
+        for (value, is_read) in [
+            (DnValue::Utf8String(name.into()), true),
+            (DnValue::TeletexString(name.try_into().unwrap()), true),
+            (DnValue::BmpString(name.try_into().unwrap()), true),
+            (DnValue::UniversalString(name.try_into().unwrap()), false),
+        ] {
+            let mut params = rcgen::CertificateParams::default();
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, value);
+            let names = Names::of(params.self_signed(&key).unwrap().der());
+            let expected = is_read.then(|| Some(name.to_owned()));
+            assert_eq!(names.map(|names| names.common_name), expected);
+        }
+    }
 
     #[test]
     fn wildcards_cover_any_depth_and_names_themselves() {
