@@ -4,6 +4,9 @@ use bytes::Buf;
 
 pub const FRAME_HEADER_BYTES: usize = 5;
 
+use http::header::CONTENT_TYPE;
+use http::{Request, Version};
+
 /// Tracks the messages of a gRPC body across arbitrary chunk boundaries.
 #[derive(Clone, Debug, Default)]
 pub struct FrameFollower {
@@ -55,4 +58,12 @@ impl FrameFollower {
         }
         Ok(())
     }
+}
+
+/// Whether a request is a gRPC call. One over HTTP/1 is not: a web page could send it, and would
+/// bypass `--host-whitelist` and `--cors`.
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

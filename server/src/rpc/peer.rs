@@ -13,7 +13,6 @@ use std::task::{Context as TaskContext, Poll};
 use ballast_api::error::Error;
 use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::{FutureExt, Stream, StreamExt};
-use http::header::CONTENT_TYPE;
 use http::{Request as HttpRequest, Response as HttpResponse};
 use hyper::body::Incoming;
 use peerpb::peer_server::{Peer, PeerServer};
@@ -27,6 +26,7 @@ use crate::cluster::has_run;
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
 use crate::metrics::peer::SnapshotTimer;
+use crate::net::grpc_frames::is_grpc;
 use crate::peer::identity::{self, MemberIdentity};
 use crate::peer::probe;
 use crate::raft::snapshot;
@@ -326,11 +326,7 @@ impl Service<HttpRequest<Incoming>> for PeerMux {
     }
 
     fn call(&mut self, request: HttpRequest<Incoming>) -> Self::Future {
-        let grpc = request
-            .headers()
-            .get(CONTENT_TYPE)
-            .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-        if grpc {
+        if is_grpc(&request) {
             return self.peer.call(request).boxed();
         }
         let http = Arc::clone(&self.http);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
-use http::header::{CONTENT_TYPE, ORIGIN};
+use http::header::ORIGIN;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ use crate::gateway::{self, Gateway, websocket};
 use crate::http::{Endpoints, Http, pprof};
 use crate::metrics::grpc::{self, Kind};
 use crate::net::account::Accounts;
+use crate::net::grpc_frames::is_grpc;
 use crate::net::receive::ReceivedBody;
 use crate::net::url::Url;
 use crate::rpc::mux::{Mux, RequestBody};
@@ -232,9 +233,4 @@ fn streams_requests(path: &str) -> bool {
     let names = path.trim_start_matches('/').split_once('/');
     let method = names.and_then(|(service, name)| grpc::method(service, name));
     method.is_none_or(|method| method.kind == Kind::BidiStream)
-}
-
-fn is_grpc<B>(request: &Request<B>) -> bool {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

@@ -218,7 +218,13 @@ async fn the_gateway_is_only_on_client_urls_and_for_allowed_hosts_and_origins() 
         (http, &[("Origin", "http://other.example")], 403),
         (http, &[("Host", "other.example")], 421),
         (server.port, &[], 415),
+        (server.port, &[("Content-Type", "application/grpc")], 415),
         (server.peer_port, &[], 404),
+        (
+            server.peer_port,
+            &[("Content-Type", "application/grpc")],
+            404,
+        ),
         (metrics, &[], 404),
     ] {
         assert_eq!(
