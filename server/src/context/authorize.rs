@@ -19,7 +19,7 @@ use super::{Context, call, status};
 use crate::audit::{Action, AuditLog, Event};
 use crate::auth::jwt::Jwt;
 use crate::auth::password::Passwords;
-use crate::auth::{Access, Need, Principal, tokens};
+use crate::auth::{Need, Principal, tokens};
 use crate::caller::{Caller, Scope};
 use crate::clock::Clock;
 use crate::config::auth::{AuthOptions, Tokens};
@@ -68,18 +68,6 @@ impl Context {
     /// the methods of its scope.
     pub async fn require_admin(&self, caller: &Caller) -> Result<(), Status> {
         self.authorize(caller, Need::Admin).await.map(drop)
-    }
-
-    /// Admits a caller with `access` to every key of a range, given as in a `RangeRequest`.
-    pub async fn require_range(
-        &self,
-        caller: &Caller,
-        access: Access,
-        key: &[u8],
-        range_end: &[u8],
-    ) -> Result<(), Status> {
-        let need = Need::Range(access, key, range_end);
-        self.authorize(caller, need).await.map(drop)
     }
 
     /// Like [`Self::require_admin`], and records the current call in the audit log when it ends.

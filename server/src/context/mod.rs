@@ -18,7 +18,6 @@ use ballast_storage::mvcc::Store;
 use tonic::Status;
 
 use crate::apply::Alarms;
-pub use crate::auth::Access;
 use crate::auth::AuthStore;
 use crate::clock::Clock;
 use crate::cluster::Cluster;

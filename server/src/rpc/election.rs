@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use ballast_api::etcdserverpb::request_op::Request as Op;
 use ballast_api::etcdserverpb::{Compare, PutRequest};
 use ballast_api::mvccpb::KeyValue;
@@ -18,10 +17,10 @@ use futures::stream::{self, BoxStream};
 use pb::election_server::Election;
 use tonic::{Request, Response, Status};
 
-use super::lock_queue::{Queue, conditional, delete, only};
+use super::lock_queue::{Queue, conditional, created_at, delete, only};
 use super::require_leader;
 use crate::caller::Caller;
-use crate::context::{Access, Context};
+use crate::context::Context;
 use crate::watch::{LocalWatch, WatchEnd};
 
 /// The Election service.
@@ -35,6 +34,8 @@ impl Election for ElectionService {
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let (caller, request) = Caller::split(request);
+        // The name keeps the buffer of the whole request alive.
+        let _charge = caller.account.charge(request.value.len());
         let queue = Queue::new(&self.0, caller, &request.name);
         let mut contender = queue.join(request.lease, request.value).await?;
         if contender.reach_front().await?.is_none() {
@@ -129,12 +130,7 @@ fn missing_leader() -> Status {
 }
 
 fn still_leads(leader: pb::LeaderKey) -> Compare {
-    Compare {
-        key: leader.key,
-        target: CompareTarget::Create.into(),
-        target_union: Some(TargetUnion::CreateRevision(leader.rev)),
-        ..Default::default()
-    }
+    created_at(leader.key, leader.rev)
 }
 
 /// Follows the leader of one election.
@@ -176,12 +172,6 @@ impl Observer {
             }
             let changed_at = match self.watch.next().await {
                 Ok(event) if self.has_leader && event.kind == EventKind::Put => {
-                    let Queue {
-                        context, caller, ..
-                    } = &self.queue;
-                    context
-                        .require_range(caller, Access::Read, &event.kv.key, &[])
-                        .await?;
                     break (event.kv.mod_revision, event.kv);
                 }
                 Ok(event) => event.kv.mod_revision,

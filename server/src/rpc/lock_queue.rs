@@ -27,10 +27,13 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use crate::caller::Caller;
 use crate::context::Context;
+use crate::net::account::Charge;
 use crate::watch::{KeyRange, LocalWatch, WatchEnd};
 
 /// The TTL of the lease that a request without one is given, as in etcd.
 const DEFAULT_TTL_SECS: i64 = 60;
+/// A waiting call holds its name in the request, in both ends of the range and in its key.
+const NAME_COPIES: usize = 4;
 
 /// One caller's access to the queue of one name.
 #[derive(Clone, Debug)]
@@ -38,6 +41,7 @@ pub(super) struct Queue {
     pub(super) context: Arc<Context>,
     pub(super) caller: Caller,
     pub(super) keys: KeyRange,
+    _charge: Arc<Charge>,
 }
 
 /// A contender's key. It is deleted on drop unless the contender has reached the front.
@@ -59,6 +63,7 @@ impl Queue {
         let [key, end] = [b"/", b"0"].map(|last| [name, last].concat().into());
         Self {
             context: Arc::clone(context),
+            _charge: Arc::new(caller.account.charge(NAME_COPIES * name.len())),
             caller,
             keys: KeyRange { key, end },
         }
@@ -196,7 +201,10 @@ impl Contender {
             let found = self.queue.range(own_and_previous.clone()).await?;
             let header = found.header.unwrap_or_default();
             let keys = match &found.kvs[..] {
-                [own] if own.key == self.key => return Ok(Some(header)),
+                [own] if own.key == self.key && own.mod_revision == self.joined.revision => {
+                    return Ok(Some(header));
+                }
+                [own] if own.key == self.key => return self.rewrite_key().await,
                 [own, previous] if own.key == self.key => [only(own), only(previous)],
                 _ => return Ok(None),
             };
@@ -205,6 +213,19 @@ impl Contender {
                 return Err(Error::Stopped.into());
             }
         }
+    }
+
+    /// Protects the key from the cleanup of a later call with the same lease, which may still fail.
+    async fn rewrite_key(&self) -> Result<Option<pb::ResponseHeader>, Status> {
+        let put = Op::RequestPut(pb::PutRequest {
+            key: self.key.clone(),
+            ignore_value: true,
+            ignore_lease: true,
+            ..Default::default()
+        });
+        let is_queued = created_at(self.key.clone(), self.create_revision);
+        let written = self.queue.txn(conditional(is_queued, put)).await?;
+        Ok(written.header.filter(|_| written.succeeded))
     }
 }
 
@@ -250,6 +271,15 @@ pub(super) fn delete(key: Bytes) -> pb::DeleteRangeRequest {
     }
 }
 
+pub(super) fn created_at(key: Bytes, revision: i64) -> pb::Compare {
+    pb::Compare {
+        key,
+        target: CompareTarget::Create.into(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+        ..Default::default()
+    }
+}
+
 pub(super) fn conditional(condition: pb::Compare, request: Op) -> pb::TxnRequest {
     pb::TxnRequest {
         compare: vec![condition],
@@ -270,6 +300,7 @@ pub(super) fn etcd_code(status: Status) -> Status {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated | Code::DeadlineExceeded => status,
         _ if status.message() == Error::UserEmpty.text() => status,
+        _ if status.message() == Error::AuthOldRevision.text() => status,
         _ => Status::unknown(status.message()),
     }
 }

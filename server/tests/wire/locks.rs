@@ -6,8 +6,10 @@ use ballast_api::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest,
 use ballast_api::v3lockpb::lock_client::LockClient;
 use ballast_api::v3lockpb::{LockRequest, UnlockRequest};
 use ballast_testkit::client::{Client, refused};
+use ballast_testkit::dynamic::Session;
 use ballast_testkit::wait::eventually;
 use bytes::Bytes;
+use serde_json::json;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
@@ -15,7 +17,7 @@ use crate::harness::{Server, get, keys, prefix, put};
 
 /// Starts a server with the leases 1 to 5.
 async fn start() -> (Server, Client) {
-    let server = Server::start();
+    let server = Server::start_with(&["--bcrypt-cost=4"]);
     let mut client = server.client().await;
     for id in 1..=5 {
         client
@@ -118,11 +120,12 @@ async fn cancelling_a_call_does_not_remove_the_key_of_its_retry() {
     let first = lock(&client, 2);
     wait_for_queue(&client, &["q/1", "q/2"]).await;
     let retry = lock(&client, 2);
-    let index = eventually("the retry is queued", || async {
+    eventually("the retry is queued", || async {
         let status = client.status().await.unwrap();
-        (status.header?.revision == 4).then_some(status.raft_index)
+        (status.header?.revision == 4).then_some(())
     })
     .await;
+    let index = client.status().await.unwrap().raft_index;
     first.abort();
     eventually("the cleanup is applied", || async {
         (client.status().await.unwrap().raft_applied_index > index).then_some(())
@@ -130,6 +133,47 @@ async fn cancelling_a_call_does_not_remove_the_key_of_its_retry() {
     .await;
     unlock(&client, held).await;
     assert_eq!(retry.await.unwrap().unwrap(), "q/2");
+}
+
+#[tokio::test]
+async fn a_retry_that_fails_at_the_hand_over_does_not_release_a_granted_lock() {
+    let (server, client) = start().await;
+    lock(&client, 1).await.unwrap().unwrap();
+    let root = Session::at(&server.url())
+        .unwrap()
+        .enable_auth()
+        .await
+        .unwrap();
+    root.add_user("ann", &[["READWRITE", "q/", "q0"]])
+        .await
+        .unwrap();
+    let ann = root.login("ann").await.unwrap();
+    let call = async |method, request| root.call(method, request).await.unwrap();
+    let version =
+        async || call("KV/Range", json!({"key": "q/2"})).await["kvs"][0]["version"].clone();
+    let written = async |times: &str| {
+        eventually("the key", || async {
+            (version().await == times).then_some(())
+        })
+        .await;
+    };
+    let request = json!({"name": "q", "lease": 2});
+    let (first, retry, _) = tokio::join!(
+        root.call("v3lockpb.Lock/Lock", request.clone()),
+        async {
+            written("1").await;
+            ann.call("v3lockpb.Lock/Lock", request.clone()).await
+        },
+        async {
+            written("2").await;
+            call("Auth/UserDelete", json!({"name": "ann"})).await;
+            call("v3lockpb.Lock/Unlock", json!({"key": "q/1"})).await
+        },
+    );
+    retry.unwrap_err();
+    // This write follows the retry's cleanup in the log.
+    call("KV/Put", json!({"key": "other"})).await;
+    assert_eq!(first.is_ok(), !version().await.is_null(), "{first:?}");
 }
 
 #[tokio::test]
