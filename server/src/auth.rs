@@ -111,7 +111,10 @@ impl AuthStore {
         let mut tokens = self.tokens.lock();
         match command {
             AuthCommand::Authenticate(login) => {
-                tokens.insert(&login.simple_token, &login.name, self.clock.now());
+                // If the members' clocks differ by more than the TTL, this one asks the issuer.
+                let millis = tokens::unix_millis(self.clock.wall());
+                let age = Duration::from_millis(millis.saturating_sub(login.issued_unix_millis));
+                tokens.insert_aged(&login.simple_token, &login.name, self.clock.now(), age);
             }
             AuthCommand::Disable => tokens.clear(),
             AuthCommand::UserDelete(request) => tokens.remove_user(&request.name),

@@ -6,7 +6,7 @@
 //! etcd: server/auth/simple_token.go.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use rand::distr::{Alphanumeric, SampleString};
 use sha2::{Digest, Sha256};
@@ -22,6 +22,11 @@ pub fn generate() -> String {
 
 pub fn digest(token: &[u8]) -> String {
     hex::encode(Sha256::digest(token))
+}
+
+pub fn unix_millis(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap_or_default().as_millis() as u64
 }
 
 #[derive(Debug)]
@@ -50,12 +55,20 @@ impl Default for SimpleTokens {
 
 impl SimpleTokens {
     pub(super) fn insert(&mut self, digest: &str, user: &str, now: Instant) {
+        self.insert_aged(digest, user, now, Duration::ZERO);
+    }
+
+    /// Adds a token that was issued `age` ago.
+    pub(super) fn insert_aged(&mut self, digest: &str, user: &str, now: Instant, age: Duration) {
+        let Some(used) = now.checked_sub(age) else {
+            return;
+        };
         if self.by_digest.len() >= self.sweep_at {
             self.sweep(now);
         }
         let login = Login {
             user: user.to_owned(),
-            used: now,
+            used,
         };
         self.by_digest.insert(digest.to_owned(), login);
     }

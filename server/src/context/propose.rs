@@ -22,9 +22,6 @@ use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
 use crate::{loggable, spans};
 
-/// How often a request is proposed if each attempt is overtaken by a change of users or roles.
-pub const ATTEMPTS_MAX: usize = 16;
-
 /// A client request that goes through the log.
 pub trait Proposal {
     type Response;
@@ -145,7 +142,8 @@ impl Context {
     }
 
     /// Replicates the request of a caller that `authorize` has admitted as `user`. If a change of
-    /// users or roles overtakes it, apply refuses it; it is then authorized and proposed again.
+    /// users or roles overtakes it, apply refuses it; it is then authorized and proposed again,
+    /// until the request timeout.
     pub async fn propose_as<P: Proposal>(
         &self,
         caller: &Caller,
@@ -153,7 +151,7 @@ impl Context {
         request: P,
     ) -> Result<P::Response, Status> {
         let mut command = self.command(user, request.into_command())?;
-        let mut attempts = 1;
+        let mut first_refused = None;
         loop {
             let name = command.header.as_ref().map_or("", |it| &it.username);
             let mut admission = None;
@@ -164,10 +162,13 @@ impl Context {
             }
             self.insight.proposed(caller, name, &command);
             let applied = self.replicate(&command, admission).await?;
-            if attempts == ATTEMPTS_MAX || !matches!(applied.result, Err(ApplyError::Denied(_))) {
+            if !matches!(applied.result, Err(ApplyError::Denied(_))) {
                 return self.respond::<P>(applied);
             }
-            attempts += 1;
+            let now = Clock::default().now();
+            if now - *first_refused.get_or_insert(now) > self.limits.request_timeout {
+                return self.respond::<P>(applied);
+            }
             let user = self.authorize(caller, Need::of(Kind::of(&command))).await?;
             command = self.command(user, (*command).clone())?;
         }

@@ -8,13 +8,14 @@ use std::mem::take;
 use std::sync::Arc;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_storage::bolt::KEY_LEN_MAX;
 use pb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
 use super::login;
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
-use crate::command::Kind;
+use crate::command::{AuthCommand, Kind};
 use crate::context::propose::Proposal;
 use crate::context::{Context, status};
 
@@ -41,7 +42,10 @@ impl AuthService {
     ) -> Result<(Caller, Principal, P), Status> {
         let (caller, request) = Caller::split(request);
         let description = match Kind::of(&request.clone().into_command()) {
-            Kind::Auth(command) => command.to_string(),
+            Kind::Auth(command) => {
+                check_new_name(command)?;
+                command.to_string()
+            }
             _ => String::new(),
         };
         let user = self.0.administer(&caller, &description).await?;
@@ -55,6 +59,21 @@ impl AuthService {
             self.0.propose_as(&caller, user, request).await?,
         ))
     }
+}
+
+/// A name is a key in etcd's snapshot file, so a longer one would make every snapshot fail.
+fn check_new_name(command: AuthCommand<'_>) -> Result<(), Status> {
+    let bytes = match command {
+        AuthCommand::UserAdd(user) => user.name.len(),
+        AuthCommand::RoleAdd(role) => role.name.len(),
+        _ => return Ok(()),
+    };
+    if bytes > KEY_LEN_MAX {
+        return Err(Status::invalid_argument(format!(
+            "ballast: the name has {bytes} bytes, and at most {KEY_LEN_MAX} are allowed"
+        )));
+    }
+    Ok(())
 }
 
 #[tonic::async_trait]

@@ -10,7 +10,6 @@ use crate::auth::{FIRST_REVISION, Principal, tokens};
 use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::config::auth::Tokens;
-use crate::context::propose::ATTEMPTS_MAX;
 use crate::context::{Context, status};
 use crate::peer::probe;
 
@@ -38,7 +37,8 @@ pub(super) async fn authenticate(
     };
     // A token is issued for a revision at which the user had the hash that was verified.
     let mut verified = None;
-    for _ in 0..ATTEMPTS_MAX {
+    let mut deadline = None;
+    while deadline.is_none_or(|deadline| Clock::default().now() < deadline) {
         let (hash, revision) = {
             let accounts = context.auth.accounts();
             (accounts.password_hash(&login.name), accounts.revision())
@@ -62,7 +62,9 @@ pub(super) async fn authenticate(
         }
         let name = login.name.clone();
         match issue(context, Principal { name, revision }).await {
-            Err(status) if status.message() == Error::AuthOldRevision.text() => {}
+            Err(status) if status.message() == Error::AuthOldRevision.text() => {
+                deadline.get_or_insert(Clock::default().now() + context.limits.request_timeout);
+            }
             token => return token,
         }
     }
@@ -86,6 +88,7 @@ async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
                 name: user.name.clone(),
                 password: String::new(),
                 simple_token: digest,
+                issued_unix_millis: tokens::unix_millis(Clock::default().wall()),
             };
             context.propose_once(user, request).await?;
             Ok(token)

@@ -106,8 +106,25 @@ async fn a_member_that_caught_up_by_snapshot_knows_the_users_and_their_tokens() 
 }
 
 #[tokio::test]
+async fn a_member_that_applies_a_login_late_does_not_revive_its_expired_token() {
+    let mut cluster = Cluster::start(3, &[FAST, "--auth-token-ttl=2"]).await;
+    let leader = cluster.leader().await;
+    let late = (leader + 1) % 3;
+    let nobody = anonymous(&cluster, leader);
+    nobody.enable_auth().await.unwrap();
+    cluster.members[late].kill();
+    let root = eventually("a login", || async { nobody.login("root").await.ok() }).await;
+    // Polling for the expiry would keep the token alive.
+    tokio::time::sleep(std::time::Duration::from_millis(2_100)).await;
+    cluster.run(late, "existing");
+    cluster.members[late].wait_for_log(READY).await;
+    assert_refused(&root, "KV/Range", "a", Error::InvalidAuthToken).await;
+}
+
+#[tokio::test]
 async fn a_change_holds_at_once_on_other_members_and_fails_no_other_user() {
-    let cluster = Cluster::start(3, &[FAST]).await;
+    // An auth command that an election interrupts cannot be repeated.
+    let cluster = Cluster::start(3, &[FAST, "--election-timeout=5000"]).await;
     let leader = cluster.leader().await;
     let root = anonymous(&cluster, leader).enable_auth().await.unwrap();
     let bystander = moved(&root, &cluster, (leader + 1) % 3);
