@@ -30,6 +30,8 @@ use crate::caller::Caller;
 
 /// Stream requests are small, and tungstenite's default is 128 KiB per connection.
 const READ_BUFFER_BYTES: usize = 4096;
+/// The header of a client's ping or pong, with its mask.
+const CONTROL_HEADER_BYTES: usize = 6;
 
 /// Serves the WebSocket. The connection's task runs it once hyper has released the socket.
 pub type Session = BoxFuture<'static, ()>;
@@ -88,7 +90,14 @@ async fn serve(
     let socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config));
     let (outbound, inbound) = socket.await.split();
-    let inbound = inbound.inspect(|_| caller.account.clear_unparsed());
+    let inbound = inbound.inspect(|message| match message {
+        // These may arrive between the fragments of a message.
+        Ok(Message::Ping(data) | Message::Pong(data)) => {
+            let bytes = CONTROL_HEADER_BYTES + data.len();
+            caller.account.subtract_unparsed(bytes);
+        }
+        _ => caller.account.clear_unparsed(),
+    });
     let outbound = Mutex::new(outbound);
 
     let streams =

@@ -192,6 +192,20 @@ impl Account {
         }
     }
 
+    /// Records that the parser has consumed these bytes, and may still buffer others.
+    pub fn subtract_unparsed(&self, bytes: usize) {
+        if let Some(state) = &self.0 {
+            let lower = |unparsed: usize| unparsed.saturating_sub(bytes);
+            state.subtract(bytes.min(state.unparsed.update(Relaxed, Relaxed, lower)));
+        }
+    }
+
+    pub fn is_evicted(&self) -> bool {
+        // A connection without a whole unit is never chosen, which spares it the token's lock.
+        let state = self.0.as_ref();
+        state.is_some_and(|state| state.units() > 0 && state.evicted.is_cancelled())
+    }
+
     pub fn receive_timer(&self) -> ReceiveTimer {
         ReceiveTimer::new(self.0.as_ref().map(|state| state.all.receive_timeout))
     }

@@ -46,6 +46,11 @@ impl http_body::Body for ChargedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, Status>>> {
+        // The task that closes the connection may be queued behind hundreds of its calls.
+        if self.call.account().is_evicted() {
+            let why = "ballast: client connections exceed --connection-memory-bytes";
+            return Poll::Ready(Some(Err(Status::resource_exhausted(why))));
+        }
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let account = self.call.account();
         polled.map_ok(|frame| {

@@ -5,7 +5,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
+use ballast_api::v3electionpb::LeaderRequest;
+use ballast_api::v3electionpb::election_client::ElectionClient;
 use ballast_server::rpc::messages::framed;
+use ballast_testkit::dynamic::Session;
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::wait::eventually;
 use futures::{Stream, StreamExt as _, stream};
@@ -16,6 +19,7 @@ use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use prost::Message as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio_tungstenite::tungstenite;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -201,6 +205,56 @@ async fn unfinished_requests_cannot_fill_the_memory() {
         wait_for_eviction(&server).await;
         server.kv().await.put(put("k", "v")).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_ping_does_not_hide_an_unfinished_websocket_message() {
+    use tungstenite::protocol::frame::Frame;
+    use tungstenite::protocol::frame::coding::{Data, OpCode};
+
+    let server = Server::start_with(&[SMALL_BUDGET]);
+    let open = |_| {
+        let (mut socket, _) =
+            tungstenite::client("ws://127.0.0.1/v3/watch", connect(&server)).unwrap();
+        let start = Frame::message(vec![b' '; 900_000], OpCode::Data(Data::Text), false);
+        // These fail if this connection is the one that is evicted.
+        let _ = socket.send(tungstenite::Message::Frame(start));
+        let _ = socket.send(tungstenite::Message::Ping("".into()));
+        let _ = socket.read();
+        socket
+    };
+    let _sockets: Vec<_> = (0..25).map(open).collect();
+    wait_for_eviction(&server).await;
+}
+
+#[tokio::test]
+async fn observers_with_long_names_are_refused() {
+    let server = Server::start_with(&[SMALL_BUDGET]);
+    let mut election = ElectionClient::new(server.channel().await);
+    let mut observers = Vec::new();
+    for _ in 0..10 {
+        let name = vec![7; 500_000].into();
+        observers.push(election.observe(LeaderRequest { name }).await);
+    }
+    assert!(observers[0].is_ok() && observers[9].is_err());
+}
+
+#[tokio::test]
+async fn a_name_that_no_snapshot_could_hold_is_refused() {
+    let server = Server::start_with(&["--bcrypt-cost=4"]);
+    let session = Session::at(&server.url()).unwrap();
+    for method in ["Auth/UserAdd", "Auth/RoleAdd"] {
+        let add = |bytes| session.call(method, serde_json::json!({"name": "n".repeat(bytes)}));
+        add(32_768).await.unwrap();
+        assert_eq!(add(32_769).await.unwrap_err().code(), Code::InvalidArgument);
+    }
+    let snapshot = server
+        .maintenance()
+        .await
+        .snapshot(pb::SnapshotRequest {})
+        .await;
+    let mut parts = snapshot.unwrap().into_inner();
+    while parts.message().await.unwrap().is_some() {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
