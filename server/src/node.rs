@@ -260,6 +260,7 @@ impl Node {
     pub async fn stop(mut self) -> Result<(), StorageError> {
         tracing::info!("stopping");
         self.context.raft.hand_over().await;
+        self.context.raft.fail_requests_if_removed();
         self.context.hub.close();
         self.context.insight.stopping.cancel();
         if !self.serving.end(DRAIN).await {

@@ -9,7 +9,8 @@ use crate::cluster::Cluster;
 use crate::peer::probe;
 use crate::raft::RaftNode;
 
-/// How long a removed member keeps taking part in Raft.
+const REMOVED_PROBE_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a removed member waits for another to confirm its removal.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
 
 /// Probes the peers until `stop`, or until one reports that this member was removed.
@@ -33,8 +34,9 @@ pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: Ca
         }
         peers.retain(&|id| !cluster.is_removed(id));
         if cluster.is_removed(cluster.member_id) {
-            // The others may need this member's acknowledgement to commit the removal.
-            tokio::time::sleep(REMOVED_LINGER).await;
+            // A removed leader must first tell the others that its removal is committed.
+            let confirmed = probe::until_removed(&peers, REMOVED_PROBE_INTERVAL, Duration::MAX);
+            let _ = tokio::time::timeout(REMOVED_LINGER, confirmed).await;
             return raft.removed();
         }
         tokio::select! {

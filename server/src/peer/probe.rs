@@ -27,12 +27,17 @@ static SLOW: Limit<SLOW_LINES_PER_SECOND_MAX> = Limit::new();
 
 /// Probes until a peer reports that this member was removed.
 pub async fn run(peers: Arc<Peers>, slow_after: Duration) {
+    until_removed(&peers, INTERVAL, slow_after).await;
+}
+
+/// Like [`run`], with another interval.
+pub(crate) async fn until_removed(peers: &Peers, interval: Duration, slow_after: Duration) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(interval).await;
         let probes = peers
             .ids()
             .into_iter()
-            .map(|id| probe(&peers, id, slow_after));
+            .map(|id| probe(peers, id, slow_after));
         let answers = futures::future::join_all(probes).await;
         if answers.into_iter().any(|removed| removed) {
             return;

@@ -497,6 +497,13 @@ impl RaftNode {
         self.failure.set_removed();
     }
 
+    /// A removed member gets no more entries, so the requests that wait for one can only fail.
+    pub fn fail_requests_if_removed(&self) {
+        if matches!(*self.failure.subscribe().borrow(), Some(End::Removed)) {
+            self.stopping.send_replace(true);
+        }
+    }
+
     /// Stops Raft and closes the WAL. Proposals in flight fail with `Stopping`.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
