@@ -133,3 +133,42 @@ async fn an_exported_etcd_has_the_logs_last_writes_and_passes_them_to_a_new_memb
     assert_eq!(hash(&again.client()?, 0).await?, expected);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_log_directory_is_refused_and_different_exports_get_different_ids() -> Result<()> {
+    let mut sources = Vec::new();
+    for commands in ["put a 1", "put a 1; role add r; role add s; role add t"] {
+        let mut etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
+        ctl(&etcd, "", commands)?;
+        etcd.stop().await?;
+        sources.push(etcd);
+    }
+    let foreign = [
+        sources[1].data_dir().join("member/wal"),
+        sources[0].data_dir(),
+    ];
+    fails(
+        creating(&new_member()?, "import")
+            .arg("--source-wal-dir")
+            .args(foreign),
+        "is not in this database's cluster",
+    )?;
+
+    let (target, mut ids) = (new_member()?, Vec::new());
+    for source in &sources {
+        let ours = new_member()?;
+        stdout(creating(&ours, "import").arg(source.data_dir()))?;
+        let mut typo = creating(&target, "export --source-wal-dir=typo");
+        fails(typo.arg(ours.data_dir()), "typo has no log")?;
+        let printed = stdout(creating(&target, "export").arg(ours.data_dir()))?;
+        let mut parts = printed.split([',', ';']);
+        ids.push(
+            parts
+                .find(|part| part.contains("cluster ID"))
+                .map(str::to_owned),
+        );
+        fs::remove_dir_all(target.data_dir())?;
+    }
+    assert_ne!(ids[0], ids[1]);
+    Ok(())
+}

@@ -97,12 +97,12 @@ async fn a_source_with_other_data_is_reported_and_keeps_accepting_writes() -> Re
     etcd.restart().await?;
     let mut cutover = creating(&ours, "mirror cutover");
     fails(cutover.arg(endpoints(&etcd)), "the source is behind")?;
-    ctl(&etcd, "", "put a 2")?;
-    fails(&mut cutover, "differs from its source")?;
     fails(
         ballast("mirror report --data-dir").arg(ours.data_dir()),
         "has differed",
     )?;
+    ctl(&etcd, "", "put a 2")?;
+    fails(&mut cutover, "differs from its source")?;
     ctl(&etcd, "", "put a 3")?;
     assert!(!ours.data_dir().join("member").exists());
     Ok(())
@@ -179,5 +179,25 @@ async fn users_and_passwords_that_change_during_a_mirror_are_in_force_after_it()
     start_with_auth(&mut ours).await?;
     assert_eq!(ctl(&ours, "--user=app:second", "get app/1")?, "app/1\nx\n");
     assert!(ctl(&ours, "--user=app:first", "get app/1").is_err());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcds_stale_hashes_are_not_reported_as_mismatches() -> Result<()> {
+    let slow = [
+        "--compaction-batch-limit=1",
+        "--compaction-sleep-interval=500ms",
+    ];
+    let mut etcd = StoreServer::start(&Program::etcd()?, &slow).await?;
+    let ours = new_member()?;
+    start_mirror(&etcd, &ours, "").await?.kill()?;
+    ctl(&etcd, "", "compact 0 --physical; put a 1")?;
+    let mut cutover = creating(&ours, "mirror cutover");
+    fails(cutover.arg(endpoints(&etcd)), "restart that member")?;
+    etcd.stop().await?;
+    etcd.restart().await?;
+    ctl(&etcd, "", "put a 2; put a 3; put a 4; del a; compact 6")?;
+    stdout(&mut cutover)?;
+    assert_eq!(report_at(&ours, 6)?["mismatches"], 0);
     Ok(())
 }

@@ -20,7 +20,7 @@ async fn a_tenant_saves_its_prefix_and_restores_it_alone_or_beside_others() -> R
     ctl(
         &shared,
         "",
-        "put app0 neighbour; del app/2/5; put app/3/1 changed",
+        "del app/2/5; put app/3/1 changed; put app0 neighbour",
     )?;
     let expected = list(&shared, "app/").await?;
     let (whole, part) = (
@@ -52,6 +52,19 @@ async fn a_tenant_saves_its_prefix_and_restores_it_alone_or_beside_others() -> R
         }
     }
     assert_eq!(list(&ours, "app").await?, expected);
+
+    // This store is as far as the tenant's newest key, but not as far as its clients have seen.
+    let behind = StoreServer::start(&Program::under_test()?, &[]).await?;
+    ctl(&behind, "", &["put k v"; 5].join("; "))?;
+    let restore = format!(
+        "snapshot restore-prefix {} --prefix=app/",
+        endpoints(&behind)
+    );
+    let printed = stdout(ballast(&restore).arg(&part))?;
+    assert!(
+        printed.contains("at revision 7, and this store was at 6"),
+        "{printed}"
+    );
     Ok(())
 }
 

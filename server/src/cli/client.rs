@@ -139,6 +139,12 @@ pub(super) fn stop_signal() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
+/// Lets a command that must undo or finish its work outlive its terminal. Tokio never removes the
+/// handler.
+pub(super) fn survive_hangup() -> io::Result<()> {
+    signal(SignalKind::hangup()).map(drop)
+}
+
 /// A runtime whose worker drives the connections, so the future given to `block_on` may block.
 pub(super) fn runtime() -> Result<Runtime, ClientError> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();

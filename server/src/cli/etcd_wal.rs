@@ -100,6 +100,7 @@ pub(super) struct Tail {
     after: u64,
     /// The segment and the offset of each entry.
     entries: Vec<(usize, u64)>,
+    pub(super) member_id: u64,
     /// The end of the log.
     pub(super) last: LogPosition,
     /// etcd does not sync this index, so later entries may have been acknowledged too.
@@ -200,7 +201,8 @@ impl Tail {
                 }
             }
             STATE => self.commit = HardState::decode(record.data)?.commit,
-            METADATA | CRC => {}
+            METADATA => self.member_id = Metadata::decode(record.data)?.member_id,
+            CRC => {}
             other => bail!("unknown record type {other}"),
         }
         Ok(())

@@ -17,7 +17,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_storage::bolt::etcd::{self, MetaEntry, meta_key};
 use ballast_storage::bolt::{BoltFile, FileWriter};
 use ballast_storage::check::Problems;
@@ -29,7 +29,7 @@ use prost::Message as _;
 use super::offline::{self, Replay};
 use super::target::{self, Staging, Target, TargetArgs};
 use super::{check, etcd_wal, import, snapshot};
-use crate::data_dir::DIR_MODE;
+use crate::data_dir::{DIR_MODE, DataDirError};
 use crate::raft::entry::KIND_REQUEST;
 
 /// The position of the exported state in the new cluster's log.
@@ -57,6 +57,9 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let source = if is_dir {
         let (file, last) = snapshot_of(&args.source, wal_dir, &staging.scratch()?)?;
         text += &format!("the log ends at term {}, index {}\n", last.term, last.index);
+        if last.index == 0 {
+            text += "warning: found no log; if this member ever ran, pass --source-wal-dir\n";
+        }
         file
     } else {
         snapshot::open_verified(&args.source)?
@@ -67,8 +70,9 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let (snap, wal) = (staging.join("snap"), staging.join("wal"));
     dirs::make(&snap, DIR_MODE)?;
     dirs::make(&wal, DIR_MODE)?;
-    let (revision, bytes) = write_database(&source, &snap.join("db"), &target)?;
-    let cluster_id = target.cluster_id(&[revision.cast_unsigned()]);
+    let revision = snapshot::revision_of(&source)?;
+    let (checksum, bytes) = write_database(&source, &snap.join("db"), &target)?;
+    let cluster_id = target.cluster_id(&[revision.cast_unsigned(), checksum.into()]);
     let name = format!("{:016x}-{:016x}.snap", START.term, START.index);
     write(&snap, &name, &raft_snapshot::encode(&target, START))?;
     let segment = etcd_wal::new_segment(cluster_id, target.member_id, target.member_ids(), START);
@@ -88,13 +92,22 @@ fn snapshot_of(
     scratch: &Path,
 ) -> Result<(BoltFile, LogPosition)> {
     let member = dir.join("member");
-    let _lock = check::lock(dir, &member)?;
+    ensure!(
+        member.is_dir(),
+        "{} holds no member; a mirror must be cut over first",
+        dir.display()
+    );
+    let _lock = match check::lock(dir, &member) {
+        Err(DataDirError::InUse { .. }) => bail!("{} is in use: stop ballast first", dir.display()),
+        locked => locked?,
+    };
     let mut problems = Problems::default();
     let facts = check::inspect(dir, wal_dir, &mut problems)?;
     ensure!(problems.is_empty(), "{}", problems.messages.join("\n"));
     target::copy(&member.join("db"), &scratch.join("db"))?;
     let store = offline::open(&scratch.join("db"))?;
     let mut last = store.applied();
+    let needs_log = last.index > 0 || wal_dir.is_some();
     let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
     if facts.log.is_some() {
         let replay = Replay::new(&store)?;
@@ -116,7 +129,7 @@ fn snapshot_of(
         })?;
     } else {
         ensure!(
-            last.index == 0,
+            !needs_log,
             "{} has no log: pass the member's --wal-dir as --source-wal-dir",
             wal_dir.display()
         );
@@ -135,23 +148,24 @@ fn snapshot_of(
     Ok((BoltFile::open(&path)?, last))
 }
 
-/// Copies the data and replaces what describes the cluster. Returns the revision and the size.
-fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(i64, u64)> {
+/// Copies the data and replaces what describes the cluster. Returns a checksum of the data,
+/// which is the same for all members that applied the same log, and the size.
+fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(u32, u64)> {
     let members = target.members.iter().map(|member| {
         let key = Table::Member.key(&member.id.to_be_bytes());
         (key.into(), member.encode_to_vec().into())
     });
     let buckets = etcd::small_buckets(&members.collect(), START, -1).map_err(anyhow::Error::msg)?;
     let mut out = FileWriter::create(path)?;
-    let mut revision = 1;
+    let compact_revision = snapshot::compact_revision_of(source)?;
+    let mut checksum = 0;
     for (name, mut entries) in buckets {
         if name == etcd::META {
             entries.retain(|(key, _)| key != meta_key::STORAGE_VERSION);
             for (key, value) in source.entries(name)? {
-                if let MetaEntry::ScheduledCompact(at) | MetaEntry::FinishedCompact(at) =
+                if let MetaEntry::ScheduledCompact(_) | MetaEntry::FinishedCompact(_) =
                     etcd::meta_entry(&key, &value).map_err(anyhow::Error::msg)?
                 {
-                    revision = revision.max(at);
                     entries.push((key, value));
                 }
             }
@@ -161,16 +175,20 @@ fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(i6
         if etcd::table_of(name.as_bytes()).is_some() && name != etcd::ALARM {
             for entry in source.scan(name)? {
                 let (key, value) = entry?;
-                if name == etcd::KEY
-                    && let Some((at, _)) = Revision::from_bytes(&key)
-                {
-                    revision = revision.max(at.main);
+                // Members differ in how far their compactions have got.
+                let may_be_deleted = name == etcd::KEY
+                    && Revision::from_bytes(&key)
+                        .is_some_and(|(at, _)| at.main <= compact_revision);
+                if !may_be_deleted {
+                    // A lease's record changes with each checkpoint of its remaining time.
+                    let content = if name == etcd::LEASE { &key } else { &value };
+                    checksum = crc32c::crc32c_append(checksum, content);
                 }
                 out.entry(key, value)?;
             }
         }
     }
-    Ok((revision, out.finish()?.metadata()?.len()))
+    Ok((checksum, out.finish()?.metadata()?.len()))
 }
 
 fn write(dir: &Path, name: &str, contents: &[u8]) -> Result<()> {

@@ -61,7 +61,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
             "warning: dropped the alarm {kind} of member {member:x}"
         ));
     }
-    let summary = offline::assign(&store, store.hash_kv(0)?, &target)?;
+    let summary = offline::assign(&store, offline::current_hash(&store)?, &target)?;
     import.staging.publish()?;
     import.notes.push(format!("imported {summary}\n"));
     Ok(import.notes.join("\n"))

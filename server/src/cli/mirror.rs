@@ -148,6 +148,7 @@ async fn cut_over(args: &Cutover) -> Result<String> {
         .apply_until(session.source_revision().await?)
         .await?;
 
+    client::survive_hangup()?;
     let stop = client::stop_signal()?;
     let fenced_at = Clock::default().now();
     // Never cancelled: a request in flight could raise the alarm after its withdrawal.

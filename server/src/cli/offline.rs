@@ -127,3 +127,8 @@ pub(super) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<Str
         leases.len()
     ))
 }
+
+/// The hash at the current revision. Asking for 0 would find the stored hash of a `compact 0`.
+pub(super) fn current_hash(store: &Store) -> Result<HashKv> {
+    Ok(store.hash_kv(-1)?)
+}

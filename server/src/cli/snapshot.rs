@@ -19,8 +19,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
+use ballast_storage::Revision;
 use ballast_storage::StorageError;
-use ballast_storage::bolt::{self, BoltFile, Trailer, etcd};
+use ballast_storage::bolt::etcd::{self, MetaEntry};
+use ballast_storage::bolt::{self, BoltFile, Trailer};
 use ballast_storage::check::Problems;
 use clap::{Parser, Subcommand};
 
@@ -128,6 +130,30 @@ pub(super) fn open_verified(path: &Path) -> anyhow::Result<BoltFile> {
         checked => checked.with_context(|| format!("{} is damaged", path.display()))?,
     }
     Ok(file)
+}
+
+/// The revision at which a store starts from this file: that of its last record or compaction.
+pub(super) fn revision_of(file: &BoltFile) -> anyhow::Result<i64> {
+    let mut revision = compact_revision_of(file)?.max(1);
+    for entry in file.scan(etcd::KEY)? {
+        if let Some((at, _)) = Revision::from_bytes(&entry?.0) {
+            revision = revision.max(at.main);
+        }
+    }
+    Ok(revision)
+}
+
+/// The revision of the last compaction, finished or not; 0 for none.
+pub(super) fn compact_revision_of(file: &BoltFile) -> anyhow::Result<i64> {
+    let mut revision = 0;
+    for (key, value) in file.entries(etcd::META)? {
+        if let MetaEntry::ScheduledCompact(at) | MetaEntry::FinishedCompact(at) =
+            etcd::meta_entry(&key, &value).map_err(anyhow::Error::msg)?
+        {
+            revision = revision.max(at);
+        }
+    }
+    Ok(revision)
 }
 
 /// Verifies the SHA-256 hash at the end of the file.

@@ -27,6 +27,17 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
         wal_dir.display()
     );
     let tail = Tail::read(&wal_dir, applied)?;
+    let owner = format!("{:x}", tail.member_id);
+    let known = [
+        database.entries(etcd::MEMBERS)?,
+        database.entries(etcd::MEMBERS_REMOVED)?,
+    ]
+    .concat();
+    ensure!(
+        known.is_empty() || known.iter().any(|(id, _)| id == owner.as_bytes()),
+        "{} is the log of member {owner}, which is not in this database's cluster",
+        wal_dir.display()
+    );
     let received = dir.join(format!("member/snap/{:016x}.snap.db", tail.snapshot));
     ensure!(
         tail.snapshot <= applied || !received.exists(),
@@ -77,8 +88,10 @@ fn translate(index: u64, command: Bytes) -> Result<InternalRaftRequest> {
 /// Takes the lock that bbolt takes, so etcd cannot start during the import either.
 fn open_locked(dir: &Path) -> Result<BoltFile> {
     let path = dir.join("member/snap/db");
-    let file =
-        File::open(&path).with_context(|| format!("open etcd's database {}", path.display()))?;
+    let file = File::open(&path).with_context(|| {
+        let path = path.display();
+        format!("pass etcd's --data-dir, a snapshot or kine's state.db: open {path}")
+    })?;
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => bail!(
             "{} is in use: stop etcd first, or copy it while it runs with `ballast mirror`",

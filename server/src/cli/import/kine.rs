@@ -74,7 +74,9 @@ pub(super) fn load(source: &Path, import: &mut Import) -> Result<Arc<Store>> {
         remaining_ttl: 0,
     };
     let leases: Vec<Lease> = ttls.range(1..).map(lease).collect();
-    history.out.finish(&leases, history.compact_revision)?;
+    history
+        .out
+        .finish(&leases, history.compact_revision, false)?;
     let (keys, from) = (history.live.len(), history.compact_revision);
     import.notes.push(format!(
         "read {keys} keys, with their history from revision {from}"

@@ -9,6 +9,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use ballast_api::error::Error as EtcdError;
@@ -30,6 +31,9 @@ use crate::cli::client::{ClientError, Connection};
 use crate::cli::target::{self, Staging};
 use crate::cli::{offline, snapshot};
 use crate::data_dir::MIRRORING;
+
+/// How long a comparison waits for the source to finish a compaction that affects its hash.
+const COMPACTION_WAIT_SECS: u32 = 60;
 
 /// A mirror's locked directory.
 pub(super) struct Mirror {
@@ -74,8 +78,15 @@ impl Mirror {
         self.report.save(&self.staging.join(report::FILE))
     }
 
+    /// Records a difference that no comparison of hashes will see.
+    fn diverged<T>(&mut self, why: String) -> Result<T> {
+        self.report.mismatches += 1;
+        self.save_report()?;
+        bail!(why)
+    }
+
     /// The database, if the source still has the history that follows it.
-    async fn resumable(&self, source: &Connection) -> Result<Option<Arc<Store>>> {
+    async fn resumable(&mut self, source: &Connection) -> Result<Option<Arc<Store>>> {
         let found = format!("{:x}", read_header(source, 0).await?.cluster_id);
         let expected = &self.report.source_cluster_id;
         ensure!(
@@ -95,10 +106,10 @@ impl Mirror {
                 );
                 Ok(None)
             }
-            Err(error) if error.is(EtcdError::FutureRev) => bail!(
+            Err(error) if error.is(EtcdError::FutureRev) => self.diverged(format!(
                 "the source is behind the mirror's revision {revision}: if it was restored from a \
                  backup, start a new mirror in an empty directory"
-            ),
+            )),
             Err(error) => Err(error.into()),
         }
     }
@@ -169,10 +180,11 @@ impl<'a> Session<'a> {
                     (EventType::Delete, kv) => drop(txn.delete_range(&kv.key, &[])?),
                 }
             }
-            ensure!(
-                txn.revision() == revision,
-                "the source's revision {revision} does not follow from the mirror's {current}"
-            );
+            if txn.revision() != revision {
+                return self.mirror.diverged(format!(
+                    "the source's revision {revision} does not follow from the mirror's {current}"
+                ));
+            }
             current = txn.commit().revision;
             self.mirror.report.revisions += 1;
             if let Some(failure) = self.store.failure() {
@@ -184,21 +196,41 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Catches up in everything, syncs the database, and fails unless the hashes are equal.
-    pub(super) async fn check(&mut self) -> Result<HashKv> {
+    /// Catches up with the source's keys, and returns its hash and the mirror's.
+    async fn hashes(&mut self) -> Result<(pb::HashKvResponse, HashKv)> {
         // HashKV is not linearizable, so this read makes the member catch up with its leader.
         self.source_revision().await?;
         let request = pb::HashKvRequest { revision: 0 };
         let call = async |channel| MaintenanceClient::new(channel).hash_kv(request).await;
         let theirs = self.source.call(call).await?;
         let revision = theirs.header.unwrap_or_default().revision;
+        let covers_nothing = theirs.hash == crc32c::crc32c(etcd::KEY.as_bytes());
+        ensure!(
+            !(covers_nothing && revision > 1 && theirs.compact_revision < 0),
+            "etcd repeats the hash of a compaction at revision 0: restart that member"
+        );
         self.apply_until(revision).await?;
         if theirs.compact_revision > self.store.view().compact_revision() {
             let mut txn = self.store.begin(self.store.applied());
             txn.compact(theirs.compact_revision)?;
             txn.commit();
         }
-        let ours = self.store.hash_kv(0)?;
+        Ok((theirs, offline::current_hash(&self.store)?))
+    }
+
+    /// Catches up in everything, syncs the database, and fails unless the hashes are equal.
+    pub(super) async fn check(&mut self) -> Result<HashKv> {
+        let (mut theirs, mut ours) = self.hashes().await?;
+        // Without a live key, etcd also hashes the records that a compaction has yet to delete.
+        for _ in 0..COMPACTION_WAIT_SECS {
+            let is_empty = self.store.view().usage(b"\0", b"\0").live == 0;
+            if ours.hash == theirs.hash || !is_empty || theirs.compact_revision <= 0 {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            (theirs, ours) = self.hashes().await?;
+        }
+        let revision = theirs.header.unwrap_or_default().revision;
         self.copy_leases().await?;
         self.copy_auth().await?;
         self.store.flush()?;

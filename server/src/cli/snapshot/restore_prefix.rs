@@ -24,8 +24,8 @@ use pb::lease_client::LeaseClient;
 use pb::request_op::Request;
 use prost::Message as _;
 
-use super::open_verified;
 use super::save_prefix::range_of;
+use super::{open_verified, revision_of};
 use crate::cli::client::{self, ClientArgs, ClientError, Connection};
 
 /// Within the defaults of `--max-txn-ops` and `--max-request-bytes`.
@@ -57,13 +57,12 @@ async fn restore(args: &RestorePrefix) -> Result<String> {
     );
     let file = open_verified(&args.file)?;
     let newest = newest_revisions(&file, prefix)?;
-    let highest = newest.values().map(|revision| revision.main).max();
-    let highest = highest.with_context(|| {
-        format!(
-            "{} has no key with the prefix {prefix:?}",
-            args.file.display()
-        )
-    })?;
+    ensure!(
+        !newest.is_empty(),
+        "{} has no key with the prefix {prefix:?}",
+        args.file.display()
+    );
+    let saved_at = revision_of(&file)?;
     let mut writer = Writer::new(args.client.connect().await?, &file)?;
     let count = pb::RangeRequest {
         count_only: true,
@@ -77,6 +76,7 @@ async fn restore(args: &RestorePrefix) -> Result<String> {
         found.count
     );
 
+    client::survive_hangup()?;
     // Checked between transactions, so that none is in flight during the rollback.
     let mut stop = std::pin::pin!(client::stop_signal()?);
     let write_all = async {
@@ -98,9 +98,9 @@ async fn restore(args: &RestorePrefix) -> Result<String> {
     }
     let mut text = format!("restored {} keys with the prefix {dest:?}\n", newest.len());
     let revision = found.header.unwrap_or_default().revision;
-    if revision < highest {
+    if revision < saved_at {
         text += &format!(
-            "warning: the keys had revisions up to {highest}, and this store was at {revision}; \
+            "warning: the snapshot is at revision {saved_at}, and this store was at {revision}; \
              restart the clients that remember revisions\n"
         );
     }

@@ -88,7 +88,7 @@ pub(super) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
             snapshot.put(Revision::new(*main, sub), record)?;
         }
     }
-    snapshot.finish(&leases, request.revision)?;
+    snapshot.finish(&leases, request.revision, true)?;
     let (keys, leases) = (records.len(), leases.len());
     Ok(format!(
         "{keys} keys and {leases} leases at revision {}\n",

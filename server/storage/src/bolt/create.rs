@@ -110,8 +110,15 @@ impl KeysSnapshot {
             .entry(tombstone.into(), record.encode_to_vec().into())
     }
 
-    /// Completes and syncs the file. A store that opens it compacts to `compact_revision`.
-    pub fn finish(mut self, leases: &[Lease], compact_revision: i64) -> Result<(), StorageError> {
+    /// Completes and syncs the file. A store that opens it compacts to `compact_revision`, unless
+    /// the records are `compacted` already. Older etcd releases never start below a finished
+    /// compaction, but ignore a scheduled one.
+    pub fn finish(
+        mut self,
+        leases: &[Lease],
+        compact_revision: i64,
+        compacted: bool,
+    ) -> Result<(), StorageError> {
         let compaction = (
             Table::Meta.key(meta::SCHEDULED_COMPACT),
             compact_revision.to_be_bytes().to_vec(),
@@ -126,7 +133,8 @@ impl KeysSnapshot {
             })
             .chain([compaction])
             .map(|(key, value)| (key.into(), value.into()));
-        let buckets = etcd::small_buckets(&tables.collect(), LogPosition::default(), -1);
+        let finished = if compacted { compact_revision } else { -1 };
+        let buckets = etcd::small_buckets(&tables.collect(), LogPosition::default(), finished);
         for bucket in buckets.expect("the tables were encoded just now") {
             if bucket.0 > etcd::KEY {
                 self.0.bucket(bucket)?;
