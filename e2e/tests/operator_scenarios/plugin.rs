@@ -29,7 +29,9 @@ pub(crate) fn inspect(store: &Store<'_>) -> Result<()> {
     until("status names the wrong bucket", || {
         expect(store, "status store", "NoSuchBucket")
     })?;
-    expect(store, "members store", "Leader")?;
+    until("a leader is listed", || {
+        expect(store, "members store", "Leader")
+    })?;
     expect(store, "report store --logs", "kind: PersistentVolumeClaim")
 }
 
@@ -56,7 +58,10 @@ pub(crate) fn maintain(store: &Store<'_>) -> Result<()> {
     store.plugin("unfence store 2")?;
 
     let old = store.member("name", "store-2")?;
-    store.plugin("replace store 2")?;
+    until("a quorum", || match store.plugin("replace store 2") {
+        Err(error) if format!("{error:#}").contains("so no member can be replaced") => Err(error),
+        result => Ok(result),
+    })??;
     ensure!(store.member("name", "store-2")?["id"] != old["id"]);
     Ok(())
 }
@@ -70,7 +75,9 @@ pub(crate) fn recover(store: &Store<'_>) -> Result<()> {
             program.display()
         )
     };
-    store.plugin(&etcdctl("store", "put greeting hello"))?;
+    until("a write", || {
+        store.plugin(&etcdctl("store", "put greeting hello"))
+    })?;
     store.patch(&s3_backups(s3::BUCKET))?;
     let backup: Value = serde_json::from_str(&store.plugin("backup store --name saved -o json")?)?;
     let saved = &backup["status"];
@@ -84,7 +91,8 @@ pub(crate) fn recover(store: &Store<'_>) -> Result<()> {
         ))
     };
     restore("copy")?;
-    expect(store, &etcdctl("copy", "get greeting"), "hello")?;
+    let read = until("a read", || store.plugin(&etcdctl("copy", "get greeting")))?;
+    ensure!(read.contains("hello"), "{read}");
     let copy = store.get_custom("storeclusters/copy")?;
     ensure!(copy["status"]["restore"]["backupRevision"] == saved["revision"]);
 

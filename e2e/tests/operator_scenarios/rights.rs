@@ -15,12 +15,14 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::store::Store;
+use crate::world::until;
 
 pub(crate) fn check(store: &Store<'_>) -> Result<()> {
     // The client's certificate shows that the requests themselves are valid.
-    for (call, result) in try_calls(store, "client")? {
-        result.context(call)?;
-    }
+    until("the client's calls succeed", || {
+        let mut results = try_calls(store, "client")?.into_iter();
+        results.try_for_each(|(call, result)| result.context(call))
+    })?;
     for (secret, allowed) in [
         (
             "operator-tls",

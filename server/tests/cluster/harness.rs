@@ -5,6 +5,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
+use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::Client;
 use ballast_testkit::http::get;
@@ -376,7 +377,9 @@ impl Cluster {
         let request = pb::MemberPromoteRequest { id };
         eventually("a promotion", || async {
             let promoted = self.members[0].cluster().member_promote(request).await;
-            promoted.ok()
+            // An attempt that timed out may have taken effect.
+            let is_voter = |status: Status| status.message() == Error::MemberNotLearner.text();
+            promoted.err().is_none_or(is_voter).then_some(())
         })
         .await;
         index

@@ -88,6 +88,8 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         "--snapshot-count=100",
         "--snapshot-catchup-entries=10",
         "--log-level=debug",
+        // The test follows one leader's log.
+        "--election-timeout=5000",
     ];
     let mut cluster = Cluster::start(3, &flags).await;
     let leader = cluster.leader().await;
