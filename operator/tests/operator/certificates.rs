@@ -316,3 +316,20 @@ async fn a_secret_of_another_owner_is_left_alone() {
         assert_eq!(world.credentials("sample-client-a"), theirs);
     }
 }
+
+#[tokio::test]
+async fn a_new_authority_in_one_of_the_users_secrets_waits_for_the_overlap() {
+    let world = World::replicated(json!({})).await;
+    let [old, new] = ["old", "new"].map(|name| tls::new_authority(name, now()).unwrap());
+    world.edit(provide_all(&world, &old));
+    world.converge().await;
+    let served = || world.credentials("sample-1-tls").certificate;
+    let before = served();
+    world.edit(json!({ "tls": { "overlapSeconds": 3600 } }));
+    provide(&world, "m", &issue(&new, MEMBER_NAME, HOSTS, 0));
+    converge_undisturbed(&world).await;
+    assert_eq!(served(), before);
+    world.edit(json!({ "tls": { "overlapSeconds": 0 } }));
+    converge_undisturbed(&world).await;
+    assert_eq!(served(), world.credentials("m").certificate);
+}

@@ -10,6 +10,7 @@
 use super::{Reason, Step, Wait, blocker};
 use crate::clock;
 use crate::cluster::names::Holder;
+use crate::cluster::validate::tls::Source;
 use crate::cluster::view::{Authority, Leaf, Presence, Response, Slot, Supply, View};
 
 /// A certificate that expires this soon is replaced without waiting for a rotation's overlap.
@@ -51,7 +52,7 @@ fn authority(view: &View, authority: &Authority) -> Option<Step> {
     if authority.presence != Presence::Current || authority.unlabelled {
         return Some(Step::TrustAuthority);
     }
-    if !authority.overlapping {
+    if !needs_overlap(view, authority) {
         return None;
     }
     let mut switched_at = 0;
@@ -65,6 +66,9 @@ fn authority(view: &View, authority: &Authority) -> Option<Step> {
             Some(time) => switched_at = switched_at.max(time),
             None => return may_switch(view, authority).err().map(Step::Wait),
         }
+    }
+    if !authority.overlapping {
+        return None;
     }
     let retire = members_have_loaded(view, authority)
         .and_then(|()| overlap(view, switched_at, "certificate"));
@@ -93,7 +97,9 @@ fn secret(view: &View, holder: &Holder, leaf: &Leaf) -> Option<Step> {
             .is_none_or(|end| leaf.due && end - view.now < URGENT_SECS);
         let wanted = match leaf.switched_at {
             Some(_) => leaf.due,
-            None => urgent || !authority.overlapping || may_switch(view, authority).is_ok(),
+            None => {
+                urgent || !needs_overlap(view, authority) || may_switch(view, authority).is_ok()
+            }
         };
         if wanted && leaf.supply == Supply::Ready {
             return Some(Step::IssueCertificate(holder.clone()));
@@ -102,6 +108,12 @@ fn secret(view: &View, holder: &Holder, leaf: &Leaf) -> Option<Step> {
     let update = leaf.presence == Presence::Differs
         || (leaf.presence == Presence::Absent && leaf.supply == Supply::NotNeeded);
     update.then(|| Step::UpdateSecret(holder.clone()))
+}
+
+/// Whether certificates must wait until all trust their authority. The user's Secrets may name the
+/// old and the new one together, and then none is left over to show that a rotation has begun.
+fn needs_overlap(view: &View, authority: &Authority) -> bool {
+    authority.overlapping || view.desired.tls.source != Source::Operator
 }
 
 /// Whether members and clients are ready for certificates of the new authority.
