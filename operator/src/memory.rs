@@ -1,9 +1,9 @@
-//! Keeps in-memory state between passes: backoffs and running defragmentations.
+//! Keeps in-memory state between passes: backoffs, running defragmentations and stranded volumes.
 //!
 //! This state may delay a step but never chooses one, so losing it in a restart is harmless. There
 //! is at most one entry per object, dropped when the object is deleted.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use kube::api::DynamicObject;
 use kube::runtime::reflector::ObjectRef;
 
 use crate::cluster::plan::{Attempt, Step};
+use crate::cluster::view::View;
 use crate::crd::LastDefragmentation;
 
 /// The first backoff; it doubles with each failure.
@@ -46,6 +47,25 @@ pub struct StoreMemory {
     /// Steps that were tried and are still needed.
     pub attempts: Vec<Attempt>,
     pub defragmentation: Option<DefragmentationResult>,
+    pub stranded: StrandedVolumes,
+}
+
+/// When each claim was first seen without a node. Kubernetes keeps no time for a deleted Node, and
+/// the pod may have been pending for much longer, since the node was drained.
+#[derive(Clone, Debug, Default)]
+pub struct StrandedVolumes(BTreeMap<String, i64>);
+
+impl StrandedVolumes {
+    /// Gives each volume that is still stranded its earlier time, and forgets the others.
+    pub fn backdate(&mut self, view: &mut View) {
+        let earlier = std::mem::take(&mut self.0);
+        for volume in view.slots.values_mut().flat_map(|slot| &mut slot.volume) {
+            if let Some(since) = &mut volume.stranded_since {
+                *since = *earlier.get(&volume.name).unwrap_or(since);
+                self.0.insert(volume.name.clone(), *since);
+            }
+        }
+    }
 }
 
 impl Memory {

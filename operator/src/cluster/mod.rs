@@ -128,7 +128,9 @@ async fn pass(
 ) -> Result<Action, ReconcileError> {
     let (store, now) = (&ctx.store, clock::now().0.as_second());
     let observing = observe::observe(objects, store.as_ref(), cluster, desired, &memory, now);
-    let (view, live) = &Box::pin(observing).await.map_err(in_stage("observe"))?;
+    let (mut view, live) = Box::pin(observing).await.map_err(in_stage("observe"))?;
+    memory.stranded.backdate(&mut view);
+    let (view, live) = (&view, &live);
     let desired = &view.desired;
     let (namespace, name) = (&desired.namespace, &desired.name);
 

@@ -5,8 +5,9 @@ use crate::support::{CREATED, NOW, UID, answer, backup, desired, desired_with, h
 use ballast_operator::clock;
 use ballast_operator::cluster::plan::{Attempt, DefragCause, Step, StopCause, plan};
 use ballast_operator::cluster::validate::Desired;
-use ballast_operator::cluster::view::{View, VolumeMarks};
+use ballast_operator::cluster::view::{Presence, View, VolumeMarks};
 use ballast_operator::crd::LastDefragmentation;
+use ballast_operator::memory::StrandedVolumes;
 use ballast_operator::store::{Alarm, AlarmType};
 use serde_json::json;
 
@@ -343,4 +344,32 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
         });
         assert_eq!(got.name(), want, "{live_mib} MiB, {attempted} s");
     }
+}
+
+#[test]
+fn a_replaced_member_gets_its_own_last_backup() {
+    let mut view = healthy(&desired());
+    for id in [1, 2] {
+        let slot = view.slot_mut(0);
+        slot.member.as_mut().unwrap().id = id;
+        let volume = slot.volume.as_mut().unwrap();
+        (volume.presence, volume.marks.member_id) = (Presence::Terminating, Some(id));
+        let name = plan(&view).pending.into_iter().find_map(|step| match step {
+            Step::CreateSafetyBackup { name } => Some(name),
+            _ => None,
+        });
+        let name = name.expect("a last backup is planned");
+        view.backups.all.push(backup(&name, UID, Some(true)));
+    }
+}
+
+#[test]
+fn the_delay_for_a_deleted_node_starts_anew_each_time_it_is_deleted() {
+    let (mut view, mut memory) = (healthy(&desired()), StrandedVolumes::default());
+    let counted_from = [Some(10), Some(20), None, Some(40)].map(|seen| {
+        view.slot_mut(0).volume.as_mut().unwrap().stranded_since = seen;
+        memory.backdate(&mut view);
+        view.volumes().next().unwrap().stranded_since
+    });
+    assert_eq!(counted_from, [Some(10), Some(10), None, Some(40)]);
 }

@@ -334,7 +334,8 @@ async fn a_volume_that_is_being_deleted_keeps_its_pod_and_is_backed_up_at_once()
     );
     assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
     assert_eq!(world.pod("sample-0"), pod);
-    assert_eq!(world.kube.names(BACKUPS), ["sample-last-uid-0-sa"]);
+    let [backup] = world.kube.names(BACKUPS).try_into().unwrap();
+    assert!(backup.starts_with("sample-last-"), "{backup}");
 }
 
 #[tokio::test]

@@ -38,10 +38,12 @@ impl World {
         view.backups.all.clone_from(&self.backups);
         for claim in &self.claims {
             let mut volume = claim.facts.clone();
-            volume.stranded =
+            let stranded =
                 matches!(claim.node, Node::Deleted) && self.pods.contains_key(&volume.ordinal);
+            volume.stranded_since = stranded.then_some(view.now);
             view.add_volume(volume);
         }
+        self.operator.stranded.backdate(&mut view);
         for (ordinal, pod) in &self.pods {
             let slot = view.slot_mut(*ordinal);
             slot.pod.insert(pod.facts.clone()).needs_check = pod.inputs.image != self.inputs.image;

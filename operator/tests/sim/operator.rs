@@ -9,6 +9,7 @@ use ballast_operator::cluster::status;
 use ballast_operator::cluster::view::{Defragmentation, View};
 use ballast_operator::crd::LastDefragmentation;
 use ballast_operator::memory::QUICK_RETRIES;
+use ballast_operator::memory::StrandedVolumes;
 use rand::prelude::*;
 
 use crate::model::{Inputs, World};
@@ -23,6 +24,7 @@ const SKIP_SECS_MAX: i64 = 300;
 #[derive(Clone, Default)]
 pub(crate) struct Operator {
     pub attempts: Vec<Attempt>,
+    pub stranded: StrandedVolumes,
     /// The ordinal that this process is defragmenting, and its free bytes before.
     pub defragmenting: Option<(u32, i64)>,
     /// The chance that it dies before a write, and the chance that a reply is lost.
@@ -114,6 +116,7 @@ impl World {
     pub(crate) fn call(&mut self) -> Result<(), &'static str> {
         if self.is_unlucky() {
             (self.operator.attempts, self.operator.defragmenting) = (Vec::new(), None);
+            self.operator.stranded = StrandedVolumes::default();
             return Err(KILLED);
         }
         Ok(())

@@ -107,7 +107,8 @@ pub(super) async fn find_stranded(objects: &Objects<'_>, view: &mut View, live: 
             .usable_pod()
             .is_some_and(|pod| matches!(pod.state, PodState::Unschedulable(_)));
         if let Some(volume) = slot.volume.as_mut().filter(|_| waiting) {
-            volume.stranded = is_stranded(objects, &live.claims[&volume.name]).await == Some(true);
+            let stranded = is_stranded(objects, &live.claims[&volume.name]).await == Some(true);
+            volume.stranded_since = stranded.then_some(view.now);
         }
     }
 }

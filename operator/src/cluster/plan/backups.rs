@@ -8,8 +8,8 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::{Reason, Step, Wait};
-use crate::cluster::build::CLUSTER_UID_LABEL;
 use crate::cluster::build::backup::SCHEDULED_LABEL;
+use crate::cluster::build::{CLUSTER_UID_LABEL, hash};
 use crate::cluster::view::{Slot, View};
 use crate::crd::StoreBackup;
 use crate::objects::is_terminating;
@@ -41,7 +41,13 @@ pub(super) fn none_running(view: &View) -> Result<(), Wait> {
 pub(super) fn final_backup(view: &View) -> Option<Step> {
     view.desired.backup.as_ref()?;
     serving(view).filter(|_| view.voters().all(Slot::volume_is_terminating))?;
-    let name = format!("{}-last-{:.8}", view.desired.name, view.desired.uid);
+    // The members that replace these may lose their claims too, and then need a new backup.
+    let member = view.voters().filter_map(Slot::marked_id).min();
+    let name = format!(
+        "{}-last-{:.8}",
+        view.desired.name,
+        hash(&(&view.desired.uid, member))
+    );
     let taken = view.backups.all.iter().any(|b| b.name_any() == name);
     (!taken).then_some(Step::CreateSafetyBackup { name })
 }

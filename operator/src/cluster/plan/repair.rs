@@ -116,8 +116,9 @@ pub(super) fn evidence(view: &View, slot: &Slot) -> Option<&'static str> {
                 .then_some("its data is damaged")
         }
         _ => {
-            let waited = view.now - pod.since >= view.desired.repair.replacement_delay_secs;
-            (volume.stranded && waited).then_some("the node of its volume no longer exists")
+            let waited = view.now - volume.stranded_since?;
+            (waited >= view.desired.repair.replacement_delay_secs)
+                .then_some("the node of its volume no longer exists")
         }
     }
 }

@@ -69,8 +69,8 @@ pub struct Volume {
     pub pending: bool,
     /// The claim's PersistentVolume no longer exists.
     pub lost: bool,
-    /// No existing node can reach the volume.
-    pub stranded: bool,
+    /// Since when the operator has seen that no existing node can reach the volume.
+    pub stranded_since: Option<i64>,
     pub resize_message: Option<String>,
     /// Since when the file system's expansion has been waiting for a pod to mount it.
     pub resize_pending_since: Option<i64>,
