@@ -73,6 +73,7 @@ pub struct RestoreSource {
 pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Pod {
     let desired = &view.desired;
     let file = &source.file;
+    let settings = restore_settings(desired, file);
     let (expectation, identity) = match &source.sha256 {
         Some(sha256) => (format!("--sha256={sha256}"), sha256.clone()),
         None => (format!("--report={TERMINATION_LOG}"), hash(&file.uri())),
@@ -99,10 +100,10 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
             mount("backup", BACKUP_MOUNT, matches!(file, BackupFile::Claim(_))),
             mount("agent", "/agent", true),
         ]),
-        ..in_store_image(Helper::Restore.name(), desired, &desired.pod)
+        ..in_store_image(Helper::Restore.name(), desired, &settings)
     };
     let spec = PodSpec {
-        init_containers: Some(vec![agent_container(&desired.settings, &desired.pod)]),
+        init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
         containers: vec![restore],
         volumes: Some(vec![
             claim_volume("data", claim, false),
@@ -118,6 +119,25 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
             .insert(REVISION_ANNOTATION.to_owned(), revision.to_string());
     }
     pod
+}
+
+/// A member's settings, but with a backup pod's room for the copy of a file from a bucket.
+fn restore_settings(desired: &Desired, file: &BackupFile) -> PodSettings {
+    const ROOM: &str = "ephemeral-storage";
+    let mut settings = desired.pod.clone();
+    if let (BackupFile::Object { .. }, Some(own)) = (file, &mut settings.resources) {
+        let backup = desired.backup_pod().resources.unwrap_or_default();
+        for (to, from) in [
+            (&mut own.requests, backup.requests),
+            (&mut own.limits, backup.limits),
+        ] {
+            if let Some(to) = to {
+                to.remove(ROOM);
+                to.extend(from.unwrap_or_default().remove_entry(ROOM));
+            }
+        }
+    }
+    settings
 }
 
 /// The revision that a finished restore pod restored: the StoreBackup's, or the one it reported.

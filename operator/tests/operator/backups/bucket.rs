@@ -181,3 +181,16 @@ async fn pain21_p35_retention_spares_other_stores_of_the_bucket_and_on_demand_ba
         .collect();
     assert_eq!(keys, ["bk/a/1.db", "bk/a/2.db", "bk/a/3.db"]);
 }
+
+#[tokio::test]
+async fn a_restore_has_as_much_room_as_a_backup() {
+    let world = World::new();
+    world.apply(json!({
+        "resources": { "limits": { "ephemeral-storage": "256Mi" } },
+        "backup": { "resources": { "limits": { "ephemeral-storage": "8Gi" } } },
+        "bootstrap": { "restore": { "s3": s3(), "key": "b.db" } },
+    }));
+    world.settle().await;
+    let container = &world.pod("sample-restore")["spec"]["containers"][0];
+    assert_eq!(container["resources"]["limits"]["ephemeral-storage"], "8Gi");
+}
