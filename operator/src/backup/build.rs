@@ -12,7 +12,8 @@ use crate::cluster::build::helper::{
 use crate::cluster::build::pod::{STORE_BINARY, TLS_MOUNT, mount, secret_volume};
 use crate::cluster::build::settings::PodSettings;
 use crate::cluster::build::{
-    CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash, set_hash,
+    BACKUP_COMPONENT, CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash,
+    set_hash,
 };
 use crate::cluster::names::Holder;
 use crate::cluster::validate::{Desired, Settings};
@@ -162,7 +163,7 @@ fn metadata(backup: &StoreBackup, name: String, mut extra: ExtraMetadata) -> Obj
     let own = [
         ("app.kubernetes.io/name", "ballast"),
         (MANAGED_BY_LABEL, MANAGER),
-        (COMPONENT_LABEL, "backup"),
+        (COMPONENT_LABEL, BACKUP_COMPONENT),
         (CLUSTER_LABEL, &backup.spec.cluster_ref.name),
     ];
     extra

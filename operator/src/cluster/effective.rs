@@ -1,4 +1,4 @@
-//! Computes the volume size, quota and compaction settings that are actually applied. Pure.
+//! Computes the volume size, quota, compaction and TLS settings that are actually applied. Pure.
 //!
 //! A value in the spec that would harm the store is not applied. The member keeps its current
 //! value, and a finding reports the difference.
@@ -10,7 +10,8 @@ use super::build::inputs::PodInputs;
 use super::build::pod::STORE_CONTAINER;
 use super::plan::Reason;
 use super::validate::Desired;
-use super::view::{Presence, View};
+use super::version::is_first_release;
+use super::view::{Presence, Transport, View};
 use crate::crd::{CompactionMode, CompactionSpec};
 use crate::pod_state;
 use crate::quantity::{self, human};
@@ -31,6 +32,7 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
     storage(&mut desired, view);
     quota(&mut desired, view, &running);
     compaction(&mut desired, &running);
+    tls(&mut desired, view);
     desired
 }
 
@@ -43,6 +45,18 @@ struct Running<'a> {
 impl Running<'_> {
     fn flag(&self, flag: &str) -> Option<&str> {
         pod_state::argument(self.pod?, STORE_CONTAINER, flag)
+    }
+}
+
+/// Release 0.1 does not start with the flags of a member with TLS.
+fn tls(desired: &mut Desired, view: &View) {
+    let is_plain = view
+        .volumes()
+        .any(|volume| volume.marks.transport == Some(Transport::Plain));
+    if is_plain && desired.tls.enabled == Some(true) && is_first_release(&desired.image) {
+        desired.tls.enabled = None;
+        let why = "tls needs release 0.2: raise spec.version first; keeping plain text";
+        desired.findings.push(Reason::InvalidSpec.because(why));
     }
 }
 

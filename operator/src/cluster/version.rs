@@ -22,6 +22,11 @@ pub fn is_first_release(image: &str) -> bool {
     image_tag(image).and_then(minor) == Some((0, 1))
 }
 
+/// Whether a tag or a printed release is a version number.
+pub fn is_release(text: &str) -> bool {
+    minor(text).is_some()
+}
+
 /// Whether a member may go from one release to another: within a minor release, or to the next one.
 /// A text that is not a version number is not judged.
 pub fn may_follow(from: &str, to: &str) -> bool {

@@ -28,6 +28,13 @@ spec:
     podAntiAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
       - labelSelector:
+          matchExpressions:
+          - key: app.kubernetes.io/component
+            operator: NotIn
+            values:
+            - check
+            - bucket
+            - backup
           matchLabels:
             app.kubernetes.io/component: store
         topologyKey: host

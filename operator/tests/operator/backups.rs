@@ -362,3 +362,18 @@ async fn p33_a_restarted_operator_catches_up_once_and_keeps_the_schedule() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_upgrade_does_not_rely_on_a_backup_that_is_being_deleted() {
+    let world = with_completed_backup(json!({})).await;
+    world.kube.delete(BACKUPS, "b");
+    world.edit(json!({ "version": "0.2.0" }));
+    world.converge().await;
+    assert!(
+        world
+            .kube
+            .names(BACKUPS)
+            .iter()
+            .any(|name| name.contains("-pre-"))
+    );
+}

@@ -280,3 +280,58 @@ async fn a_restored_store_does_not_grow_under_the_first_release() {
     );
     assert_eq!(world.member_ids(), [1]);
 }
+
+#[tokio::test]
+async fn a_required_anti_affinity_does_not_repel_helper_pods() {
+    let key = "requiredDuringSchedulingIgnoredDuringExecution";
+    let selector = json!({ "matchLabels": { "ballast.dev/cluster": "sample" } });
+    let term = json!({ "topologyKey": "host", "labelSelector": selector });
+    let world = World::running(json!({ "affinity": { "podAntiAffinity": { key: [term] } } })).await;
+    let term = &world.pod("sample-0")["spec"]["affinity"]["podAntiAffinity"][key][0];
+    let rule = &term["labelSelector"]["matchExpressions"][0];
+    assert_eq!(rule["operator"], "NotIn");
+    assert_eq!(rule["values"], json!(["check", "bucket", "backup"]));
+}
+
+#[tokio::test]
+async fn the_first_release_is_not_converted_to_tls() {
+    let world = World::running(json!({})).await;
+    world.edit(json!({ "tls": { "mode": "Enabled" } }));
+    world.settle().await;
+    world.kube.force_delete(PODS, "sample-0");
+    world.settle().await;
+    assert_eq!(world.flag("sample-0", "--maintenance-client-cn"), None);
+}
+
+#[tokio::test]
+async fn an_image_of_unknown_release_is_not_rolled_out() {
+    let world = World::replicated(json!({})).await;
+    let before = world.pod("sample-2");
+    world.edit(json!({ "image": "ballast:stable" }));
+    world.converge().await;
+    assert_eq!(world.pod("sample-2"), before);
+    assert_eq!(
+        world.status_and_reason("Degraded"),
+        "True UpdateCheckFailed"
+    );
+}
+
+#[tokio::test]
+async fn adopted_pods_are_deleted_with_their_new_store() {
+    let world = World::running(json!({})).await;
+    world.kube.force_delete(CLUSTERS, "sample");
+    for kind in [PODS, CLAIMS, SERVICES] {
+        for name in world.kube.names(kind) {
+            world.kube.change(
+                kind,
+                &name,
+                json!({ "metadata": { "ownerReferences": null } }),
+            );
+        }
+    }
+    world.apply(json!({}));
+    world.settle().await;
+    world.kube.delete(CLUSTERS, "sample");
+    world.settle().await;
+    assert!(world.kube.names(PODS).is_empty());
+}

@@ -1,5 +1,6 @@
 //! Applies the steps that create, change and delete pods.
 
+use kube::ResourceExt;
 use serde_json::json;
 
 use super::{Applied, Applier, required};
@@ -50,7 +51,11 @@ impl Applier<'_> {
                 (!pod.needs_check).then(|| PodInputs::of(desired).checked_hash()),
             ),
         ]));
-        let change = json!({ "metadata": { "labels": labels, "annotations": annotations } });
+        let mut change = json!({ "metadata": { "labels": labels, "annotations": annotations } });
+        // An earlier StoreCluster of this name was deleted with `--cascade=orphan`.
+        if self.pod(ordinal)?.owner_references().is_empty() {
+            change["metadata"]["ownerReferences"] = json!([desired.owner]);
+        }
         self.patch(self.pod(ordinal)?, change).await
     }
 

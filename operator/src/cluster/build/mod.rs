@@ -35,6 +35,7 @@ pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
 /// The role of a pod: `store`, `backup`, `restore`, `bucket` or `check`.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+pub const BACKUP_COMPONENT: &str = "backup";
 
 /// The labels that select the store's members.
 pub fn store_selector(name: &str) -> BTreeMap<String, String> {

@@ -9,13 +9,14 @@ use k8s_openapi::api::core::v1::{
     PodSpec, Probe, SecretVolumeSource, SecurityContext, Volume, VolumeMount,
     WeightedPodAffinityTerm,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
 use super::arguments::member_args;
+use super::helper::Helper;
 use super::inputs::PodInputs;
-use super::{marks, owned, serving_selector, store_selector};
+use super::{BACKUP_COMPONENT, COMPONENT_LABEL, marks, owned, serving_selector, store_selector};
 use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT};
 use crate::cluster::plan::{Start, secret_mark};
 use crate::cluster::view::{self, View};
@@ -48,10 +49,8 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
     settings
         .image_pull_secrets
         .clone_from(&desired.pod.image_pull_secrets);
-    settings
-        .affinity
-        .pod_anti_affinity
-        .get_or_insert_with(|| spread(&desired.name));
+    let anti_affinity = &mut settings.affinity.pod_anti_affinity;
+    exempt_helpers(anti_affinity.get_or_insert_with(|| spread(&desired.name)));
     let mut pod = Pod {
         metadata: owned(desired, desired.member_name(ordinal)),
         spec: Some(PodSpec {
@@ -153,6 +152,29 @@ fn spread(store: &str) -> PodAntiAffinity {
     PodAntiAffinity {
         preferred_during_scheduling_ignored_during_execution: Some(terms.into()),
         required_during_scheduling_ignored_during_execution: None,
+    }
+}
+
+/// The scheduler also applies a running pod's required anti-affinity to new pods. Helpers share
+/// labels with the members, and may have no other node to go to.
+fn exempt_helpers(rules: &mut PodAntiAffinity) {
+    let helpers = [
+        Helper::Check.name(),
+        Helper::Bucket.name(),
+        BACKUP_COMPONENT,
+    ];
+    let terms = &mut rules.required_during_scheduling_ignored_during_execution;
+    for selector in terms
+        .iter_mut()
+        .flatten()
+        .flat_map(|term| &mut term.label_selector)
+    {
+        let expressions = selector.match_expressions.get_or_insert_default();
+        expressions.push(LabelSelectorRequirement {
+            key: COMPONENT_LABEL.to_owned(),
+            operator: "NotIn".to_owned(),
+            values: Some(helpers.map(str::to_owned).into()),
+        });
     }
 }
 

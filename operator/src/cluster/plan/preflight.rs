@@ -8,8 +8,9 @@ use kube::ResourceExt;
 
 use super::{Next, Reason, Step, Wait, blocker, roll};
 use crate::cluster::build::helper::Helper;
-use crate::cluster::version::{FIRST_RELEASE, may_follow};
+use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
 use crate::cluster::view::{CheckState, Presence, Slot, View};
+use crate::objects::is_terminating;
 
 /// The next step, or None when the member may be restarted.
 pub(super) fn plan(view: &View, slot: &Slot) -> Next {
@@ -44,10 +45,11 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
     if is_rollback || pod.image == view.desired.image {
         return Ok(None);
     }
-    if let Some(to) = release
-        .as_ref()
-        .filter(|_| !view.desired.update.allow_any_version)
-    {
+    if !view.desired.update.allow_any_version {
+        let why = "neither the check pod's log nor the tag gives the new release \
+                   (see update.allowAnyVersion)";
+        let to = release.as_deref().filter(|text| is_release(text));
+        let to = to.ok_or_else(|| failed(view, why))?;
         let mut running = view
             .reports()
             .map(|r| r.release.as_deref().unwrap_or(FIRST_RELEASE));
@@ -75,7 +77,7 @@ fn backup(view: &View) -> Next {
         .backups
         .all
         .iter()
-        .filter(|b| b.outcome() == Some(true));
+        .filter(|b| b.outcome() == Some(true) && !is_terminating(*b));
     let mut times = succeeded.filter_map(|b| b.status.as_ref()?.completion_time.as_ref());
     if times.any(|time| view.now - time.0.as_second() <= max_age) {
         return Ok(None);
@@ -89,7 +91,7 @@ fn backup(view: &View) -> Next {
     let Some(backup) = view.backups.all.iter().find(|b| b.name_any() == name) else {
         return Ok(Some(Step::CreateSafetyBackup { name }));
     };
-    match backup.outcome() {
+    match backup.outcome().filter(|_| !is_terminating(backup)) {
         Some(true) => Ok(None),
         None => Err(Reason::WaitingForBackup.because(format!("waiting for backup {name} before the upgrade"))),
         Some(false) => Err(Reason::UpdateCheckFailed.because(format!(
