@@ -92,7 +92,11 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "nodes",
         create: |store| members::create_with_own_node(store, 3),
-        steps: &[("drain", members::drain), ("lose-node", members::lose_node)],
+        steps: &[
+            ("options-apart", updates::options),
+            ("drain", members::drain),
+            ("lose-node", members::lose_node),
+        ],
         ..DEFAULT
     },
     Scenario {
@@ -268,7 +272,9 @@ impl Scenario {
             if let Some(writer) = &writer {
                 let report = writer.report().context(*step)?;
                 line += &format!("  {report}");
-                if !report.is_within_bound() && !OUTAGES.contains(step) {
+                // In a surge the writer's only connection may end with each of three members.
+                let gaps_max = if *step == "surge" { 3 } else { 1 };
+                if !report.is_within_bound(gaps_max) && !OUTAGES.contains(step) {
                     line += "  OVER THE BOUND";
                     interrupted.push(step);
                 }

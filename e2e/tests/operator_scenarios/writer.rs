@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::store::Store;
 use crate::world::{list, text, until};
 
-/// A step may cause one gap between acknowledged writes, shorter than this.
+/// A gap between acknowledged writes must be shorter than this.
 const GAP_SECONDS_MAX: f64 = 2.5;
 
 const POD: &str = r"
@@ -99,8 +99,9 @@ impl<'a> Writer<'a> {
 }
 
 impl Report {
-    pub(crate) fn is_within_bound(&self) -> bool {
-        self.gap_seconds.len() <= 1 && self.gap_seconds.iter().all(|gap| *gap < GAP_SECONDS_MAX)
+    pub(crate) fn is_within_bound(&self, gaps_max: usize) -> bool {
+        self.gap_seconds.len() <= gaps_max
+            && self.gap_seconds.iter().all(|gap| *gap < GAP_SECONDS_MAX)
     }
 }
 
