@@ -18,6 +18,7 @@ use ballast_api::v3electionpb::election_server::ElectionServer;
 use ballast_api::v3lockpb::lock_server::LockServer;
 use futures::TryFutureExt;
 use http::{Request, Response};
+use http_body_util::BodyExt;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -45,6 +46,7 @@ use crate::raft::RaftStatus;
 use crate::{metrics, test_seams};
 
 const API_VERSION: &str = "client-api-version";
+const FIRST_DATA_WAIT: Duration = Duration::from_millis(200);
 
 /// The methods that a learner serves. `kv.rs` further restricts Range to serializable reads.
 const LEARNER_METHODS: [&str; 3] = [
@@ -123,7 +125,7 @@ impl Mux {
                 let handler = self.answer_plain(request, caller).map_ok(gzip::compress);
                 Handling::new(Box::pin(handler), None)
             }
-            Err(status) => Handling::new(refuse(status), None),
+            Err(status) => Handling::new(refuse_after(request.into_body(), status), None),
         }
     }
 
@@ -197,4 +199,13 @@ fn unknown(text: String) -> ResponseFuture {
 
 fn refuse(status: Status) -> ResponseFuture {
     Box::pin(async move { Ok(status.into_http()) })
+}
+
+/// Waits briefly for the request's first data. An earlier response resets the stream, and curl then
+/// reports the reset instead of the status.
+fn refuse_after(mut body: RequestBody, status: Status) -> ResponseFuture {
+    Box::pin(async move {
+        let _ = tokio::time::timeout(FIRST_DATA_WAIT, body.frame()).await;
+        Ok(status.into_http())
+    })
 }
