@@ -403,14 +403,9 @@ fn go_command(definition: &Definition) -> Command {
     command
 }
 
-/// Runs Go in a new network namespace. etcd's tests use fixed ports, and one of them needs a
-/// default route whose source is not a loopback address.
+/// Runs Go in a new network namespace, because etcd's tests use fixed ports.
 fn go_in_own_network() -> Result<Command> {
-    const SCRIPT: &str = r#"
-        ip link set lo up
-        ip address add 192.0.2.1/32 dev lo
-        ip route add default dev lo src 192.0.2.1
-        exec go "$@""#;
+    const SCRIPT: &str = r#"ip link set lo up; exec go "$@""#;
     packages::ensure_named(&["iproute2"])?;
     let mut command = Command::new("unshare");
     command.args(["--net", "--map-root-user", "sh", "-ec", SCRIPT, "sh"]);
