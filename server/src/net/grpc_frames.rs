@@ -1,11 +1,10 @@
 //! Finds the message boundaries in a gRPC body: a flag byte, four length bytes, the message.
 
 use bytes::Buf;
-
-pub const FRAME_HEADER_BYTES: usize = 5;
-
 use http::header::CONTENT_TYPE;
 use http::{Request, Version};
+
+pub const FRAME_HEADER_BYTES: usize = 5;
 
 /// Tracks the messages of a gRPC body across arbitrary chunk boundaries.
 #[derive(Clone, Debug, Default)]
