@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 0 | nothing: a new leader's first entry |
 //! | 1 | one `etcdserverpb.InternalRaftRequest` |
-//! | 2 | a membership: `MembershipBytes` |
+//! | 2 | a membership: `ballastpeerpb.MembershipRecord` |
 //! | 3 | as 1, for an auth command: release 0.1.0 would skip it in kind 1, but refuses this kind |
 //!
 //! The upper four bits of the kind are the format version, starting at 0. An entry with an unknown
@@ -24,6 +24,8 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use ballast_api::ballastpeerpb::MembershipRecord;
+use ballast_api::ballastpeerpb::membership_record::{Node, Voters};
 use ballast_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use ballast_storage::wal::{self, WalEntry, WalVote};
 use ballast_storage::{LogPosition, StorageError};
@@ -130,40 +132,6 @@ pub(crate) const KIND_REQUEST: u8 = 1;
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
 pub(crate) const KIND_AUTH: u8 = 3;
 
-/// An encoded membership. It has two configurations during joint consensus.
-#[derive(Clone, PartialEq, Message)]
-struct MembershipBytes {
-    #[prost(message, repeated, tag = "1")]
-    configurations: Vec<Voters>,
-    /// Voters and learners.
-    #[prost(uint64, repeated, tag = "2")]
-    members: Vec<u64>,
-    /// The log position of the membership. Set only in the database; an entry has its own.
-    #[prost(uint64, tag = "3")]
-    term: u64,
-    #[prost(uint64, tag = "4")]
-    index: u64,
-    /// Details for `members`. A member may have none.
-    #[prost(message, repeated, tag = "5")]
-    nodes: Vec<NodeBytes>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct NodeBytes {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(string, repeated, tag = "2")]
-    urls: Vec<String>,
-    #[prost(bool, tag = "3")]
-    votes: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Voters {
-    #[prost(uint64, repeated, tag = "1")]
-    ids: Vec<u64>,
-}
-
 /// Why an entry, a proposal or a stored membership cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
@@ -196,8 +164,7 @@ impl DecodeError {
     }
 }
 
-/// Rejects a log last written by a newer release. Read-only, so it can run before the database
-/// opens.
+/// Rejects a log that a newer release wrote. Read-only, so it can run before the database opens.
 pub(crate) fn refuse_newer_log(dir: &Path) -> Result<(), StorageError> {
     wal::refuse_newer(dir, &|entry| {
         let error = decode_entry(entry).err()?;
@@ -315,8 +282,8 @@ fn decode_strict<M: Message + Default>(bytes: impl Buf) -> Result<M, DecodeError
     Ok(message)
 }
 
-fn membership_bytes(membership: &Membership<u64, PeerNode>, at: LogPosition) -> MembershipBytes {
-    MembershipBytes {
+fn membership_bytes(membership: &Membership<u64, PeerNode>, at: LogPosition) -> MembershipRecord {
+    MembershipRecord {
         configurations: membership
             .get_joint_config()
             .iter()
@@ -329,7 +296,7 @@ fn membership_bytes(membership: &Membership<u64, PeerNode>, at: LogPosition) -> 
         index: at.index,
         nodes: membership
             .nodes()
-            .map(|(id, node)| NodeBytes {
+            .map(|(id, node)| Node {
                 id: *id,
                 urls: node.urls.clone(),
                 votes: node.votes,
@@ -338,7 +305,7 @@ fn membership_bytes(membership: &Membership<u64, PeerNode>, at: LogPosition) -> 
     }
 }
 
-fn membership(bytes: MembershipBytes) -> Result<Membership<u64, PeerNode>, DecodeError> {
+fn membership(bytes: MembershipRecord) -> Result<Membership<u64, PeerNode>, DecodeError> {
     let configurations: Vec<BTreeSet<u64>> = bytes
         .configurations
         .into_iter()
@@ -370,7 +337,7 @@ pub(crate) fn encode_stored(stored: &Stored) -> Bytes {
 }
 
 pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, DecodeError> {
-    let bytes: MembershipBytes = decode_strict(bytes)?;
+    let bytes: MembershipRecord = decode_strict(bytes)?;
     let at = LogPosition {
         term: bytes.term,
         index: bytes.index,

@@ -97,11 +97,13 @@ fn a_newer_database_is_refused_and_unchanged(kind: Kind) {
 fn a_newer_field_is_refused_and_unchanged(kind: Kind) {
     // Field 1 is an id or a key; no release has field 15.
     let (with_id, with_key) = (b"\x08\x07\x78\x01", b"\x0a\x01a\x78\x01");
+    let with_members = b"\x12\x01\x07\x78\x01";
     let id = 7_u64.to_be_bytes();
     for (key, value) in [
         (Table::Lease.key(&id), &with_id[..]),
         (Table::Member.key(&id), with_id),
         (Table::Alarm.key(with_id), b""),
+        (Table::Meta.key(meta::RAFT_MEMBERSHIP), with_members),
         (Table::Key.key(&Revision::new(3, 0).to_bytes()), with_key),
     ] {
         let named = format!("a field in the table {}", char::from(key[0]));

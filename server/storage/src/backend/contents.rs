@@ -11,6 +11,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use ballast_api::authpb::{Role, User};
+use ballast_api::ballastpeerpb::MembershipRecord;
 use ballast_api::etcdserverpb::{AlarmMember, Member};
 use ballast_api::leasepb::Lease;
 use ballast_api::mvccpb::KeyValue;
@@ -38,6 +39,9 @@ fn has_unknown_field(key: &[u8], value: &[u8]) -> bool {
         shortened::<User>(value).is_some_and(|user| user.name == key[1..])
     } else if Table::AuthRole.has(key) {
         shortened::<Role>(value).is_some_and(|role| role.name == key[1..])
+    } else if Table::Meta.has(key) {
+        key[1..] == *meta::RAFT_MEMBERSHIP
+            && shortened::<MembershipRecord>(value).is_some_and(|it| !it.members.is_empty())
     } else {
         Table::Alarm.has(key) && shortened::<AlarmMember>(&key[1..]).is_some()
     }
@@ -58,13 +62,13 @@ pub(crate) fn refuse_unknown_field(
 /// The label of a pair's kind.
 fn label(key: &[u8], value: &[u8]) -> String {
     match key.split_first() {
+        Some((table, _)) if has_unknown_field(key, value) => {
+            format!("a field in the table {}", table.escape_ascii())
+        }
         Some((table, name)) if *table == Table::Meta.prefix() => match value.try_into() {
             Ok(number) if name == meta::FORMAT => format!("format {}", u64::from_le_bytes(number)),
             _ => format!("the meta entry {}", name.escape_ascii()),
         },
-        Some((table, _)) if has_unknown_field(key, value) => {
-            format!("a field in the table {}", table.escape_ascii())
-        }
         _ => format!("the table {}", key[..key.len().min(1)].escape_ascii()),
     }
 }
