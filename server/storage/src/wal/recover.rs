@@ -70,35 +70,40 @@ pub(crate) fn open(options: &WalOptions) -> Result<(State, Tail), StorageError> 
     Ok((replay.into_state(segments), tail))
 }
 
-/// Refuses a log whose last segment has a record from a newer release, or an entry for which
-/// `objection` returns a reason. Read-only.
+/// Refuses a log that has a record from a newer release, or an entry for which `objection` returns
+/// a reason. Read-only, so a rolled-back member stops before it writes to any file.
 ///
-/// This lets a rolled-back member stop before it writes to any file. Checking one segment bounds
-/// the startup cost; earlier records are refused when they are read. Damage is left to the open.
+/// It reads the segments that an open replays. Damaged records are left to the open.
 pub fn refuse_newer(
     dir: &Path,
     objection: &dyn Fn(&WalEntry) -> Option<String>,
 ) -> Result<(), StorageError> {
     sidecar::read(dir)?;
-    let Some((_, path)) = segment::list(dir)?.pop() else {
+    let segments = open_segments(dir, Access::Read)?;
+    if segments.is_empty() {
         return Ok(());
-    };
-    let file = File::open(&path).map_err(|error| StorageError::io("open", &path, error))?;
-    let mut reader = Reader::new(&file, &path)?;
+    }
     let mut objections = Vec::new();
-    while let Step::Record(placed) = reader.step()? {
-        match placed.record {
-            Record::Entry(entry) => {
-                objections.extend(objection(&entry).map(|why| (entry.position.index, why)));
+    for segment in &segments[start_segment(&segments)?..] {
+        let mut reader = Reader::new(&segment.file, &segment.path)?;
+        while let Step::Record(placed) = reader.step()? {
+            match placed.record {
+                Record::Entry(entry) => {
+                    let index = entry.position.index;
+                    objections.extend(objection(&entry).map(|why| (index, &segment.path, why)));
+                }
+                // Entries that were truncated or purged are never read again.
+                Record::Truncate { after } => objections.retain(|(index, ..)| *index <= after),
+                Record::Snapshot(at) => objections.retain(|(index, ..)| *index > at.index),
+                _ => {}
             }
-            // Entries that were truncated or purged are never read again.
-            Record::Truncate { after } => objections.retain(|(index, _)| *index <= after),
-            Record::Snapshot(at) => objections.retain(|(index, _)| *index > at.index),
-            _ => {}
         }
     }
     match objections.into_iter().next() {
-        Some((_, why)) => Err(StorageError::Refused { path, why }),
+        Some((_, path, why)) => Err(StorageError::Refused {
+            path: path.clone(),
+            why,
+        }),
         None => Ok(()),
     }
 }
@@ -196,9 +201,9 @@ enum Access {
 
 /// Replays and validates the log without writing. Returns None if there is no log.
 fn read(options: &WalOptions, access: Access) -> Result<Option<Found>, StorageError> {
-    let mut segments = Vec::new();
-    for (sequence, path) in segment::list(&options.dir)? {
-        segments.push(open_segment(options, sequence, path, access)?);
+    let segments = open_segments(&options.dir, access)?;
+    for segment in &segments {
+        check_identity(segment, options.identity)?;
     }
     let synced = sidecar::read(&options.dir)?;
     if segments.is_empty() {
@@ -270,37 +275,41 @@ fn create(options: &WalOptions) -> Result<(State, Tail), StorageError> {
     Ok((replay.into_state(vec![segment]), tail))
 }
 
-/// Opens a segment and reads its first record.
-fn open_segment(
-    options: &WalOptions,
-    sequence: u64,
-    path: PathBuf,
-    access: Access,
-) -> Result<Arc<Segment>, StorageError> {
-    let file = OpenOptions::new()
-        .read(true)
-        .write(access == Access::Write)
-        .open(&path)
-        .map_err(|error| StorageError::io("open", &path, error))?;
-    let metadata = read_metadata(&file, &path)?;
-    if metadata.sequence != sequence {
-        let what = format!("the file is named segment {sequence} but holds a different one");
-        return Err(damaged(&path, 0, what));
+/// Opens all segments, oldest first, and reads the first record of each.
+fn open_segments(dir: &Path, access: Access) -> Result<Vec<Arc<Segment>>, StorageError> {
+    let mut segments = Vec::new();
+    for (sequence, path) in segment::list(dir)? {
+        let file = OpenOptions::new()
+            .read(true)
+            .write(access == Access::Write)
+            .open(&path)
+            .map_err(|error| StorageError::io("open", &path, error))?;
+        let metadata = read_metadata(&file, &path)?;
+        if metadata.sequence != sequence {
+            let what = format!("the file is named segment {sequence} but holds a different one");
+            return Err(damaged(&path, 0, what));
+        }
+        segments.push(Arc::new(Segment {
+            path,
+            file,
+            metadata,
+        }));
     }
-    if metadata.identity != options.identity {
-        let (found, wanted) = (metadata.identity, options.identity);
-        let why = format!(
-            "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; check --data-dir \
-             and --wal-dir, or start with the --initial-cluster and --initial-cluster-token it was made with",
-            found.member_id, found.cluster_id, wanted.member_id, wanted.cluster_id
-        );
-        return Err(StorageError::Refused { path, why });
+    Ok(segments)
+}
+
+fn check_identity(segment: &Segment, wanted: Identity) -> Result<(), StorageError> {
+    let found = segment.metadata.identity;
+    if found == wanted {
+        return Ok(());
     }
-    Ok(Arc::new(Segment {
-        path,
-        file,
-        metadata,
-    }))
+    let why = format!(
+        "the log belongs to member {:x} of cluster {:x}, not to member {:x} of cluster {:x}; check --data-dir \
+         and --wal-dir, or start with the --initial-cluster and --initial-cluster-token it was made with",
+        found.member_id, found.cluster_id, wanted.member_id, wanted.cluster_id
+    );
+    let path = segment.path.clone();
+    Err(StorageError::Refused { path, why })
 }
 
 pub(crate) fn read_metadata(file: &File, path: &Path) -> Result<Metadata, StorageError> {

@@ -118,3 +118,17 @@ fn a_newer_entry_counts_until_it_is_truncated_or_purged() {
     wait(|done| wal.purge(LogPosition { term: 1, index: 1 }, done)).unwrap();
     assert_eq!([1, 2, 3].map(is_refused), [false, true, false]);
 }
+
+#[test]
+fn a_newer_entry_in_an_earlier_segment_is_refused_by_that_segments_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = Wal::open(options(dir.path())).unwrap();
+    append(&wal, 1..=20, 10 << 10);
+    let segments = segment::list(dir.path()).unwrap();
+    assert!(segments.len() > 2);
+    let objection = |entry: &WalEntry| (entry.position.index == 2).then(String::new);
+    let refusal = refuse_newer(dir.path(), &objection).unwrap_err();
+    assert!(matches!(refusal, StorageError::Refused { path, .. } if path == segments[0].1));
+    wait(|done| wal.purge(LogPosition { term: 1, index: 2 }, done)).unwrap();
+    refuse_newer(dir.path(), &objection).unwrap();
+}
