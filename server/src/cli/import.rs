@@ -31,6 +31,9 @@ pub(super) struct Args {
     /// etcd's --wal-dir, if it had one.
     #[arg(long)]
     source_wal_dir: Option<PathBuf>,
+    /// Leave out buckets and entries that this release does not know, instead of refusing them.
+    #[arg(long)]
+    skip_unknown: bool,
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = super::storage_engine, default_value_t)]
     storage_engine: Kind,
@@ -44,7 +47,11 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let is_dir = is_data_dir(source, args.source_wal_dir.as_deref())?;
     let mut import = Import {
         staging: Staging::temporary(&target.data_dir)?,
-        engine: args.storage_engine,
+        options: RestoreOptions {
+            engine: args.storage_engine,
+            skip_unknown: args.skip_unknown,
+            ..RestoreOptions::default()
+        },
         notes: Vec::new(),
     };
     let store = if is_dir {
@@ -83,7 +90,7 @@ pub(super) fn is_data_dir(source: &Path, wal_dir: Option<&Path>) -> Result<bool>
 /// An import in progress.
 struct Import {
     staging: Staging,
-    engine: Kind,
+    options: RestoreOptions,
     /// The lines of the output.
     notes: Vec<String>,
 }
@@ -91,12 +98,8 @@ struct Import {
 impl Import {
     /// Builds the database from one of etcd's, and opens it.
     fn load(&mut self, file: &BoltFile) -> Result<Arc<Store>> {
-        let options = RestoreOptions {
-            engine: self.engine,
-            ..RestoreOptions::default()
-        };
         let dir = self.staging.join("db");
-        let report = restore(file, &dir, &options)?;
+        let report = restore(file, &dir, &self.options)?;
         let unknown = report.unknown.iter();
         self.notes
             .extend(unknown.map(|name| format!("not imported, unknown: {name}")));

@@ -148,7 +148,7 @@ fn options(engine: Kind, bump: u64) -> RestoreOptions {
         members: vec![member(6)],
         engine,
         revision_bump: bump,
-        disable_auth: false,
+        ..RestoreOptions::default()
     }
 }
 

@@ -120,7 +120,7 @@ impl Mirror {
         let (scratch, db) = (self.staging.scratch()?, self.staging.join("db"));
         let file = download(source, &scratch).await?;
         let restored = restore(&file, &scratch.join("new"), &RestoreOptions::default())?;
-        tracing::info!(revision = restored.revision, unknown = ?restored.unknown, "copied the source");
+        tracing::info!(revision = restored.revision, "copied the source");
         self.close()?;
         if db.exists() {
             target::rename(&db, &scratch.join("old"))?;

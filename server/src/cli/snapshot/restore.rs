@@ -11,6 +11,7 @@ use super::{Failure, check_hash};
 use crate::cli::target::{Staging, TargetArgs, check_free};
 
 #[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(super) struct Restore {
     file: PathBuf,
     /// The member's WAL directory, which must not exist yet.
@@ -31,6 +32,9 @@ pub(super) struct Restore {
     /// Disable authentication in the restored data. Users and roles are kept.
     #[arg(long)]
     disable_auth: bool,
+    /// Leave out buckets and entries that this release does not know, instead of refusing them.
+    #[arg(long)]
+    skip_unknown: bool,
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = crate::cli::storage_engine, default_value_t)]
     storage_engine: Kind,
@@ -62,6 +66,7 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
         engine: args.storage_engine,
         revision_bump: args.bump_revision,
         disable_auth: args.disable_auth,
+        skip_unknown: args.skip_unknown,
     };
     tracing::info!(
         path = %args.file.display(),

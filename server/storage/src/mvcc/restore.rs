@@ -9,7 +9,8 @@
 //! A snapshot from another member of the same cluster is completed here too, and keeps its members.
 //!
 //! Promises: the file's page structure is checked first, and every record is decoded before it is
-//! written, so a restored database opens. The database is published only after the last batch.
+//! written, so a restored database opens. The database is published only after the last batch. An
+//! unknown bucket or entry is refused, or left out on request; never in another member's snapshot.
 //!
 //! Not here: the file's SHA-256 and command-line options (`server/src/cli/snapshot.rs`).
 //!
@@ -51,6 +52,8 @@ pub struct RestoreOptions {
     pub revision_bump: u64,
     /// Switch authentication off, as `etcdctl auth disable` does. Users and roles stay.
     pub disable_auth: bool,
+    /// Leave out unknown buckets and entries, instead of refusing the snapshot.
+    pub skip_unknown: bool,
 }
 
 /// A summary of what was restored and what was skipped.
@@ -194,13 +197,6 @@ pub(super) fn complete_install(
     restore.keeps_members = true;
     restore.streamed = Some(streamed).filter(|streamed| streamed.count > 0);
     restore.buckets()?;
-    // Skipping data would let the member claim the snapshot's position without all of its state.
-    if let Some(unknown) = restore.report.unknown.first() {
-        return Err(StorageError::newer(
-            file.path(),
-            &format!("the bucket or entry {unknown}"),
-        ));
-    }
     restore.finish(more)
 }
 
@@ -247,7 +243,7 @@ impl<'a> Restore<'a> {
         let mut buckets = self.file.cursor(&self.file.root());
         while let Some((name, value)) = buckets.next()? {
             let Value::Bucket(bucket) = value else {
-                self.report.unknown.push(name.escape_ascii().to_string());
+                self.unknown(name.escape_ascii().to_string())?;
                 continue;
             };
             self.bucket(&name, &bucket)?;
@@ -264,10 +260,8 @@ impl<'a> Restore<'a> {
             };
         }
         let table = etcd::table_of(name);
-        if self.keeps_members && table.is_none() && name != etcd::META && name != etcd::CLUSTER {
-            // In a snapshot from another member, even an empty unknown bucket is refused.
-            self.report.unknown.push(name.escape_ascii().to_string());
-            return Ok(());
+        if table.is_none() && name != etcd::META && name != etcd::CLUSTER {
+            return self.unknown(name.escape_ascii().to_string());
         }
         if table == Some(Table::Key)
             && let Some(streamed) = self.streamed
@@ -283,7 +277,7 @@ impl<'a> Restore<'a> {
         while let Some((key, value)) = entries.next()? {
             let unknown = || format!("{}/{}", name.escape_ascii(), key.escape_ascii());
             let Value::Bytes(value) = value else {
-                self.report.unknown.push(unknown());
+                self.unknown(unknown())?;
                 continue;
             };
             match table {
@@ -299,22 +293,29 @@ impl<'a> Restore<'a> {
                     self.put(table, &key, value)?;
                 }
                 None if name == etcd::META => self.meta(&key, &value)?,
-                None if name == etcd::CLUSTER && etcd::is_cluster_version(&key) => {
+                None if etcd::is_cluster_version(&key) => {
                     self.put(Table::Meta, meta::CLUSTER_VERSION, value)?;
                 }
                 // A downgrade belongs to its cluster, so a restore drops it.
-                None if name == etcd::CLUSTER && etcd::is_downgrade(&key) => {
+                None if etcd::is_downgrade(&key) => {
                     if self.keeps_members {
                         self.put(Table::Meta, meta::DOWNGRADE, value)?;
                     }
                 }
-                None if name == etcd::CLUSTER => self.report.unknown.push(unknown()),
-                None => {
-                    self.report.unknown.push(name.escape_ascii().to_string());
-                    return Ok(());
-                }
+                None => self.unknown(unknown())?,
             }
         }
+        Ok(())
+    }
+
+    /// Refuses the snapshot, unless the caller has chosen to do without what this release does not
+    /// know.
+    fn unknown(&mut self, name: String) -> Result<(), StorageError> {
+        if !self.options.skip_unknown {
+            let what = format!("the bucket or entry {name}");
+            return Err(StorageError::newer(self.file.path(), &what));
+        }
+        self.report.unknown.push(name);
         Ok(())
     }
 
@@ -335,15 +336,14 @@ impl<'a> Restore<'a> {
         while let Some((key, value)) = entries.next()? {
             let Value::Bytes(value) = value else {
                 let unknown = format!("{}/{}", name.escape_ascii(), key.escape_ascii());
-                self.report.unknown.push(unknown);
+                self.unknown(unknown)?;
                 continue;
             };
             if name == etcd::MEMBERS {
                 let member = etcd::member(&value).map_err(|what| self.file.damaged(0, what))?;
-                let fields = etcd::unknown_member_fields(&value);
-                self.report.unknown.extend(
-                    fields.map(|field| format!("{}/{:x}/{field}", etcd::MEMBERS, member.id)),
-                );
+                for field in etcd::unknown_member_fields(&value) {
+                    self.unknown(format!("{}/{:x}/{field}", etcd::MEMBERS, member.id))?;
+                }
                 let bytes = member.encode_to_vec().into();
                 self.put(Table::Member, &member.id.to_be_bytes(), bytes)?;
             } else {
@@ -362,7 +362,7 @@ impl<'a> Restore<'a> {
             MetaEntry::Replaced => {}
             MetaEntry::Unknown => {
                 let unknown = format!("{}/{}", etcd::META, key.escape_ascii());
-                self.report.unknown.push(unknown);
+                self.unknown(unknown)?;
             }
         }
         Ok(())
