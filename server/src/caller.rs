@@ -1,7 +1,7 @@
 //! Identifies the sender of a request, and limits maintenance and backup certificates.
 //!
-//! `serve.rs` makes a [`Caller`] for each connection. `rpc/mux.rs` adds each call's token and puts
-//! the result into the request's extensions, for gRPC and the JSON gateway alike.
+//! `serve.rs` makes a [`Caller`] for each connection. `rpc/mux.rs` adds each call's token, for
+//! gRPC and the JSON gateway alike. tonic's services find the result in the request's extensions.
 //!
 //! Promises: a limited certificate reaches only the paths that are listed here.
 //! Not here: users and their permissions (`context/authorize.rs`).
@@ -40,13 +40,6 @@ impl Caller {
     pub fn split<T>(mut request: Request<T>) -> (Self, T) {
         let caller = request.extensions_mut().remove();
         (caller.unwrap_or_default(), request.into_inner())
-    }
-
-    /// A request from this caller, for a service that calls another service's handler.
-    pub fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        request.extensions_mut().insert(self.clone());
-        request
     }
 
     /// This connection's caller, with the method and the token of one call.

@@ -10,6 +10,7 @@
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::{BufMut, Bytes};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
@@ -25,6 +26,20 @@ pub static ENCODED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 fn settings() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+}
+
+/// Encodes an uncompressed message with gRPC's prefix, a flag byte and the length.
+pub fn encode_framed(message: &impl Message) -> Result<Bytes, Status> {
+    let bytes = message.encoded_len();
+    let length = u32::try_from(bytes).map_err(|_| {
+        Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"))
+    })?;
+    let mut buffer = Vec::with_capacity(1 + size_of_val(&length) + bytes);
+    buffer.put_u8(0);
+    buffer.put_u32(length);
+    message.encode_raw(&mut buffer);
+    ENCODED_BYTES.fetch_add(length.into(), Ordering::Relaxed);
+    Ok(buffer.into())
 }
 
 /// The codec of all generated services.

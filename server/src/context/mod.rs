@@ -7,7 +7,7 @@ pub mod fair_share;
 pub mod header;
 mod limits;
 pub mod propose;
-mod read;
+pub mod read;
 mod request_ids;
 pub mod status;
 

@@ -22,7 +22,7 @@ use crate::{loggable, spans};
 const INLINE_KEYS_MAX: i64 = 256;
 
 /// A response, with its share of the memory budget if it is large.
-type Answered<T> = Result<(T, Option<Share>), Status>;
+pub type Answered<T> = Result<(T, Option<Share>), Status>;
 
 impl Context {
     /// Serves a range, behind the read barrier unless it is serializable.

@@ -2,32 +2,77 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/key.go, server/etcdserver/v3_server.go.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
+use ballast_api::codec::Codec;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use bytes::{BufMut, BytesMut};
-use futures::Stream;
-use pb::kv_server::Kv;
+use http::Request;
 use tokio::sync::{mpsc, oneshot};
-use tonic::{Request, Response, Status};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::server::Grpc;
+use tonic::{Response, Status};
 
+use super::direct::{Requests, unary, unary_read};
+use super::mux::{ResponseFuture, unknown_method};
 use super::range_stream::send_parts;
 use super::{check, quota};
 use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
-use crate::context::budget::Share;
 use crate::context::fair_share::Work;
+use crate::context::read::Answered;
 use crate::context::{Context, call, status};
 use crate::spans;
+
+type Parts = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
 /// The KV service.
 #[derive(Clone, Debug)]
 pub struct KvService(pub Arc<Context>);
 
 impl KvService {
+    /// Routes a call to its handler.
+    pub fn serve(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
+        match call.uri().path() {
+            "/etcdserverpb.KV/Range" => unary_read(call.into_body(), |it| async move {
+                self.range(&caller, it).await
+            }),
+            "/etcdserverpb.KV/Txn" => {
+                unary_read(
+                    call.into_body(),
+                    |it| async move { self.txn(&caller, it).await },
+                )
+            }
+            "/etcdserverpb.KV/Put" => {
+                unary(
+                    call.into_body(),
+                    |it| async move { self.put(&caller, it).await },
+                )
+            }
+            "/etcdserverpb.KV/DeleteRange" => unary(call.into_body(), |it| async move {
+                self.delete_range(&caller, it).await
+            }),
+            "/etcdserverpb.KV/Compact" => unary(call.into_body(), |it| async move {
+                self.compact(&caller, it).await
+            }),
+            "/etcdserverpb.KV/RangeStream" => self.serve_range_stream(call, caller),
+            path => unknown_method(path),
+        }
+    }
+
+    fn serve_range_stream(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
+        let handler = tower::service_fn(move |request: tonic::Request<pb::RangeRequest>| {
+            let parts = self
+                .clone()
+                .range_stream(caller.clone(), request.into_inner());
+            async { parts.await.map(Response::new) }
+        });
+        let mut grpc = Grpc::new(Codec::default()).max_decoding_message_size(usize::MAX);
+        Box::pin(async move { Ok(grpc.server_streaming(handler, call).await) })
+    }
+
     /// Admits a write, with etcd's order of errors: quota, validity, permissions. The quota is not
     /// checked for a caller without permission, which must not be able to raise the alarm.
     async fn admit(
@@ -44,15 +89,12 @@ impl KvService {
         valid?;
         user
     }
-}
 
-#[tonic::async_trait]
-impl Kv for KvService {
-    async fn range(
+    pub(super) async fn range(
         &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        caller: &Caller,
+        request: pb::RangeRequest,
+    ) -> Answered<pb::RangeResponse> {
         if !request.serializable && self.0.cluster.is_learner() {
             return Err(Error::NotSupportedForLearner.into());
         }
@@ -60,18 +102,14 @@ impl Kv for KvService {
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         let read = || self.0.range(&request);
         let work = Work::Range(&request);
-        let (response, share) = self.0.read_as(&caller, need, work, read).await?;
-        Ok(with_share(response, share))
+        self.0.read_as(caller, need, work, read).await
     }
 
-    type RangeStreamStream =
-        Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
-
     async fn range_stream(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (caller, request) = Caller::split(request);
+        self,
+        caller: Caller,
+        request: pb::RangeRequest,
+    ) -> Result<Parts, Status> {
         check::range_stream(&request)?;
         let span = call::child(|| spans::range_stream(&request));
         if !request.serializable {
@@ -83,75 +121,63 @@ impl Kv for KvService {
         }
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         let user = self.0.authorize(&caller, need).await?;
-        let context = Arc::clone(&self.0);
         // Buffer one part, so that the next is read while this one is sent.
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
-            send_parts(&context, &caller, &user.name, request, &parts).await;
+            send_parts(&self.0, &caller, &user.name, request, &parts).await;
         });
-        Ok(Response::new(Box::pin(
-            tokio_stream::wrappers::ReceiverStream::new(stream),
-        )))
+        Ok(ReceiverStream::new(stream))
     }
 
     async fn put(
         &self,
-        request: Request<pb::PutRequest>,
-    ) -> Result<Response<pb::PutResponse>, Status> {
-        let (caller, mut request) = Caller::split(request);
+        caller: &Caller,
+        mut request: pb::PutRequest,
+    ) -> Result<pb::PutResponse, Status> {
         let (cost, valid) = (cost::put_cost(&request), check::put(&request));
-        let user = self
-            .admit(&caller, Need::Put(&request), cost, valid)
-            .await?;
+        let user = self.admit(caller, Need::Put(&request), cost, valid).await?;
         detach(&mut request);
-        Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
-        ))
+        self.0.propose_as(caller, user, request).await
     }
 
-    async fn delete_range(
+    pub(super) async fn delete_range(
         &self,
-        request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        caller: &Caller,
+        request: pb::DeleteRangeRequest,
+    ) -> Result<pb::DeleteRangeResponse, Status> {
         check::delete_range(&request)?;
-        let user = self.0.authorize(&caller, Need::Delete(&request)).await?;
-        Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
-        ))
+        let user = self.0.authorize(caller, Need::Delete(&request)).await?;
+        self.0.propose_as(caller, user, request).await
     }
 
-    async fn txn(
+    pub(super) async fn txn(
         &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (caller, mut request) = Caller::split(request);
+        caller: &Caller,
+        mut request: pb::TxnRequest,
+    ) -> Answered<pb::TxnResponse> {
         let valid = check::txn(&request, self.0.limits.txn_ops_max);
         let need = Need::Txn(&request);
         if apply::txn::is_read_only(&request) {
             valid?;
             let read = || self.0.read_txn(&request);
             let work = Work::Txn(&request);
-            let (response, share) = self.0.read_as(&caller, need, work, read).await?;
-            return Ok(with_share(response, share));
+            return self.0.read_as(caller, need, work, read).await;
         }
         let cost = cost::txn_cost(&request);
-        let user = self.admit(&caller, need, cost, valid).await?;
+        let user = self.admit(caller, need, cost, valid).await?;
         detach_txn(&mut request);
-        Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
-        ))
+        Ok((self.0.propose_as(caller, user, request).await?, None))
     }
 
     async fn compact(
         &self,
-        request: Request<pb::CompactionRequest>,
-    ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        caller: &Caller,
+        request: pb::CompactionRequest,
+    ) -> Result<pb::CompactionResponse, Status> {
         let physical = request.physical;
         let action = format!("revision:{} physical:{physical}", request.revision);
-        self.0.administer(&caller, &action).await?;
+        self.0.administer(caller, &action).await?;
         let (response, compaction) = self.0.propose(request).await?;
         if physical {
             let (sender, done) = oneshot::channel();
@@ -161,16 +187,8 @@ impl Kv for KvService {
                 .map_err(|_| Error::Stopped)?
                 .map_err(|_| Error::Stopped)?;
         }
-        Ok(Response::new(response))
+        Ok(response)
     }
-}
-
-fn with_share<T>(response: T, share: Option<Share>) -> Response<T> {
-    let mut response = Response::new(response);
-    if let Some(share) = share {
-        response.extensions_mut().insert(share);
-    }
-    response
 }
 
 /// Copies the key and value into a buffer of their own. As slices they would keep the whole network

@@ -6,17 +6,18 @@
 //! etcd: server/etcdserver/api/v3rpc/lease.go.
 
 use std::error::Error as _;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use futures::{Stream, StreamExt};
-use pb::lease_server::Lease;
-use tonic::{Code, Request, Response, Status, Streaming};
+use futures::FutureExt;
+use futures::future::Either;
+use http::Request;
+use tonic::{Code, Status};
 
+use super::direct::{Requests, one_for_one, unary};
+use super::mux::{ResponseFuture, unknown_method};
 use super::{quota, require_leader};
 use crate::apply::quota as cost;
 use crate::auth::{Access, Need};
@@ -35,93 +36,90 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub struct LeaseService(pub Arc<Context>);
 
-#[tonic::async_trait]
-impl Lease for LeaseService {
-    async fn lease_grant(
+impl LeaseService {
+    /// Routes a call to its handler.
+    pub(super) fn serve(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
+        match call.uri().path() {
+            "/etcdserverpb.Lease/LeaseKeepAlive" => self.serve_keep_alives(call, caller),
+            "/etcdserverpb.Lease/LeaseGrant" => unary(call.into_body(), |it| async move {
+                self.grant(&caller, it).await
+            }),
+            "/etcdserverpb.Lease/LeaseRevoke" => unary(call.into_body(), |it| async move {
+                self.revoke(&caller, it).await
+            }),
+            "/etcdserverpb.Lease/LeaseTimeToLive" => unary(call.into_body(), |it| async move {
+                self.time_to_live(&caller, it).await
+            }),
+            "/etcdserverpb.Lease/LeaseLeases" => unary(call.into_body(), |it| async move {
+                self.leases(&caller, it).await
+            }),
+            path => unknown_method(path),
+        }
+    }
+
+    pub(super) async fn grant(
         &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let (caller, mut request) = Caller::split(request);
-        let user = self.0.authorize(&caller, Need::Login).await?;
+        caller: &Caller,
+        mut request: pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, Status> {
+        let user = self.0.authorize(caller, Need::Login).await?;
         quota::check(&self.0, cost::LEASE_COST_BYTES).await?;
         while request.id == 0 {
             request.id = (self.0.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
         }
         // Enforce the minimum TTL here, because apply must not read configuration.
         request.ttl = request.ttl.max(self.0.limits.lease_ttl_secs_min);
-        let response = self.0.propose_as(&caller, user, request).await?;
-        Ok(Response::new(response))
+        self.0.propose_as(caller, user, request).await
     }
 
-    async fn lease_revoke(
+    async fn revoke(
         &self,
-        request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        caller: &Caller,
+        request: pb::LeaseRevokeRequest,
+    ) -> Result<pb::LeaseRevokeResponse, Status> {
         let need = Need::Leases(Access::Write, &[request.id]);
-        let user = self.0.authorize(&caller, need).await?;
-        Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
-        ))
+        let user = self.0.authorize(caller, need).await?;
+        self.0.propose_as(caller, user, request).await
     }
 
-    type LeaseKeepAliveStream =
-        Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let context = Arc::clone(&self.0);
-        let needs_leader = require_leader::is_requested(request.metadata().as_ref());
-        let mut lost = needs_leader.then(|| {
-            Box::pin(require_leader::lost(
-                context.raft.changes(),
-                context.watch.election_timeout,
-            ))
-        });
-        let (caller, requests) = Caller::split(request);
-        let mut responses = Box::pin(requests.then(move |request| {
+    fn serve_keep_alives(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
+        let context = self.0;
+        // This ends even a keepalive in progress: the client must reach another member before its
+        // lease expires.
+        let no_leader = if require_leader::is_requested(call.headers()) {
+            let lost = require_leader::lost(context.raft.changes(), context.watch.election_timeout);
+            Either::Left(Box::pin(lost.map(|()| Error::NoLeader.into())))
+        } else {
+            Either::Right(std::future::pending())
+        };
+        let renew = move |pb::LeaseKeepAliveRequest { id }| {
             let (context, caller) = (Arc::clone(&context), caller.clone());
             async move {
-                let id = request?.id;
                 let need = Need::Leases(Access::Write, &[id]);
                 context.authorize(&caller, need).await?;
                 keep_alive(&context, id).await
             }
-        }));
-        let responses = futures::stream::poll_fn(move |cx| {
-            // Checked even during a keepalive: the client must reach another member before its
-            // lease expires.
-            if lost
-                .take_if(|lost| lost.as_mut().poll(cx).is_ready())
-                .is_some()
-            {
-                return Poll::Ready(Some(Err(Error::NoLeader.into())));
-            }
-            responses.poll_next_unpin(cx)
-        });
-        Ok(Response::new(Box::pin(until_first_error(responses))))
+        };
+        one_for_one(call.into_body(), no_leader, renew)
     }
 
-    async fn lease_time_to_live(
+    async fn time_to_live(
         &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let (caller, request) = Caller::split(request);
-        self.0.authorize(&caller, Need::Login).await?;
+        caller: &Caller,
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+        self.0.authorize(caller, Need::Login).await?;
         let response = time_to_live(&self.0, request).await?;
         // Checks the keys that the leader returned, which this member may not have yet.
-        self.0
-            .authorize(&caller, Need::Keys(&response.keys))
-            .await?;
-        Ok(Response::new(response))
+        self.0.authorize(caller, Need::Keys(&response.keys)).await?;
+        Ok(response)
     }
 
-    async fn lease_leases(
+    async fn leases(
         &self,
-        request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        caller: &Caller,
+        _: pb::LeaseLeasesRequest,
+    ) -> Result<pb::LeaseLeasesResponse, Status> {
         // etcd responds from local state. Try a read barrier first, and fall back to local state if
         // the leader does not confirm it soon.
         if self.0.raft.status().leader != 0 {
@@ -130,14 +128,14 @@ impl Lease for LeaseService {
         }
         let leases = self.0.lessor.ids();
         let need = Need::Leases(Access::Read, &leases);
-        self.0.authorize(&Caller::of(&request), need).await?;
-        Ok(Response::new(pb::LeaseLeasesResponse {
+        self.0.authorize(caller, need).await?;
+        Ok(pb::LeaseLeasesResponse {
             header: Some(self.0.headers.at(self.0.store.view().revision())),
             leases: leases
                 .into_iter()
                 .map(|id| pb::LeaseStatus { id })
                 .collect(),
-        }))
+        })
     }
 }
 
@@ -234,9 +232,8 @@ pub(super) async fn keep_alive_as_leader(
                     remaining_ttl: 0,
                 };
                 let checkpoints = vec![checkpoint];
-                context
-                    .propose(pb::LeaseCheckpointRequest { checkpoints })
-                    .await?;
+                // Boxed because the future is large and rarely needed.
+                Box::pin(context.propose(pb::LeaseCheckpointRequest { checkpoints })).await?;
             }
             // This member was just elected, and its lessor is about to be promoted.
             Renewal::NotLeading if context.raft.is_leader() => {
@@ -294,17 +291,5 @@ pub(super) async fn time_to_live_as_leader(
             ttl: -1,
             ..Default::default()
         },
-    })
-}
-
-/// Ends the stream after its first error.
-fn until_first_error<T, S>(responses: S) -> impl Stream<Item = Result<T, Status>>
-where
-    S: Stream<Item = Result<T, Status>>,
-{
-    responses.scan(false, |ended, response| {
-        let pass = !*ended;
-        *ended = response.is_err();
-        futures::future::ready(pass.then_some(response))
     })
 }

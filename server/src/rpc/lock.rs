@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use ballast_api::etcdserverpb::kv_server::Kv;
 use ballast_api::v3lockpb as pb;
 use bytes::Bytes;
 use pb::lock_server::Lock;
@@ -42,9 +41,10 @@ impl Lock for LockService {
         &self,
         request: Request<pb::UnlockRequest>,
     ) -> Result<Response<pb::UnlockResponse>, Status> {
-        let request = request.map(|request| delete(request.key));
-        let deleted = KvService(Arc::clone(&self.0)).delete_range(request).await;
-        let header = deleted.map_err(etcd_code)?.into_inner().header;
+        let (caller, request) = Caller::split(request);
+        let kv = KvService(Arc::clone(&self.0));
+        let deleted = kv.delete_range(&caller, delete(request.key)).await;
+        let header = deleted.map_err(etcd_code)?.header;
         Ok(Response::new(pb::UnlockResponse { header }))
     }
 }

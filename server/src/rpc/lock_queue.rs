@@ -16,8 +16,6 @@ use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
 use bytes::Bytes;
 use pb::compare::{CompareTarget, TargetUnion};
-use pb::kv_server::Kv;
-use pb::lease_server::Lease;
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
@@ -127,14 +125,14 @@ impl Queue {
         if lease != 0 {
             return Ok(lease);
         }
-        let request = self.caller.request(pb::LeaseGrantRequest {
+        let request = pb::LeaseGrantRequest {
             ttl: DEFAULT_TTL_SECS,
             id: 0,
-        });
+        };
         let granted = LeaseService(Arc::clone(&self.context))
-            .lease_grant(request)
+            .grant(&self.caller, request)
             .await;
-        Ok(granted.map_err(etcd_code)?.into_inner().id)
+        Ok(granted.map_err(etcd_code)?.id)
     }
 
     /// The key at the front at `revision`, or now for 0.
@@ -153,13 +151,13 @@ impl Queue {
     }
 
     pub(super) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        let response = self.kv().txn(self.caller.request(request)).await;
-        Ok(response.map_err(etcd_code)?.into_inner())
+        let response = self.kv().txn(&self.caller, request).await;
+        Ok(response.map_err(etcd_code)?.0)
     }
 
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        let response = self.kv().range(self.caller.request(request)).await;
-        Ok(response.map_err(etcd_code)?.into_inner())
+        let response = self.kv().range(&self.caller, request).await;
+        Ok(response.map_err(etcd_code)?.0)
     }
 
     fn kv(&self) -> KvService {

@@ -1,6 +1,4 @@
-//! Reads and writes length-prefixed gRPC messages, for layers that re-encode a body.
-//!
-//! Other calls bypass this file: tonic decodes them straight from the connection.
+//! Reads and writes length-prefixed gRPC messages, for the parts of a call that bypass tonic.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
@@ -27,14 +25,14 @@ pub enum Part {
 
 /// Reads a body part by part.
 #[derive(Debug)]
-pub struct Reader {
-    body: Body,
+pub struct Reader<B = Body> {
+    body: B,
     buffer: BytesMut,
     message_bytes_max: usize,
 }
 
-impl Reader {
-    pub fn new(body: Body, message_bytes_max: usize) -> Self {
+impl<B: http_body::Body<Data = Bytes, Error = Status> + Unpin> Reader<B> {
+    pub fn new(body: B, message_bytes_max: usize) -> Self {
         Self {
             body,
             buffer: BytesMut::new(),
@@ -74,7 +72,8 @@ impl Reader {
                 "grpc: received unexpected payload format {flag}"
             )));
         }
-        if self.buffer.len() < FRAME_HEADER_BYTES + length {
+        if let missing @ 1.. = (FRAME_HEADER_BYTES + length).saturating_sub(self.buffer.len()) {
+            self.buffer.reserve(missing);
             return Ok(None);
         }
         self.buffer.advance(FRAME_HEADER_BYTES);

@@ -5,7 +5,7 @@
 //!   reads from the store.
 //! - `lock.rs` and `election.rs` are built on the KV service, through `lock_queue.rs`.
 //! - Around every client call: `mux.rs` routes it, applying `gzip.rs`, `limit.rs`, `deadline.rs`
-//!   and `require_leader.rs`.
+//!   and `require_leader.rs`. `direct.rs` reads and writes the messages of KV and Lease calls.
 //! - Parts of handlers: `check.rs`, `quota.rs`, `members.rs`, `range_stream.rs`, `snapshot.rs`,
 //!   `login.rs`.
 //!
@@ -18,6 +18,7 @@ pub mod auth;
 pub mod check;
 pub mod cluster;
 pub mod deadline;
+pub mod direct;
 pub mod election;
 mod gzip;
 mod insight;

@@ -11,8 +11,6 @@ use ballast_api::ballast::v1::insight_server::InsightServer;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::auth_server::AuthServer;
 use ballast_api::etcdserverpb::cluster_server::ClusterServer;
-use ballast_api::etcdserverpb::kv_server::KvServer;
-use ballast_api::etcdserverpb::lease_server::LeaseServer;
 use ballast_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use ballast_api::v3electionpb::election_server::ElectionServer;
 use ballast_api::v3lockpb::lock_server::LockServer;
@@ -55,8 +53,7 @@ const LEARNER_METHODS: [&str; 3] = [
     "/etcdserverpb.Maintenance/Snapshot",
 ];
 
-pub(super) type ResponseFuture =
-    Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
 pub type RequestBody = http_body_util::Either<ReceivedBody, Body>;
@@ -64,9 +61,9 @@ pub type RequestBody = http_body_util::Either<ReceivedBody, Body>;
 /// All gRPC services for clients.
 #[derive(Debug)]
 pub struct Mux {
-    kv: KvServer<KvService>,
+    kv: KvService,
     watch: WatchService,
-    lease: LeaseServer<LeaseService>,
+    lease: LeaseService,
     lock: LockServer<LockService>,
     election: ElectionServer<ElectionService>,
     cluster: ClusterServer<ClusterService>,
@@ -85,9 +82,9 @@ impl Mux {
         let share = || Arc::clone(context);
         let any = usize::MAX;
         Self {
-            kv: KvServer::new(KvService(share())).max_decoding_message_size(any),
+            kv: KvService(share()),
             watch: WatchService::new(context),
-            lease: LeaseServer::new(LeaseService(share())).max_decoding_message_size(any),
+            lease: LeaseService(share()),
             lock: LockServer::new(LockService(share())).max_decoding_message_size(any),
             election: ElectionServer::new(ElectionService(share())).max_decoding_message_size(any),
             cluster: ClusterServer::new(ClusterService(share())).max_decoding_message_size(any),
@@ -146,13 +143,12 @@ impl Mux {
         }
         let caller = caller.for_call(name.unwrap_or_default(), request.headers());
         let limit = self.message_bytes_max;
-        let mut request = request.map(|body| LimitedBody::new(body, limit, method));
-        request.extensions_mut().insert(caller);
+        let request = request.map(|body| LimitedBody::new(body, limit, method));
         let timeout = request
             .headers()
             .get(&deadline::TIMEOUT)
             .and_then(deadline::parse);
-        let mut handler = self.serve(request);
+        let mut handler = self.serve(request, caller);
         if let Some(timeout) = timeout {
             let streams = method.is_some_and(|method| method.kind != Kind::Unary);
             handler = deadline::limit(handler, timeout, streams);
@@ -160,8 +156,11 @@ impl Mux {
         Handling::new(handler, call)
     }
 
-    fn serve(&self, request: Request<LimitedBody<RequestBody>>) -> ResponseFuture {
-        let service = request.uri().path().split('/').nth(1).unwrap_or_default();
+    fn serve(
+        &self,
+        mut request: Request<LimitedBody<RequestBody>>,
+        caller: Caller,
+    ) -> ResponseFuture {
         let requires_leader = super::require_leader::is_requested(request.headers());
         if !LEARNER_METHODS.contains(&request.uri().path()) && self.context.cluster.is_learner() {
             return refuse(Error::NotSupportedForLearner.into());
@@ -173,9 +172,15 @@ impl Mux {
         if requires_leader && self.leadership.borrow().leader == 0 {
             return refuse(Error::NoLeader.into());
         }
+        if request.uri().path().starts_with("/etcdserverpb.KV/") {
+            return self.kv.clone().serve(request, caller);
+        }
+        if request.uri().path().starts_with("/etcdserverpb.Lease/") {
+            return self.lease.clone().serve(request, caller);
+        }
+        request.extensions_mut().insert(caller);
+        let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         match service {
-            "etcdserverpb.KV" => self.kv.clone().call(request),
-            "etcdserverpb.Lease" => self.lease.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
@@ -191,6 +196,12 @@ impl Mux {
             _ => unknown(format!("unknown service {service}")),
         }
     }
+}
+
+/// Refuses a path of a known service.
+pub(super) fn unknown_method(path: &str) -> ResponseFuture {
+    let (service, method) = path[1..].rsplit_once('/').unwrap_or_default();
+    unknown(format!("unknown method {method} for service {service}"))
 }
 
 fn unknown(text: String) -> ResponseFuture {

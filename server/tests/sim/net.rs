@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::peer_server::PeerServer;
-use ballast_api::etcdserverpb::kv_server::KvServer;
+use ballast_server::caller::Caller;
 use ballast_server::context::Context;
 use ballast_server::net::stream::Socket;
 use ballast_server::net::url::Url;
@@ -22,6 +22,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tonic::body::Body;
 use tower::Service;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -59,15 +60,15 @@ pub(crate) async fn serve(context: Arc<Context>) -> io::Result<()> {
     let peer = PeerServer::new(PeerService(Arc::clone(&context)))
         .max_decoding_message_size(usize::MAX)
         .max_encoding_message_size(usize::MAX);
-    let kv = KvServer::new(KvService(context));
+    let kv = KvService(context);
     loop {
         let (stream, _) = listener.accept().await?;
         let (peer, kv) = (peer.clone(), kv.clone());
         let service = service_fn(move |request: Request<Incoming>| {
-            let (mut peer, mut kv) = (peer.clone(), kv.clone());
+            let (mut peer, kv) = (peer.clone(), kv.clone());
             async move {
                 if request.uri().path().starts_with("/etcdserverpb.KV/") {
-                    kv.call(request).await
+                    kv.serve(request.map(Body::new), Caller::default()).await
                 } else {
                     peer.call(request).await
                 }

@@ -1,0 +1,297 @@
+//! Serves the gRPC calls of the KV and Lease services without tonic's generated server.
+//!
+//! That server treats every call as two streams, and hands the caller over in the request's
+//! extensions. This takes a dozen allocations, which are much of the cost of a small request.
+//!
+//! Promises: a unary handler runs only after the whole request has arrived.
+//! Not here: the limit on a message's size, which the body enforces (`limit.rs`).
+
+use std::future::ready;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use ballast_api::codec::encode_framed;
+use bytes::Bytes;
+use futures::future::{Either, select};
+use futures::{TryFutureExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+
+use super::messages::{Part, Reader};
+use super::mux::ResponseFuture;
+use crate::context::read::Answered;
+
+/// The body of a call.
+pub trait Requests: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static {}
+
+impl<B: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static> Requests for B {}
+
+/// Serves a call of one request and one response.
+pub(super) fn unary<Asked: Message + Default, Answer: Message, Handling>(
+    body: impl Requests,
+    handle: impl FnOnce(Asked) -> Handling + Send + 'static,
+) -> ResponseFuture
+where
+    Handling: Future<Output = Result<Answer, Status>> + Send,
+{
+    unary_read(body, |request| {
+        handle(request).map_ok(|answer| (answer, None))
+    })
+}
+
+/// Like [`unary`], for a response that may hold a share of the memory budget.
+pub(super) fn unary_read<Asked: Message + Default, Answer: Message, Handling>(
+    body: impl Requests,
+    handle: impl FnOnce(Asked) -> Handling + Send + 'static,
+) -> ResponseFuture
+where
+    Handling: Future<Output = Answered<Answer>> + Send,
+{
+    let mut reader = Reader::new(body, usize::MAX);
+    Box::pin(async move {
+        let request = match only_message(&mut reader).await.and_then(decode) {
+            Ok(request) => request,
+            Err(status) => return Ok(status.into_http()),
+        };
+        drop(reader);
+        let answered = handle(request).await.and_then(|(answer, share)| {
+            let mut response = response(Body::new(Reply::Message(encode_framed(&answer)?)));
+            if let Some(share) = share {
+                response.extensions_mut().insert(share);
+            }
+            Ok(response)
+        });
+        Ok(answered.unwrap_or_else(Status::into_http))
+    })
+}
+
+/// Serves a stream that gets one response for each request, in turn. The first error ends it, and
+/// so does `interrupt`, even while a request is being handled.
+pub(super) fn one_for_one<Asked: Message + Default, Answer: Message, Handling>(
+    body: impl Requests,
+    interrupt: impl Future<Output = Status> + Send + Unpin + 'static,
+    handle: impl FnMut(Asked) -> Handling + Send + 'static,
+) -> ResponseFuture
+where
+    Handling: Future<Output = Result<Answer, Status>> + Send,
+{
+    let open = Some((Reader::new(body, usize::MAX), interrupt, handle));
+    let frames = stream::unfold(open, |mut open| async move {
+        let (reader, interrupt, handle) = open.as_mut()?;
+        let next = {
+            let answer = pin!(async {
+                let Some(message) = next_message(reader).await? else {
+                    return Ok(None);
+                };
+                let handling = handle(decode(message)?);
+                encode_framed(&handling.await?).map(Some)
+            });
+            match select(interrupt, answer).await {
+                Either::Left((status, _)) => Err(status),
+                Either::Right((next, _)) => next,
+            }
+        };
+        Some(match next {
+            Ok(Some(message)) => (Ok(Frame::data(message)), open),
+            Ok(None) => (Ok(success()), None),
+            Err(status) => {
+                let mut trailers = HeaderMap::new();
+                let added = status.add_header(&mut trailers);
+                (added.map(|()| Frame::trailers(trailers)), None)
+            }
+        })
+    });
+    Box::pin(ready(Ok(response(Body::new(StreamBody::new(frames))))))
+}
+
+/// Returns `None` at the end of the requests.
+async fn next_message(reader: &mut Reader<impl Requests>) -> Result<Option<Bytes>, Status> {
+    match reader.next().await? {
+        Some(Part::Message {
+            compressed: true, ..
+        }) => Err(Status::internal(
+            "grpc: compressed flag set with identity or empty encoding",
+        )),
+        Some(Part::Message { bytes, .. }) => Ok(Some(bytes)),
+        Some(Part::Trailers(_)) | None => Ok(None),
+    }
+}
+
+/// Reads the requests to their end, and returns the first. Further ones are ignored.
+async fn only_message(reader: &mut Reader<impl Requests>) -> Result<Bytes, Status> {
+    let mut first = None;
+    while let Some(message) = next_message(reader).await? {
+        first.get_or_insert(message);
+    }
+    first.ok_or_else(|| Status::internal("Missing request message."))
+}
+
+fn decode<Asked: Message + Default>(message: Bytes) -> Result<Asked, Status> {
+    Asked::decode(message).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
+}
+
+fn success() -> Frame<Bytes> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    Frame::trailers(trailers)
+}
+
+/// The body of a successful unary response, by the frame that it sends next.
+enum Reply {
+    Message(Bytes),
+    Trailers,
+    Ended,
+}
+
+impl http_body::Body for Reply {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Ready(match std::mem::replace(&mut *self, Self::Ended) {
+            Self::Message(bytes) => {
+                *self = Self::Trailers;
+                Some(Ok(Frame::data(bytes)))
+            }
+            Self::Trailers => Some(Ok(success())),
+            Self::Ended => None,
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Self::Ended)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::etcdserverpb::PutRequest;
+    use futures::StreamExt;
+    use http_body_util::BodyExt;
+    use tonic::Code;
+
+    use super::*;
+    use crate::rpc::messages::framed;
+
+    type Chunk = Result<Bytes, Status>;
+
+    fn put(key: &'static str) -> Bytes {
+        let request = PutRequest {
+            key: key.into(),
+            ..PutRequest::default()
+        };
+        framed(false, &request.encode_to_vec())
+    }
+
+    /// Calls a method that returns its request.
+    async fn echo(chunks: Vec<Chunk>) -> Result<Bytes, Code> {
+        let frames = chunks.into_iter().map(|chunk| chunk.map(Frame::data));
+        let body = StreamBody::new(futures::stream::iter(frames));
+        let Ok(response) = unary(body, async |request: PutRequest| Ok(request)).await;
+        assert_eq!(response.headers()[CONTENT_TYPE], "application/grpc");
+        if let Some(status) = Status::from_header_map(response.headers()) {
+            assert!(http_body::Body::is_end_stream(response.body()));
+            return Err(status.code());
+        }
+        let body = response.into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+        Ok(body.to_bytes())
+    }
+
+    #[tokio::test]
+    async fn the_first_message_is_served_however_the_body_is_cut() {
+        for first in [put("first"), put("")] {
+            let sent = [first.clone(), put("second")].concat();
+            for cut in 1..=sent.len() {
+                let chunks = sent.chunks(cut).map(Bytes::copy_from_slice).map(Ok);
+                assert_eq!(echo(chunks.collect()).await, Ok(first.clone()));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_missing_truncated_or_malformed_message_is_an_internal_error() {
+        for sent in [
+            Bytes::new(),
+            put("key").slice(..3),
+            put("key").slice(..7),
+            [&put("key")[..], &[0]].concat().into(),
+            framed(true, b""),
+            Bytes::from_static(&[2, 0, 0, 0, 0]),
+            framed(false, &[0xff]),
+        ] {
+            assert_eq!(echo(vec![Ok(sent)]).await, Err(Code::Internal));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_whose_body_fails_after_the_message_is_not_served() {
+        let chunks = vec![Ok(put("key")), Err(Status::cancelled(""))];
+        assert_eq!(echo(chunks).await, Err(Code::Cancelled));
+    }
+
+    /// Streams `sent` to a method that returns its request, and never responds to the key "hang".
+    /// Returns the responses and the status.
+    async fn echo_each(sent: &[Bytes], interrupted: bool) -> (Bytes, Code) {
+        let chunks = stream::iter([Bytes::from(sent.concat())]);
+        let body = StreamBody::new(chunks.map(|chunk| Ok(Frame::data(chunk))));
+        let interrupt = Box::pin(async move {
+            if !interrupted {
+                std::future::pending::<()>().await;
+            }
+            tokio::task::yield_now().await;
+            Status::unavailable("")
+        });
+        let handle = async |request: PutRequest| match &request.key[..] {
+            b"hang" => std::future::pending().await,
+            b"refuse" => Err(Status::permission_denied("")),
+            _ => Ok(request),
+        };
+        let Ok(response) = one_for_one(body, interrupt, handle).await;
+        let body = response.into_body().collect().await.unwrap();
+        let status = Status::from_header_map(body.trailers().unwrap()).unwrap();
+        (body.to_bytes(), status.code())
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_answered_in_order_until_its_end_or_its_first_error() {
+        let (a, b) = (put("a"), put("b"));
+        let both = [a.clone(), b.clone()];
+        assert_eq!(
+            echo_each(&both, false).await,
+            (both.concat().into(), Code::Ok)
+        );
+        assert_eq!(echo_each(&[], false).await, (Bytes::new(), Code::Ok));
+        for (bad, code) in [
+            (put("refuse"), Code::PermissionDenied),
+            (framed(false, &[0xff]), Code::Internal),
+            (framed(true, b""), Code::Internal),
+        ] {
+            let sent = [a.clone(), bad, b.clone()];
+            assert_eq!(echo_each(&sent, false).await, (a.clone(), code));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_interrupt_ends_a_stream_whose_request_is_being_handled() {
+        let ended = echo_each(&[put("hang")], true).await;
+        assert_eq!(ended, (Bytes::new(), Code::Unavailable));
+    }
+}
