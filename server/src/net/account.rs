@@ -12,12 +12,13 @@
 //! etcd has no such bound.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::receive::ReceiveTimer;
@@ -46,7 +47,9 @@ struct State {
     bytes: AtomicUsize,
     /// The part of `bytes` that was read from the socket and has not reached a handler.
     unparsed: AtomicUsize,
-    evicted: CancellationToken,
+    /// Not a `CancellationToken`, which takes a lock to be read: every response reads this.
+    evicted: AtomicBool,
+    connection: AtomicWaker,
 }
 
 /// Bytes that count against an account until this is dropped.
@@ -73,7 +76,8 @@ impl Accounts {
             id: self.next_id.fetch_add(1, Relaxed),
             bytes: AtomicUsize::new(0),
             unparsed: AtomicUsize::new(0),
-            evicted: CancellationToken::new(),
+            evicted: AtomicBool::new(false),
+            connection: AtomicWaker::new(),
         });
         self.open.lock().insert(state.id, Arc::downgrade(&state));
         Account(Some(state))
@@ -99,12 +103,13 @@ impl Accounts {
     fn evict_largest(&self) {
         let mut states = self.states();
         // The memory of an evicted connection is about to be freed.
-        states.retain(|state| state.units() > 0 && !state.evicted.is_cancelled());
+        states.retain(|state| state.units() > 0 && !state.evicted.load(Relaxed));
         let units: usize = states.iter().map(|state| state.units()).sum();
         if units > self.bytes_max / UNIT_BYTES
             && let Some(largest) = states.iter().max_by_key(|state| state.units())
         {
-            largest.evicted.cancel();
+            largest.evicted.store(true, Relaxed);
+            largest.connection.wake();
         }
     }
 }
@@ -201,22 +206,29 @@ impl Account {
     }
 
     pub fn is_evicted(&self) -> bool {
-        // A connection without a whole unit is never chosen, which spares it the token's lock.
         let state = self.0.as_ref();
-        state.is_some_and(|state| state.units() > 0 && state.evicted.is_cancelled())
+        state.is_some_and(|state| state.evicted.load(Relaxed))
     }
 
     pub fn receive_timer(&self) -> ReceiveTimer {
         ReceiveTimer::new(self.0.as_ref().map(|state| state.all.receive_timeout))
     }
 
-    /// Resolves, to the bytes that it holds, when the connection must be closed.
+    /// Resolves, to the bytes that it holds, when the connection must be closed. Only one task may
+    /// wait for this.
     pub async fn evicted(&self) -> usize {
         let Some(state) = &self.0 else {
             return std::future::pending().await;
         };
-        state.evicted.cancelled().await;
-        state.bytes.load(Relaxed)
+        std::future::poll_fn(|cx| {
+            state.connection.register(cx.waker());
+            if self.is_evicted() {
+                Poll::Ready(state.bytes.load(Relaxed))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
     }
 }
 

@@ -11,7 +11,7 @@
 //!
 //! etcd: grpc-go's http2Server.handlePing, with the policy set in server/embed/etcd.go.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -48,7 +48,7 @@ pub struct PingLimiter<S> {
     inbound: Frames,
     outbound: Frames,
     /// The stream IDs of the calls that the server has not finished.
-    open: HashSet<u32>,
+    open: BTreeSet<u32>,
     last_stream_id: u32,
     last_ping: Option<Instant>,
     strikes: u32,
@@ -112,7 +112,7 @@ impl<S> PingLimiter<S> {
             preface: min_time.map(|_| 0),
             inbound: Frames::default(),
             outbound: Frames::default(),
-            open: HashSet::new(),
+            open: BTreeSet::new(),
             last_stream_id: 0,
             last_ping: None,
             strikes: 0,
