@@ -18,7 +18,9 @@ use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
-use redb::{CursorMut, OwnedAccessGuard, ReadOnlyTable, ReadableTable, Table, TableDefinition};
+use redb::{
+    CursorMut, OwnedAccessGuard, OwnedRange, ReadOnlyTable, ReadableTable, Table, TableDefinition,
+};
 
 type Id = (&'static [u8], u32);
 type Block = &'static [u8];
@@ -99,14 +101,46 @@ fn pieces<'a>(
 /// Reads the pairs of one transaction.
 pub(super) struct Reader {
     table: ReadOnlyTable<Id, Block>,
-    /// The block in which the last visit ended: keys that are read together were often written
-    /// together.
-    last: Option<(OwnedAccessGuard<Id>, OwnedAccessGuard<Block>)>,
+    /// Where the last visit ended: keys that are read together were often written together.
+    position: Option<Position>,
+    /// The last key seen, and its partial value if that spans blocks. Kept for their capacity.
+    key: Vec<u8>,
+    gathered: Vec<u8>,
+}
+
+/// A block, and the blocks after it.
+struct Position {
+    id: OwnedAccessGuard<Id>,
+    block: OwnedAccessGuard<Block>,
+    following: OwnedRange<Id, Block>,
+}
+
+impl Position {
+    fn next(mut blocks: OwnedRange<Id, Block>) -> Result<Option<Self>, Fault> {
+        let first = blocks.next().transpose()?;
+        Ok(first.map(|(id, block)| Self {
+            id,
+            block,
+            following: blocks,
+        }))
+    }
+
+    /// Whether the first pair at or after `start` is known to begin in this block.
+    fn covers(&self, start: &[u8]) -> bool {
+        let first = Piece::take(&mut self.block.value());
+        first.is_some_and(|first| (first.key, first.offset) <= (start, 0))
+            && start <= self.id.value().0
+    }
 }
 
 impl Reader {
     pub(super) fn new(table: ReadOnlyTable<Id, Block>) -> Self {
-        Self { table, last: None }
+        Self {
+            table,
+            position: None,
+            key: Vec::new(),
+            gathered: Vec::new(),
+        }
     }
 
     /// Looks up `key` and passes its value to `read`.
@@ -115,17 +149,6 @@ impl Reader {
         key: &[u8],
         mut read: impl FnMut(&[u8]) -> Result<T, Fault>,
     ) -> Result<Option<T>, Fault> {
-        if let Some((_, block)) = self.last.as_ref().filter(|(id, _)| key <= id.value().0) {
-            for piece in pieces(block.value(), key) {
-                let piece = piece?;
-                if piece.key == key && piece.is_whole() {
-                    return read(&piece.bytes).map(Some);
-                }
-                if piece.key >= key {
-                    break;
-                }
-            }
-        }
         let mut found = None;
         self.visit(key, |first, value| {
             if first == key {
@@ -142,11 +165,14 @@ impl Reader {
         start: &[u8],
         mut each: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fault>,
     ) -> Result<(), Fault> {
-        // The last key seen, and its partial value if that spans blocks.
-        let (mut key, mut gathered) = (Vec::new(), Vec::new());
-        for entry in self.table.range_owned((start, 0)..)? {
-            let (id, block) = &*self.last.insert(entry?);
-            for piece in pieces(block.value(), id.value().0) {
+        if !self.position.as_ref().is_some_and(|at| at.covers(start)) {
+            self.position = Position::next(self.table.range_owned((start, 0)..)?)?;
+        }
+        let (key, gathered) = (&mut self.key, &mut self.gathered);
+        key.clear();
+        gathered.clear();
+        while let Some(at) = &self.position {
+            for piece in pieces(at.block.value(), at.id.value().0) {
                 let piece = piece?;
                 if key.is_empty() && piece.key < start {
                     continue;
@@ -159,7 +185,7 @@ impl Reader {
                 if !follows || piece.offset != gathered.len() {
                     return Err(Fault::incomplete(piece.key));
                 }
-                piece.key.clone_into(&mut key);
+                piece.key.clone_into(key);
                 let value = if piece.is_whole() {
                     &piece.bytes[..]
                 } else {
@@ -169,16 +195,19 @@ impl Reader {
                 if piece.continues {
                     continue;
                 }
-                if each(&key, value)?.is_break() {
+                if each(key, value)?.is_break() {
                     return Ok(());
                 }
                 gathered.clear();
+            }
+            if let Some(finished) = self.position.take() {
+                self.position = Position::next(finished.following)?;
             }
         }
         if gathered.is_empty() {
             Ok(())
         } else {
-            Err(Fault::incomplete(&key))
+            Err(Fault::incomplete(key))
         }
     }
 }
