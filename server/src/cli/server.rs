@@ -74,7 +74,7 @@ fn prepare(config: &Config) -> Result<(), ExitCode> {
         }
     };
     logging::start(config.log_level, config.log_format, outputs);
-    // The allocator asks for huge pages, which would cost an idle store twice its memory.
+    // A kernel that uses huge pages unasked would double the memory of an idle store.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(error = %error, "failed to disable transparent huge pages");
     }
