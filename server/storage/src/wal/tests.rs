@@ -313,13 +313,16 @@ fn a_manual_step_syncs_the_queue_and_a_crash_loses_later_entries() {
 #[test]
 fn requests_that_wait_share_one_sync() {
     #[derive(Debug, Default)]
-    struct Syncs(AtomicU64);
+    struct Syncs {
+        count: AtomicU64,
+        /// No sync starts while the test holds this.
+        gate: parking_lot::Mutex<()>,
+    }
     impl WalObserver for Syncs {
         fn around_sync(&self, sync: &mut dyn FnMut()) {
-            // Long enough for the rest to queue up behind the first.
-            std::thread::sleep(Duration::from_millis(50));
+            drop(self.gate.lock());
             sync();
-            self.0.fetch_add(1, Ordering::SeqCst);
+            self.count.fetch_add(1, Ordering::SeqCst);
         }
     }
     let dir = tempfile::tempdir().unwrap();
@@ -327,20 +330,22 @@ fn requests_that_wait_share_one_sync() {
     let mut options = options(dir.path());
     options.observer = Arc::clone(&syncs) as Arc<dyn WalObserver>;
     let wal = Wal::open(options).unwrap();
-    let before = syncs.0.load(Ordering::SeqCst);
+    let before = syncs.count.load(Ordering::SeqCst);
     let (sender, receiver) = mpsc::channel();
+    let gate = syncs.gate.lock();
     for index in 1..=200 {
         let sender = sender.clone();
         let done: Done = Box::new(move |result| sender.send((index, result)).unwrap());
         wal.append(vec![entry(index, 1, "x")], done);
     }
+    drop(gate);
     for expected in 1..=200 {
         let (index, result) = receiver.recv().unwrap();
         result.unwrap();
         assert_eq!(index, expected, "callbacks come in order");
     }
-    let took = syncs.0.load(Ordering::SeqCst) - before;
-    assert!(took <= 4, "{took} syncs for 200 entries");
+    let took = syncs.count.load(Ordering::SeqCst) - before;
+    assert!(took <= 2, "{took} syncs for 200 entries");
 }
 
 #[test]
