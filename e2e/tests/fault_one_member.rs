@@ -26,8 +26,8 @@ async fn put(client: &Client, key: usize, bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Starts three members. The first leads and has its log on the returned disk.
-async fn start_with_leader_on_lossy_disk() -> Result<(Lossy, Members)> {
+/// Starts three members. The first has its log on the returned disk.
+async fn start_with_lossy_disk() -> Result<(Lossy, Members)> {
     let disk = Lossy::start(Names::Journal)?;
     let mut members = Members::prepare(Setup::new(Program::under_test()?, &[]), 3)?;
     let wal = format!("--wal-dir={}", disk.path().join("wal").display());
@@ -36,11 +36,14 @@ async fn start_with_leader_on_lossy_disk() -> Result<(Lossy, Members)> {
         member.server.spawn()?;
     }
     members.wait_healthy(TIMEOUT).await?;
+    Ok((disk, members))
+}
+
+async fn make_first_member_leader(members: &Members) -> Result<()> {
     wait::wait_for("the first member leads", TIMEOUT, || async {
         members.move_leader(0).await.map(Some)
     })
-    .await?;
-    Ok((disk, members))
+    .await
 }
 
 /// Writes through a follower until the leader has changed, and once more. No write may fail.
@@ -71,8 +74,10 @@ async fn wait_for_readyz(members: &Members, status: u16, line: &str) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_log_disk_is_full_hands_over_and_no_write_fails() -> Result<()> {
-    let (disk, members) = start_with_leader_on_lossy_disk().await?;
+async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_fails() -> Result<()>
+{
+    let (disk, members) = start_with_lossy_disk().await?;
+    make_first_member_leader(&members).await?;
     disk.ask(&format!("full {}", disk.stats()?.used_bytes + (1 << 20)))?;
     let slowest = write_through_the_handover(&members, 256 << 10).await?;
     say(&format!("full disk: the slowest write took {slowest:?}"));
@@ -82,12 +87,9 @@ async fn a_leader_whose_log_disk_is_full_hands_over_and_no_write_fails() -> Resu
         .await
         .context("through the former leader")?;
     disk.ask("full max")?;
-    wait_for_readyz(&members, 200, "[+]disk ok").await
-}
+    wait_for_readyz(&members, 200, "[+]disk ok").await?;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_log_disk_hangs_hands_over_and_no_write_fails() -> Result<()> {
-    let (disk, members) = start_with_leader_on_lossy_disk().await?;
+    make_first_member_leader(&members).await?;
     disk.ask("slow-sync 8000")?;
     let started = wait::now();
     let slowest = write_through_the_handover(&members, 100).await?;
