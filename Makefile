@@ -27,6 +27,9 @@ MEMBERS ?= 1
 ROUNDS ?= 3
 # `make bench` runs only these rows, and prints them instead of writing to docs.
 ROWS ?=
+# Another build of the server: `make bench` compares with it instead of etcd, and only prints the
+# results; `make nemesis` upgrades to it and back.
+OTHER ?=
 # The size of the store in the `size` rows.
 SIZE_MIB ?= 8192
 SIZE_KEYS ?= 5000000
@@ -124,9 +127,14 @@ crds: ## regenerate crds/ and the chart's copy from the Rust types
 
 # ---- test: check, then the wire, peer and Kubernetes suites --------------------------------------
 
-.PHONY: test test-full test-wire test-peers test-kube test-install
+RUNS ?= 10
+
+.PHONY: test test-busy test-full test-wire test-peers test-kube test-install
 test: check build ## everything that CI runs
 	$(E2E) test
+
+test-busy: ## `make test` RUNS times while one core is kept busy; stops at the first failure
+	./.ci/busy $(RUNS) $(MAKE) test
 
 test-full: check build ## also the long suites; resumable; writes test-report.md in the cache
 	$(E2E) test --full --report $(BALLAST_CACHE)/test-report.md
@@ -157,7 +165,8 @@ build-measure: packages
 
 bench: build-measure ## compare with etcd, to docs/bench*.md; takes ROUNDS, MEMBERS=3, ROWS=a,b
 	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
-		$(if $(ROWS),--rows $(ROWS),--write docs/bench$(if $(filter-out 1,$(MEMBERS)),-members).md)
+		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) \
+		$(if $(ROWS)$(OTHER),,--write docs/bench$(if $(filter-out 1,$(MEMBERS)),-members).md)
 
 latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
@@ -169,8 +178,6 @@ diff: build ## compare etcd and Ballast on SEEDS random scripts of OPS operation
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
 
 MINUTES ?= 10
-# Another build of the server, to upgrade to and back.
-OTHER ?=
 nemesis: build ## MINUTES of faults on three members under load, to docs/failure-modes.md
 	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report docs/failure-modes.md
 

@@ -58,7 +58,18 @@ impl Program {
 
     /// The server under test.
     pub fn under_test() -> Result<Self> {
-        let path = paths::server_binary();
+        Self::at(&paths::server_binary())
+    }
+
+    /// Another build of the server, to compare with.
+    pub fn other(path: &Path) -> Result<Self> {
+        Ok(Self {
+            name: "other".to_owned(),
+            ..Self::at(path)?
+        })
+    }
+
+    fn at(path: &Path) -> Result<Self> {
         let path = path
             .canonicalize()
             .with_context(|| format!("no server at {}", path.display()))?;

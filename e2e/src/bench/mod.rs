@@ -60,6 +60,9 @@ pub struct Args {
     /// Replace the measured rows' sections in this Markdown page and keep the others.
     #[arg(long)]
     write: Option<PathBuf>,
+    /// Compare with this build of the server instead of etcd, to find regressions.
+    #[arg(long, conflicts_with = "write")]
+    other: Option<PathBuf>,
     /// An extra flag for the server under test; may be repeated.
     #[arg(long)]
     pub flag: Vec<String>,
@@ -81,8 +84,12 @@ pub async fn run(args: &Args) -> Result<()> {
     if args.members > 1 || rows.iter().any(uses_tool) {
         tools::ensure(&["benchmark"], &Progress::new())?;
     }
-    let programs = [Program::etcd()?, Program::under_test()?];
-    let setup = describe_setup(args, &programs)?;
+    let baseline = args
+        .other
+        .as_deref()
+        .map_or_else(Program::etcd, Program::other)?;
+    let programs = [baseline, Program::under_test()?];
+    let setup = describe_setup(args, &programs[1])?;
     let mut failures = Vec::new();
     for round in 1..=args.rounds {
         for row in rows.iter_mut().filter(|row| round <= row.rounds) {
@@ -115,7 +122,7 @@ pub async fn run(args: &Args) -> Result<()> {
         }
     }
     for row in &rows {
-        say(&row.table.markdown());
+        say(&row.table.markdown(&programs[0].name));
     }
     ensure!(failures.is_empty(), "rows failed: {}", failures.join("; "));
     Ok(())
@@ -178,10 +185,10 @@ fn describe_method(row: &Row) -> Result<String> {
     Ok(method)
 }
 
-fn describe_setup(args: &Args, [etcd, ballast]: &[Program; 2]) -> Result<String> {
+fn describe_setup(args: &Args, ballast: &Program) -> Result<String> {
     let mut setup = format!(
         "etcd {} and {}",
-        machine::etcd_version(etcd)?,
+        machine::etcd_version(&Program::etcd()?)?,
         machine::describe(ballast, &args.flag)?
     );
     if args.divide > 1 {
@@ -190,25 +197,28 @@ fn describe_setup(args: &Args, [etcd, ballast]: &[Program; 2]) -> Result<String>
     Ok(setup)
 }
 
-/// Runs one round of a row: on etcd, then on the server under test.
+/// Runs one round of a row: on etcd or the other build, then on the server under test.
 async fn measure_both(
     args: &Args,
-    [etcd, ballast]: &[Program; 2],
+    [baseline, ballast]: &[Program; 2],
     name: &'static str,
 ) -> Result<[Results; 2]> {
     let mut flags: Vec<&str> = args.flag.iter().map(String::as_str).collect();
     if args.members <= 1 {
         flags.insert(0, requests::NO_AUTO_DEFRAG);
     }
+    let baseline_flags = if baseline.is_etcd() { &[][..] } else { &flags };
     if name == members::FAILOVER {
         let clusters = [
-            start_cluster(args, etcd, &[]).await?,
+            start_cluster(args, baseline, baseline_flags).await?,
             start_cluster(args, ballast, &flags).await?,
         ];
         return members::failovers(clusters, args.divide).await;
     }
     Ok([
-        measure(args, etcd, &[], name).await.context("etcd")?,
+        measure(args, baseline, baseline_flags, name)
+            .await
+            .context(baseline.name.clone())?,
         measure(args, ballast, &flags, name)
             .await
             .context("Ballast")?,

@@ -22,7 +22,7 @@ pub fn section(method: &str, setup: &str, table: &Table) -> String {
     let rounds = table.rounds.len();
     let plural = if rounds == 1 { "" } else { "s" };
     let conditions = wrap(&format!("Measured in {rounds} round{plural} with {setup}."));
-    format!("{method}\n\n{conditions}\n\n{}", table.markdown())
+    format!("{method}\n\n{conditions}\n\n{}", table.markdown("etcd"))
 }
 
 /// Returns `page` with a row's section replaced. The other sections are kept, provided that the

@@ -130,10 +130,11 @@ pub struct Table {
 }
 
 impl Table {
-    /// Renders one line for each metric of each workload.
-    pub fn markdown(&self) -> String {
-        let mut text =
-            String::from("| workload | metric | etcd | Ballast | ratio |\n|---|---|---|---|---|\n");
+    /// Renders one line for each metric of each workload. `baseline` names the first store.
+    pub fn markdown(&self, baseline: &str) -> String {
+        let mut text = format!(
+            "| workload | metric | {baseline} | Ballast | ratio |\n|---|---|---|---|---|\n"
+        );
         for (workload, metrics) in self.by_workload() {
             for (metric, values) in metrics {
                 let [etcd, ballast] = values.map(|values| Spread::of(&values));
@@ -262,7 +263,7 @@ mod tests {
         let put = |value| vec![("put", Samples::of(Metric::Throughput, value))];
         let rounds = [[1_000.0, 3_000.0], [2_000.0, 1_000.0], [1_500.0, 2_100.0]];
         let rounds = rounds.map(|round| round.map(put)).to_vec();
-        let text = Table { rounds }.markdown();
+        let text = Table { rounds }.markdown("etcd");
         let cells = "| 1,500 (1,000 - 2,000) | 2,100 (1,000 - 3,000) | 1.40 (0.50 - 3.00) |\n";
         assert!(text.ends_with(cells), "{text}");
     }
@@ -270,7 +271,7 @@ mod tests {
     #[test]
     fn a_single_value_has_no_spread_and_no_ratio() {
         let rounds = vec![[vec![], vec![("put", Samples::of(Metric::Cpu, 0.1))]]];
-        let text = Table { rounds }.markdown();
+        let text = Table { rounds }.markdown("etcd");
         let line = "| put | CPU (s per 1,000 requests) |  | 0.100 |  |\n";
         assert!(text.ends_with(line), "{text}");
     }
