@@ -58,7 +58,7 @@ impl KvService {
                 self.compact(&caller, it).await
             }),
             "/etcdserverpb.KV/RangeStream" => self.serve_range_stream(call, caller),
-            path => unknown_method(path),
+            _ => unknown_method(call),
         }
     }
 

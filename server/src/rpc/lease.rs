@@ -53,7 +53,7 @@ impl LeaseService {
             "/etcdserverpb.Lease/LeaseLeases" => unary(call.into_body(), |it| async move {
                 self.leases(&caller, it).await
             }),
-            path => unknown_method(path),
+            _ => unknown_method(call),
         }
     }
 

@@ -25,6 +25,7 @@ use tower::Service;
 
 use super::auth::AuthService;
 use super::cluster::ClusterService;
+use super::direct::Requests;
 use super::election::ElectionService;
 use super::insight::InsightService;
 use super::kv::KvService;
@@ -122,7 +123,7 @@ impl Mux {
                 let handler = self.answer_plain(request, caller).map_ok(gzip::compress);
                 Handling::new(Box::pin(handler), None)
             }
-            Err(status) => Handling::new(refuse_after(request.into_body(), status), None),
+            Err(status) => Handling::new(refuse(request, status), None),
         }
     }
 
@@ -131,7 +132,8 @@ impl Mux {
         let path = request.uri().path();
         let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.split_once('/'))
         else {
-            return Handling::new(unknown(format!("malformed method name: {path:?}")), None);
+            let status = Status::unimplemented(format!("malformed method name: {path:?}"));
+            return Handling::new(refuse(request, status), None);
         };
         let method = metrics::grpc::method(service, method);
         metrics::count_client(request.headers(), method);
@@ -139,7 +141,8 @@ impl Mux {
             .map(|method| Call::begin(method, request.headers(), caller.address, self.slow_after));
         let name = method.map(|method| method.name);
         if !caller.scope.allows_grpc(path) {
-            return Handling::new(refuse(self.deny(caller, name.unwrap_or(path))), call);
+            let status = self.deny(caller, name.unwrap_or(path));
+            return Handling::new(refuse(request, status), call);
         }
         let caller = caller.for_call(name.unwrap_or_default(), request.headers());
         let limit = self.message_bytes_max;
@@ -163,14 +166,14 @@ impl Mux {
     ) -> ResponseFuture {
         let requires_leader = super::require_leader::is_requested(request.headers());
         if !LEARNER_METHODS.contains(&request.uri().path()) && self.context.cluster.is_learner() {
-            return refuse(Error::NotSupportedForLearner.into());
+            return refuse(request, Error::NotSupportedForLearner.into());
         }
         let version = request.headers().get(API_VERSION);
         if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
-            return refuse(Error::InvalidClientAPIVersion.into());
+            return refuse(request, Error::InvalidClientAPIVersion.into());
         }
         if requires_leader && self.leadership.borrow().leader == 0 {
-            return refuse(Error::NoLeader.into());
+            return refuse(request, Error::NoLeader.into());
         }
         if request.uri().path().starts_with("/etcdserverpb.KV/") {
             return self.kv.clone().serve(request, caller);
@@ -193,30 +196,61 @@ impl Mux {
             "grpc.reflection.v1alpha.ServerReflection" => {
                 reflection::V1_ALPHA(request.map(Body::new))
             }
-            _ => unknown(format!("unknown service {service}")),
+            _ => {
+                let status = Status::unimplemented(format!("unknown service {service}"));
+                refuse(request, status)
+            }
         }
     }
 }
 
-/// Refuses a path of a known service.
-pub(super) fn unknown_method(path: &str) -> ResponseFuture {
-    let (service, method) = path[1..].rsplit_once('/').unwrap_or_default();
-    unknown(format!("unknown method {method} for service {service}"))
-}
-
-fn unknown(text: String) -> ResponseFuture {
-    refuse(Status::unimplemented(text))
-}
-
-fn refuse(status: Status) -> ResponseFuture {
-    Box::pin(async move { Ok(status.into_http()) })
+/// Refuses a call to a known service.
+pub(super) fn unknown_method(request: Request<impl Requests>) -> ResponseFuture {
+    let path = &request.uri().path()[1..];
+    let (service, method) = path.rsplit_once('/').unwrap_or_default();
+    let status = Status::unimplemented(format!("unknown method {method} for service {service}"));
+    refuse(request, status)
 }
 
 /// Waits briefly for the request's first data. An earlier response resets the stream, and curl then
 /// reports the reset instead of the status.
-fn refuse_after(mut body: RequestBody, status: Status) -> ResponseFuture {
+fn refuse<B>(request: Request<B>, status: Status) -> ResponseFuture
+where
+    B: http_body::Body + Send + Unpin + 'static,
+{
+    let mut body = request.into_body();
     Box::pin(async move {
         let _ = tokio::time::timeout(FIRST_DATA_WAIT, body.frame()).await;
         Ok(status.into_http())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::channel::mpsc;
+    use futures::poll;
+    use http_body::Frame;
+    use http_body_util::StreamBody;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_waits_for_the_first_data_but_only_briefly() {
+        for (sends, waited) in [(true, Duration::ZERO), (false, FIRST_DATA_WAIT)] {
+            let (mut client, frames) = mpsc::channel::<Result<Frame<Bytes>, Status>>(1);
+            let request = Request::post("/etcdserverpb.KV/Nothing").body(StreamBody::new(frames));
+            let started = Instant::from_std(crate::clock::Clock::default().now());
+            let mut refusal = unknown_method(request.unwrap());
+            assert!(poll!(&mut refusal).is_pending());
+            if sends {
+                client.try_send(Ok(Frame::data("data".into()))).unwrap();
+            }
+            let Ok(response) = refusal.await;
+            let status = Status::from_header_map(response.headers()).unwrap();
+            let text = "unknown method Nothing for service etcdserverpb.KV";
+            assert_eq!((status.message(), started.elapsed()), (text, waited));
+        }
+    }
 }

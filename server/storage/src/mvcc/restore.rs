@@ -10,7 +10,7 @@
 //!
 //! Promises: the file's page structure is checked first, and every record is decoded before it is
 //! written, so a restored database opens. The database is published only after the last batch. An
-//! unknown bucket or entry is refused, or left out on request; never in another member's snapshot.
+//! unknown bucket or entry is refused, unless the caller of [`restore`] asks to leave it out.
 //!
 //! Not here: the file's SHA-256 and command-line options (`server/src/cli/snapshot.rs`).
 //!
