@@ -370,7 +370,9 @@ async fn a_restored_member_continues_after_the_snapshot_index() {
 
 /// A cancelled change may still take effect. If the next one were derived from the earlier
 /// membership, an update could bring a removed member back.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+///
+/// Runs on one thread, so that Raft cannot finish the change before it is cancelled.
+#[tokio::test]
 async fn a_cancelled_membership_change_is_visible_to_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path()).await;
