@@ -24,7 +24,10 @@ pub const METHOD: &str = "\
 - `size-put-20/s`: a minute of 20 small puts a second. `size-memory` is read after it.
 - `size-compact-N`: a compaction removes N scattered records; `5x` is five in a row.
 - `size-snapshot`: a client downloads a snapshot.
-- `size-restart`: from SIGKILL to the first linearizable read.";
+- `size-restart`: from SIGKILL to the first linearizable read.
+
+`written` counts the page cache that a process has dirtied. For a compaction's scattered writes that
+can be several times what reaches the disk.";
 
 const PREFIX: &str = "/registry/large/ns/";
 /// More than both stores keep in their logs by default: 10,000 entries between snapshots and 5,000
