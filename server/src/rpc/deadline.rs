@@ -7,12 +7,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue};
 use http_body::{Body as _, Frame};
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::messages::status_frame;
 use super::mux::ResponseFuture;
 use crate::clock::Clock;
 
@@ -76,12 +77,7 @@ impl http_body::Body for LimitedStream {
             return Poll::Ready(None);
         };
         let frame = if this.end.as_mut().poll(cx).is_ready() {
-            let mut trailers = HeaderMap::new();
-            Some(
-                exceeded()
-                    .add_header(&mut trailers)
-                    .map(|()| Frame::trailers(trailers)),
-            )
+            Some(status_frame(&exceeded()))
         } else {
             ready!(Pin::new(body).poll_frame(cx))
         };

@@ -23,7 +23,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use super::messages::{Part, Reader};
+use super::messages::{Part, Reader, status_frame};
 use super::mux::ResponseFuture;
 use crate::context::read::Answered;
 
@@ -100,11 +100,7 @@ where
         Some(match next {
             Ok(Some(message)) => (Ok(Frame::data(message)), open),
             Ok(None) => (Ok(success()), None),
-            Err(status) => {
-                let mut trailers = HeaderMap::new();
-                let added = status.add_header(&mut trailers);
-                (added.map(|()| Frame::trailers(trailers)), None)
-            }
+            Err(status) => (status_frame(&status), None),
         })
     });
     Box::pin(ready(Ok(response(Body::new(StreamBody::new(frames))))))

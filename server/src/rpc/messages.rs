@@ -2,6 +2,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
+use http_body::Frame;
 use http_body_util::BodyExt;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -95,6 +96,13 @@ pub fn framed(compressed: bool, message: &[u8]) -> Bytes {
     [&[u8::from(compressed)], &length[..], message]
         .concat()
         .into()
+}
+
+/// The last frame of a response stream that ends with `status`.
+pub(super) fn status_frame(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
 }
 
 /// Runs `work` on a message, on a blocking thread if the message is large.

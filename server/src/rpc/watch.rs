@@ -14,8 +14,7 @@
 mod batch;
 mod session;
 
-use std::convert::Infallible;
-use std::future::Future;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -25,14 +24,16 @@ use ballast_api::error::Error;
 use ballast_api::etcdserverpb::WatchRequest;
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response};
 use http_body::Frame;
 use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
-use tonic::server::NamedService;
 use tonic::{Status, Streaming};
 
+use super::direct::Requests;
+use super::messages::status_frame;
+use super::mux::{ResponseFuture, unknown_method};
 use crate::config::options::WatchConfig;
 use crate::context;
 use crate::raft::RaftStatus;
@@ -42,7 +43,7 @@ use session::Session;
 /// The shortest progress notification interval, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// `etcdserverpb.Watch`, as an HTTP service.
+/// The Watch service.
 #[derive(Clone, Debug)]
 pub struct WatchService {
     shared: Arc<Shared>,
@@ -90,12 +91,16 @@ impl WatchService {
         }
     }
 
+    /// Routes a call to its handler.
+    pub(super) fn serve(&self, call: Request<impl Requests>) -> ResponseFuture {
+        match call.uri().path() {
+            "/etcdserverpb.Watch/Watch" => Box::pin(ready(Ok(self.answer(call)))),
+            _ => unknown_method(call),
+        }
+    }
+
     /// Handles one call. The body of the response is the watch stream.
-    pub fn answer<B>(&self, request: Request<B>) -> Response<Body>
-    where
-        B: http_body::Body + Send + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    fn answer(&self, request: Request<impl Requests>) -> Response<Body> {
         match self.open(request) {
             Ok(stream) => {
                 let mut response = Response::new(Body::new(stream));
@@ -108,18 +113,7 @@ impl WatchService {
         }
     }
 
-    fn open<B>(&self, request: Request<B>) -> Result<WatchBody, Status>
-    where
-        B: http_body::Body + Send + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        if request.uri().path() != "/etcdserverpb.Watch/Watch" {
-            return Err(Status::unimplemented(format!(
-                "unknown method {} for service {}",
-                request.uri().path().rsplit('/').next().unwrap_or_default(),
-                Self::NAME
-            )));
-        }
+    fn open(&self, request: Request<impl Requests>) -> Result<WatchBody, Status> {
         let status = *self.shared.leadership.borrow();
         if status.is_learner {
             return Err(Error::NotSupportedForLearner.into());
@@ -138,29 +132,6 @@ impl WatchService {
             end: None,
             finished: false,
         })
-    }
-}
-
-impl NamedService for WatchService {
-    const NAME: &'static str = "etcdserverpb.Watch";
-}
-
-impl<B> tower::Service<Request<B>> for WatchService
-where
-    B: http_body::Body + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
-        let response = self.answer(request);
-        Box::pin(std::future::ready(Ok(response)))
     }
 }
 
@@ -197,12 +168,7 @@ impl http_body::Body for WatchBody {
             return Poll::Pending;
         };
         this.finished = true;
-        let mut trailers = HeaderMap::new();
-        Poll::Ready(Some(
-            status
-                .add_header(&mut trailers)
-                .map(|()| Frame::trailers(trailers)),
-        ))
+        Poll::Ready(Some(status_frame(&status)))
     }
 }
 

@@ -108,6 +108,22 @@ async fn streams_take_gzip() {
 }
 
 #[tokio::test]
+async fn an_unknown_method_is_refused_in_grpcs_words() {
+    let server = Server::start();
+    for service in [
+        "etcdserverpb.KV",
+        "etcdserverpb.Lease",
+        "etcdserverpb.Watch",
+    ] {
+        refused(
+            silent_call(&server, &format!("/{service}/Nothing"), "te", b"trailers").await,
+            Code::Unimplemented,
+            &format!("unknown method Nothing for service {service}"),
+        );
+    }
+}
+
+#[tokio::test]
 async fn encoding_version_and_deadline_are_enforced_in_etcds_words() {
     let server = Server::start();
     for path in [RANGE, WATCH] {
