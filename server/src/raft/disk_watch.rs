@@ -16,6 +16,7 @@ use ballast_storage::mvcc::Store;
 use parking_lot::Mutex;
 
 use crate::peer::{Purpose, probe};
+use crate::raft::members::is_quorum_without_this_member;
 use crate::raft::node::RaftNode;
 
 /// Why a member cannot accept writes.
@@ -134,7 +135,7 @@ impl RaftNode {
         let &(matched, id) = healthy.iter().max()?;
         // The successor's disk may be stalled too without having noticed, so it must be ahead.
         let is_ahead = fault != DiskFault::LogHangs || matched > self.wal.synced_index();
-        (2 * healthy.len() > others.len() + 1 && is_ahead).then_some(id)
+        (is_quorum_without_this_member(healthy.len(), &others) && is_ahead).then_some(id)
     }
 }
 

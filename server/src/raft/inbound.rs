@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use crate::peer::probe;
+use crate::raft::members::is_quorum_without_this_member;
 use crate::raft::node::RaftNode;
 
 impl RaftNode {
@@ -60,7 +61,11 @@ impl RaftNode {
     async fn successors_if_cut_off(&self) -> Vec<u64> {
         let others = self.other_voters();
         let mut successors = Vec::new();
-        if !is_quorum_without_this_member(&others, &[]) {
+        let leaves_quorum = |unreachable: &[u64]| {
+            let reachable = others.iter().filter(|id| !unreachable.contains(id));
+            is_quorum_without_this_member(reachable.count(), &others)
+        };
+        if !leaves_quorum(&[]) {
             return successors;
         }
         let ask = |id| async move { (id, probe::unreachable_from(self.peers(), id).await) };
@@ -68,15 +73,10 @@ impl RaftNode {
         while let Some((id, unreachable)) = replies.next().await {
             match unreachable {
                 Some(ids) if !ids.contains(&self.member_id()) => return Vec::new(),
-                Some(ids) if is_quorum_without_this_member(&others, &ids) => successors.push(id),
+                Some(ids) if leaves_quorum(&ids) => successors.push(id),
                 _ => {}
             }
         }
         successors
     }
-}
-
-fn is_quorum_without_this_member(other_voters: &[u64], unreachable: &[u64]) -> bool {
-    let reachable = other_voters.iter().filter(|id| !unreachable.contains(id));
-    2 * reachable.count() > other_voters.len() + 1
 }

@@ -325,3 +325,8 @@ pub(super) fn pending_voters(membership: &Membership<u64, PeerNode>) -> Vec<u64>
         .filter(|(id, node)| node.votes && !voters.contains(id));
     pending.map(|(id, _)| *id).collect()
 }
+
+/// Whether `count` of the other voters are a majority of all voters, this member included.
+pub(super) fn is_quorum_without_this_member(count: usize, other_voters: &[u64]) -> bool {
+    2 * count > other_voters.len() + 1
+}
