@@ -201,3 +201,29 @@ async fn etcds_stale_hashes_are_not_reported_as_mismatches() -> Result<()> {
     assert_eq!(report_at(&ours, 6)?["mismatches"], 0);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_with_an_unknown_bucket_is_refused() -> Result<()> {
+    let mut etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
+    etcd.stop().await?;
+    // Rename an empty bucket. etcd keeps it, and creates the missing one again.
+    let (known, unknown) = ("members_removed", "members_retired");
+    let path = etcd.data_dir().join("member/snap/db");
+    let mut pages = std::fs::read(&path)?;
+    for start in 0..pages.len() {
+        if pages[start..].starts_with(known.as_bytes()) {
+            pages[start..][..known.len()].copy_from_slice(unknown.as_bytes());
+        }
+    }
+    std::fs::write(&path, pages)?;
+    etcd.restart().await?;
+
+    let ours = new_member()?;
+    let mut mirror = ballast(&format!("mirror run {} --data-dir", endpoints(&etcd)));
+    mirror.arg(ours.data_dir());
+    for expected in [unknown, "a newer release wrote it"] {
+        fails(&mut mirror, expected)?;
+        assert!(!ours.data_dir().exists());
+    }
+    Ok(())
+}
