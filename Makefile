@@ -30,6 +30,8 @@ ROWS ?=
 # Another build of the server: `make bench` compares with it instead of etcd, and only prints the
 # results; `make nemesis` upgrades to it and back.
 OTHER ?=
+# If set, `make bench` runs OTHER and this build at the same time instead of in turns.
+TOGETHER ?=
 # The size of the store in the `size` rows.
 SIZE_MIB ?= 8192
 SIZE_KEYS ?= 5000000
@@ -165,7 +167,7 @@ build-measure: packages
 
 bench: build-measure ## compare with etcd, to docs/bench*.md; takes ROUNDS, MEMBERS=3, ROWS=a,b
 	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
-		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) \
+		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) $(if $(TOGETHER),--together) \
 		$(if $(ROWS)$(OTHER),,--write docs/bench$(if $(filter-out 1,$(MEMBERS)),-members).md)
 
 latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/latency.md

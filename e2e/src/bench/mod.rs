@@ -4,8 +4,8 @@
 //! the rounds. The rows build on `load`, `requests` and `cost`; `table`, `machine` and `page`
 //! present the results. `latency` and `shares` are separate commands made of the same parts.
 //!
-//! Promises: the stores alternate (A B A B), each time on new data. A round counts only if both
-//! completed it. Costs are those of the server processes, without the client's.
+//! Promises: the stores alternate (A B A B) unless `--together` is set, each time on new data. A
+//! round counts only if both completed it. Costs are the server processes', without the client's.
 
 pub mod apiserver;
 pub mod application;
@@ -63,6 +63,10 @@ pub struct Args {
     /// Compare with this build of the server instead of etcd, to find regressions.
     #[arg(long, conflicts_with = "write")]
     other: Option<PathBuf>,
+    /// Run both builds at the same time, each under its own load. Both then meet the same noise
+    /// from the machine, so their CPU time compares more closely than in turns.
+    #[arg(long, requires = "other")]
+    together: bool,
     /// An extra flag for the server under test; may be repeated.
     #[arg(long)]
     pub flag: Vec<String>,
@@ -134,7 +138,10 @@ fn select_rows(args: &Args) -> Result<Vec<Row>> {
         name,
         method: method.to_owned(),
         rounds: args.rounds,
-        table: Table::default(),
+        table: Table {
+            rounds: Vec::new(),
+            together: args.together,
+        },
     };
     let mut rows =
         Vec::from(tool::WORKLOADS.map(|workload| row(workload.name, &workload.method())));
@@ -197,7 +204,7 @@ fn describe_setup(args: &Args, ballast: &Program) -> Result<String> {
     Ok(setup)
 }
 
-/// Runs one round of a row: on etcd or the other build, then on the server under test.
+/// Runs one round of a row: on etcd or the other build, and on the server under test.
 async fn measure_both(
     args: &Args,
     [baseline, ballast]: &[Program; 2],
@@ -215,14 +222,19 @@ async fn measure_both(
         ];
         return members::failovers(clusters, args.divide).await;
     }
-    Ok([
-        measure(args, baseline, baseline_flags, name)
-            .await
-            .context(baseline.name.clone())?,
+    let theirs = Box::pin(async {
+        let results = measure(args, baseline, baseline_flags, name).await;
+        results.context(baseline.name.clone())
+    });
+    let ours = Box::pin(async {
         measure(args, ballast, &flags, name)
             .await
-            .context("Ballast")?,
-    ])
+            .context("Ballast")
+    });
+    if args.together {
+        return Ok(tokio::try_join!(theirs, ours)?.into());
+    }
+    Ok([theirs.await?, ours.await?])
 }
 
 async fn start_cluster(args: &Args, program: &Program, flags: &[&str]) -> Result<Members> {

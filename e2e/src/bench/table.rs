@@ -127,6 +127,8 @@ impl Display for Samples {
 #[derive(Default)]
 pub struct Table {
     pub rounds: Vec<[Results; 2]>,
+    /// The two stores ran at the same time, so a ratio is taken within each round.
+    pub together: bool,
 }
 
 impl Table {
@@ -137,7 +139,14 @@ impl Table {
         );
         for (workload, metrics) in self.by_workload() {
             for (metric, values) in metrics {
-                let [etcd, ballast] = values.map(|values| Spread::of(&values));
+                let [etcd, ballast] = values.each_ref().map(|values| Spread::of(values));
+                let ratios = match values {
+                    [theirs, ours] if self.together && theirs.len() == ours.len() => {
+                        let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
+                        Spread::of(&ratios.collect::<Vec<_>>())
+                    }
+                    _ => ballast.divided_by(&etcd),
+                };
                 let _ = writeln!(
                     text,
                     "| {workload} | {} ({}) | {} | {} | {} |",
@@ -145,7 +154,7 @@ impl Table {
                     metric.unit(),
                     etcd.cell(figure),
                     ballast.cell(figure),
-                    ballast.divided_by(&etcd).cell(ratio)
+                    ratios.cell(ratio)
                 );
             }
         }
@@ -263,15 +272,36 @@ mod tests {
         let put = |value| vec![("put", Samples::of(Metric::Throughput, value))];
         let rounds = [[1_000.0, 3_000.0], [2_000.0, 1_000.0], [1_500.0, 2_100.0]];
         let rounds = rounds.map(|round| round.map(put)).to_vec();
-        let text = Table { rounds }.markdown("etcd");
+        let text = Table {
+            rounds,
+            together: false,
+        }
+        .markdown("etcd");
         let cells = "| 1,500 (1,000 - 2,000) | 2,100 (1,000 - 3,000) | 1.40 (0.50 - 3.00) |\n";
         assert!(text.ends_with(cells), "{text}");
     }
 
     #[test]
+    fn stores_that_ran_together_are_compared_within_each_round() {
+        let put = |value| vec![("put", Samples::of(Metric::Cpu, value))];
+        let rounds = [[1.0, 1.1], [2.0, 1.8], [4.0, 4.0]];
+        let rounds = rounds.map(|round| round.map(put)).to_vec();
+        let text = Table {
+            rounds,
+            together: true,
+        }
+        .markdown("other");
+        assert!(text.ends_with("| 1.00 (0.90 - 1.10) |\n"), "{text}");
+    }
+
+    #[test]
     fn a_single_value_has_no_spread_and_no_ratio() {
         let rounds = vec![[vec![], vec![("put", Samples::of(Metric::Cpu, 0.1))]]];
-        let text = Table { rounds }.markdown("etcd");
+        let text = Table {
+            rounds,
+            together: false,
+        }
+        .markdown("etcd");
         let line = "| put | CPU (s per 1,000 requests) |  | 0.100 |  |\n";
         assert!(text.ends_with(line), "{text}");
     }
