@@ -35,7 +35,13 @@ pub(crate) fn free(file: &File, mut pause: impl FnMut(Duration) -> bool) {
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// The shortest pause between reads. A pause lasts at least as long as the read before it, so
 /// prefetching takes at most half of the disk's time.
-const READ_AHEAD_PAUSE_MIN: Duration = Duration::from_millis(2);
+///
+/// It matches the pace of [`free`], so after a defragmentation the new database takes over the
+/// memory that the old one gives up. A virtual machine that returns free memory to its host can
+/// stall its disk while it does so.
+const READ_AHEAD_PAUSE_MIN: Duration = FREE_PAUSE
+    .checked_div(STEP_BYTES as u32 / READ_AHEAD_BYTES as u32)
+    .expect("a step is longer than a read");
 
 /// Reads a file into the page cache. Stops when `pause` returns false.
 pub(crate) fn read_ahead(

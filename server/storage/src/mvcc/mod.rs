@@ -17,6 +17,7 @@ mod install;
 pub mod key_index;
 mod pages;
 mod read;
+mod read_ahead;
 mod recover;
 pub mod restore;
 pub mod revision;

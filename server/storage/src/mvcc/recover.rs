@@ -7,7 +7,6 @@
 //!
 //! etcd: `restore` in server/storage/mvcc/kvstore.go.
 
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64};
@@ -24,7 +23,6 @@ use crate::background::{self, Priority, Throttle};
 use crate::check::diagnose;
 use crate::committer::{Committer, Limits, decode_position};
 use crate::error::StorageError;
-use crate::files;
 use crate::mvcc::compact::{CompactJob, CompactQueue};
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::index_file::{self, Entry};
@@ -142,18 +140,14 @@ impl Store {
             shared.run_compactions(sums);
         })?];
         threads.extend(committer);
-        if used_index_file {
-            match spawn("read-ahead", &shared, Shared::read_ahead) {
-                Ok(thread) => threads.push(thread),
-                Err(error) => {
-                    tracing::warn!(%error, "failed to start read-ahead; the first reads may be slow");
-                }
-            }
-        }
-        Ok(Arc::new(Self {
+        let store = Self {
             shared,
             threads: Mutex::new(threads),
-        }))
+        };
+        if used_index_file {
+            store.start_read_ahead();
+        }
+        Ok(Arc::new(store))
     }
 }
 
@@ -164,18 +158,6 @@ impl Shared {
         // data it would differ from the other members'.
         let (job, _) = CompactJob::new(revision, revision);
         self.compact_queue.push(job);
-    }
-
-    /// Warms the page cache, which a bulk load bypasses. Otherwise the first list would wait for
-    /// the disk on every key.
-    fn read_ahead(&self) {
-        background::lower_priority(Priority::Lowest);
-        let path = self.database.lock().path(&self.options.dir);
-        let read = File::open(&path)
-            .and_then(|file| files::read_ahead(&file, |time| self.compact_queue.pause(time)));
-        if let Err(error) = read {
-            tracing::debug!(path = %path.display(), %error, "failed to read the database ahead");
-        }
     }
 }
 
@@ -188,7 +170,7 @@ impl Worker for CommitterWorker {
     }
 }
 
-fn spawn(
+pub(super) fn spawn(
     name: &str,
     shared: &Arc<Shared>,
     run: impl FnOnce(&Shared) + Send + 'static,

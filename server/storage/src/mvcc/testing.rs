@@ -8,8 +8,8 @@ use crate::LogPosition;
 use crate::backend::Kind;
 use crate::mvcc::{Store, StoreOptions};
 
-pub(super) fn open(dir: &Path) -> Arc<Store> {
-    let store = Store::open(StoreOptions {
+pub(super) fn options(dir: &Path) -> StoreOptions {
+    StoreOptions {
         dir: dir.to_owned(),
         engine: Kind::Redb,
         value_cache_bytes: 1 << 20,
@@ -18,8 +18,11 @@ pub(super) fn open(dir: &Path) -> Arc<Store> {
         compaction_sleep: Duration::ZERO,
         batch_interval: Duration::from_millis(5),
         batch_limit: 1000,
-    })
-    .unwrap();
+    }
+}
+
+pub(super) fn open(dir: &Path) -> Arc<Store> {
+    let store = Store::open(options(dir)).unwrap();
     store.set_log_synced(u64::MAX);
     store
 }
