@@ -228,7 +228,9 @@ fn document(args: &Args, setup: &str, table: &str) -> String {
          more than {rise} ms over the quiet run.\n\n\
          One put and one get are due every millisecond, from a load generator that shares the \
          cores with the server. Latencies are in milliseconds and count from when a request was \
-         due. `max at` is how far into the operation the slowest request was due.\n\n\
+         due. `max at` is how far into the operation the slowest request was due. \
+         A [virtual machine](../e2e/README.md#latency-under-maintenance) can cause a failure by \
+         itself.\n\n\
          Measured with {setup}.\n\n"
     );
     wrap(&method) + table

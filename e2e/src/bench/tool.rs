@@ -130,7 +130,8 @@ pub const WORKLOADS: [Workload; 8] = [
     },
     Workload {
         name: "watch-latency",
-        description: "100 watchers receive paced puts. Throughput and latency are of events.",
+        description: "100 watchers receive paced puts. Events are counted, and timed from the \
+                      put's response.",
         connections: "--conns=1 --clients=1",
         arguments: &[
             "watch-latency",
