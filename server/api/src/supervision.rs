@@ -22,6 +22,9 @@ pub mod status {
     pub const DEFRAGMENTING: &str = "ballast-defragmenting";
     /// `true` while the write-ahead log has no room on its disk, otherwise `false`.
     pub const DISK_FULL: &str = "ballast-disk-full";
+    /// Bytes available on the file system of the database, in decimal. Absent in release 0.2.0 and
+    /// before, and if the file system does not answer.
+    pub const DISK_FREE: &str = "ballast-disk-free";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
