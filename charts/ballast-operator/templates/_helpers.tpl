@@ -91,6 +91,10 @@ affinity:
 - apiGroups: [""]
   resources: ["pods"]
   verbs: ["get", "list", "watch", "create", "patch", "delete"]
+# A member that serves is evicted, so that the disruption budget also counts a concurrent drain.
+- apiGroups: [""]
+  resources: ["pods/eviction"]
+  verbs: ["create"]
 # The release that a new image holds is read from the log of a check pod.
 - apiGroups: [""]
   resources: ["pods/log"]
@@ -119,6 +123,10 @@ affinity:
 - apiGroups: [""]
   resources: ["nodes"]
   verbs: ["list"]
+# To keep the members on their volumes if a new storageClassName does not exist.
+- apiGroups: ["storage.k8s.io"]
+  resources: ["storageclasses"]
+  verbs: ["get"]
 {{- end }}
 - apiGroups: ["events.k8s.io"]
   resources: ["events"]

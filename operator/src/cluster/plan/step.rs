@@ -32,6 +32,10 @@ pub enum StopCause {
     Terminated,
     /// The next pod will be built from the current spec.
     OutOfDate,
+    /// The disk is full, and its file system grows only when it is mounted again.
+    DiskFull,
+    /// The member holds the data of another cluster.
+    WrongCluster,
     Fenced,
     Hibernation,
     /// The member is no longer in the group.
@@ -146,7 +150,10 @@ impl Step {
             Self::RetainVolume(_) => "RetainVolume",
             Self::CreatePod { .. } => "CreatePod",
             Self::LabelPod(..) => "LabelPod",
-            Self::DeletePod(_, StopCause::Terminated | StopCause::OutOfDate) => "ReplacePod",
+            Self::DeletePod(
+                _,
+                StopCause::Terminated | StopCause::OutOfDate | StopCause::DiskFull,
+            ) => "ReplacePod",
             Self::DeletePod(..) => "DeletePod",
             Self::CheckUpdate(_) => "CheckUpdate",
             Self::DeleteHelper(_) => "DeleteHelperPod",

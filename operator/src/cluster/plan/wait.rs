@@ -48,6 +48,7 @@ reasons! {
         WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority;
     WithSpec: Paused, Hibernated, Fenced;
     ByIntervention: InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
+        LowDiskSpace,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, ReplicasNotSupported;
 }
