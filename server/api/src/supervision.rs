@@ -25,6 +25,10 @@ pub mod status {
     /// Bytes available on the file system of the database, in decimal. Absent in release 0.2.0 and
     /// before, and if the file system does not answer.
     pub const DISK_FREE: &str = "ballast-disk-free";
+    /// Bytes of all records before compression, in decimal. Absent in release 0.2.0 and before.
+    pub const DATA_BYTES: &str = "ballast-data-bytes";
+    /// The value of [`DATA_BYTES`] at which the member raises NOSPACE. Absent without a quota.
+    pub const DATA_LIMIT_BYTES: &str = "ballast-data-limit-bytes";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.
