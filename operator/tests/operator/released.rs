@@ -4,33 +4,51 @@
 
 use std::sync::Arc;
 
+use ballast_operator::cluster::build::hash;
+use ballast_operator::cluster::build::secret::subject;
+use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::validate::validate;
 use ballast_operator::crd::{StoreBackup, StoreCluster};
-use ballast_operator::reconcile::reconcile;
+use ballast_operator::reconcile::{Reconcile, reconcile};
+use ballast_operator::store::Member;
+use ballast_operator::tls::{self, Credentials};
+use k8s_openapi::ByteString;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::support::fake_store::StoreReport;
-use crate::support::report;
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
+use crate::support::{report, settings};
 
-fn released(kind: &str) -> Vec<Value> {
-    let list: Value =
-        serde_yaml_ng::from_str(include_str!("../released/118d90e/objects.yaml")).unwrap();
-    let mut items = list["items"].as_array().unwrap().clone();
+const FIRST: &str = include_str!("../released/118d90e/objects.yaml");
+const SECOND: &str = include_str!("../released/7e08721/objects.yaml");
+
+/// The objects of one kind in a dump, which has a list for each namespace.
+fn dumped(dump: &str, kind: &str) -> Vec<Value> {
+    let mut items: Vec<Value> = serde_yaml_ng::Deserializer::from_str(dump)
+        .map(|list| Value::deserialize(list).unwrap())
+        .flat_map(|list| list["items"].as_array().unwrap().clone())
+        .collect();
     items.retain(|item| item["kind"] == kind);
     assert!(!items.is_empty(), "{kind}");
     items
 }
 
+fn released(kind: &str) -> Vec<Value> {
+    dumped(FIRST, kind)
+}
+
 #[test]
 fn released_objects_round_trip_and_pass_validation() {
-    for object in released("StoreCluster") {
+    let of_both = |kind| [FIRST, SECOND].map(|dump| dumped(dump, kind)).concat();
+    for object in of_both("StoreCluster") {
         let mut cluster: StoreCluster = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(cluster), object);
         cluster.validate_cel_update(&cluster).unwrap();
         cluster.status = None;
         cluster.validate_cel().unwrap();
     }
-    for object in released("StoreBackup") {
+    for object in of_both("StoreBackup") {
         let backup: StoreBackup = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(json!(backup), object);
         backup.validate_cel_update(&backup).unwrap();
@@ -108,4 +126,176 @@ async fn released_stores_are_taken_over_with_nothing_but_marks() {
             assert_eq!(after.unwrap()["spec"], before["spec"]);
         }
     }
+}
+
+#[tokio::test]
+async fn stores_of_the_second_release_are_taken_over_without_a_restart() {
+    let world = World::new();
+    let kinds = [
+        "Pod",
+        "PersistentVolumeClaim",
+        "StoreCluster",
+        "StoreBackup",
+        "Service",
+        "PodDisruptionBudget",
+    ];
+    let [pods, claims, stores, backups, services, budgets] = kinds.map(|kind| dumped(SECOND, kind));
+    for all in [&pods, &claims, &stores, &backups, &services, &budgets] {
+        for object in all {
+            world.kube.put(&collection(object), object.clone());
+        }
+    }
+    for backup in &backups {
+        converge::<StoreBackup>(&world, backup).await;
+        let after = current(&world, backup);
+        assert_eq!(reasons(&after), reasons(backup), "{}", after["status"]);
+    }
+    for store in &stores {
+        run_members(&world, store);
+        let secrets = issue_secrets(&world, store);
+        converge::<StoreCluster>(&world, store).await;
+        let after = current(&world, store);
+        assert_eq!(reasons(&after), reasons(store), "{}", after["status"]);
+        for field in ["clusterID", "endpoint", "restore", "stableInputs"] {
+            assert_eq!(after["status"][field], store["status"][field], "{field}");
+        }
+        // A running client has loaded its authority, and does not read it again.
+        for secret in &secrets {
+            let trust = |secret: &Value| secret["data"]["ca.crt"].clone();
+            assert_eq!(trust(&current(&world, secret)), trust(secret));
+        }
+    }
+    for before in pods.iter().chain(&claims).chain(&backups) {
+        let after = current(&world, before);
+        assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
+        assert!(after["metadata"]["deletionTimestamp"].is_null());
+        assert_eq!(after["spec"], before["spec"]);
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap()
+}
+
+fn collection(object: &Value) -> String {
+    let version = text(&object["apiVersion"]);
+    let root = if version == "v1" { "api" } else { "apis" };
+    let namespace = text(&object["metadata"]["namespace"]);
+    let kind = text(&object["kind"]).to_lowercase();
+    format!("{root}/{version}/namespaces/{namespace}/{kind}s")
+}
+
+fn current(world: &World, object: &Value) -> Value {
+    let name = text(&object["metadata"]["name"]);
+    let found = world.kube.get(&collection(object), name);
+    found.unwrap_or_else(|| panic!("{name} was deleted"))
+}
+
+/// The conditions that every release has, except `BackupReady`, which depends on today's date.
+fn reasons(object: &Value) -> Vec<[&str; 3]> {
+    let types = "Succeeded Ready Progressing NoSpace Degraded Encrypted";
+    let all = object["status"]["conditions"].as_array().unwrap().iter();
+    all.map(|condition| ["type", "status", "reason"].map(|key| text(&condition[key])))
+        .filter(|[type_, ..]| types.split(' ').any(|known| known == *type_))
+        .collect()
+}
+
+/// Runs passes until one writes nothing.
+async fn converge<K: Reconcile>(world: &World, object: &Value) {
+    let seen = Arc::new(serde_json::from_value(object.clone()).unwrap());
+    for _ in 0..40 {
+        reconcile::<K>(Arc::clone(&seen), world.ctx.clone())
+            .await
+            .unwrap();
+        if world.kube.writes().is_empty() {
+            return;
+        }
+    }
+    panic!("no convergence: {}", current(world, object)["status"]);
+}
+
+/// Makes the members in the store's status answer.
+fn run_members(world: &World, store: &Value) {
+    let status = &store["status"];
+    let id = |value: &Value| u64::from_str_radix(text(value), 16).unwrap();
+    world.store.set_report(Some(StoreReport {
+        cluster_id: id(&status["clusterID"]),
+        ..report()
+    }));
+    let members = status["members"].as_array().unwrap().iter();
+    let mut state = world.store.state();
+    state.members = members
+        .map(|member| Member {
+            id: id(&member["id"]),
+            peer_url: text(&member["endpoint"]).replace(":2379", ":2380"),
+            learner: false,
+        })
+        .collect();
+    state.leader = state.members[0].id;
+}
+
+/// The dump holds no keys, so this writes the store's Secrets in the layout of its release.
+fn issue_secrets(world: &World, store: &Value) -> Vec<Value> {
+    let cluster = serde_json::from_value(store.clone()).unwrap();
+    let desired = validate(&cluster, &settings()).unwrap();
+    let now = ballast_operator::clock::now().0.as_second();
+    let service = json!({ "apiVersion": "v1", "kind": "Service", "metadata": store["metadata"] });
+    let inherited = current(world, &service)["metadata"].take();
+    let bytes = |text: &str| json!(ByteString(text.into()));
+    let secret = |name: String, annotations: Value, files: &Credentials| {
+        let mut secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": {
+            "name": name,
+            "namespace": desired.namespace,
+            "labels": inherited["labels"],
+            "annotations": annotations,
+            "ownerReferences": inherited["ownerReferences"],
+        } });
+        for (key, pem) in [
+            ("ca.crt", &files.trust),
+            ("tls.crt", &files.certificate),
+            ("tls.key", &files.key),
+        ] {
+            if !pem.is_empty() {
+                secret["data"][key] = bytes(pem);
+            }
+        }
+        secret
+    };
+    let mut all = Vec::new();
+    if text(&store["status"]["endpoint"]).starts_with("https:") {
+        let authority = tls::new_authority(&desired.name, now).unwrap();
+        let marks = json!({
+            "ballast.dev/authority-generation": "0",
+            "ballast.dev/authority-since": now.to_string(),
+        });
+        all.push(secret(desired.authority_secret(), marks, &authority));
+        let clients = store["spec"]["clients"].as_array().into_iter().flatten();
+        let holders = [Holder::Operator, Holder::Backup, Holder::Client]
+            .into_iter()
+            .chain(clients.map(|client| Holder::NamedClient(text(&client["name"]).to_owned())))
+            .chain((0..desired.replicas).map(Holder::Member));
+        for holder in holders {
+            let subject = subject(&desired, &holder);
+            let files = tls::issue(&authority, &subject, now).unwrap();
+            let marks = json!({
+                "ballast.dev/authority": tls::digest(&authority.certificate),
+                "ballast.dev/authority-since": now.to_string(),
+                "ballast.dev/subject": hash(&subject),
+            });
+            all.push(secret(desired.secret(&holder), marks, &files));
+            if let Holder::Member(ordinal) = holder {
+                let host = desired.member_host(ordinal);
+                world.store.state().loaded.insert(host, files);
+            }
+        }
+    } else {
+        let name = desired.secret(&Holder::Client);
+        let mut client = secret(name, json!({}), &Credentials::default());
+        client["data"]["endpoint"] = bytes(text(&store["status"]["endpoint"]));
+        all.push(client);
+    }
+    for secret in &all {
+        world.kube.put(&collection(secret), secret.clone());
+    }
+    all
 }
