@@ -126,6 +126,13 @@ spec:
                         x-kubernetes-validations:
                         - message: must be an http:// or https:// URL, without credentials or a query
                           rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                      kmsKeyID:
+                        description: ID, alias or ARN of the KMS key with which the service encrypts new backups.
+                        maxLength: 2048
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a key's ID, alias or ARN, without spaces
+                          rule: self.matches('^[!-~]+$')
                       pathStyle:
                         description: |-
                           Puts the bucket in the URL's path instead of its host name. Defaults to true with an
@@ -135,6 +142,34 @@ spec:
                         description: Folder in the bucket for new backups. Stores may share one.
                         maxLength: 512
                         type: string
+                      proxy:
+                        description: The HTTP proxy through which the bucket is reached.
+                        properties:
+                          credentialsSecretRef:
+                            description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          noProxy:
+                            description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                            maxLength: 4096
+                            type: string
+                          url:
+                            description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                              rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                        required:
+                        - url
+                        type: object
                       region:
                         description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
                         maxLength: 64
@@ -142,6 +177,15 @@ spec:
                         x-kubernetes-validations:
                         - message: must be a region's code, such as eu-west-1
                           rule: self.matches('^[A-Za-z0-9._-]+$')
+                      serverSideEncryption:
+                        description: |-
+                          Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+                          Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+                        maxLength: 16
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be AES256, aws:kms or aws:kms:dsse
+                          rule: self in ['AES256', 'aws:kms', 'aws:kms:dsse']
                       serviceAccountName:
                         description: |-
                           ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
@@ -149,6 +193,15 @@ spec:
                         maxLength: 253
                         minLength: 1
                         type: string
+                      stsEndpoint:
+                        description: |-
+                          URL of the service at which a web identity is exchanged for credentials. Defaults to
+                          `https://sts.<region>.amazonaws.com`.
+                        maxLength: 512
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be an https:// URL, without credentials or a query
+                          rule: self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')
                     required:
                     - bucket
                     type: object

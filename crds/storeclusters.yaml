@@ -589,6 +589,13 @@ spec:
                             x-kubernetes-validations:
                             - message: must be an http:// or https:// URL, without credentials or a query
                               rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          kmsKeyID:
+                            description: ID, alias or ARN of the KMS key with which the service encrypts new backups.
+                            maxLength: 2048
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a key's ID, alias or ARN, without spaces
+                              rule: self.matches('^[!-~]+$')
                           pathStyle:
                             description: |-
                               Puts the bucket in the URL's path instead of its host name. Defaults to true with an
@@ -598,6 +605,34 @@ spec:
                             description: Folder in the bucket for new backups. Stores may share one.
                             maxLength: 512
                             type: string
+                          proxy:
+                            description: The HTTP proxy through which the bucket is reached.
+                            properties:
+                              credentialsSecretRef:
+                                description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              noProxy:
+                                description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                maxLength: 4096
+                                type: string
+                              url:
+                                description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                  rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                            required:
+                            - url
+                            type: object
                           region:
                             description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
                             maxLength: 64
@@ -605,6 +640,15 @@ spec:
                             x-kubernetes-validations:
                             - message: must be a region's code, such as eu-west-1
                               rule: self.matches('^[A-Za-z0-9._-]+$')
+                          serverSideEncryption:
+                            description: |-
+                              Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+                              Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+                            maxLength: 16
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be AES256, aws:kms or aws:kms:dsse
+                              rule: self in ['AES256', 'aws:kms', 'aws:kms:dsse']
                           serviceAccountName:
                             description: |-
                               ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
@@ -612,6 +656,15 @@ spec:
                             maxLength: 253
                             minLength: 1
                             type: string
+                          stsEndpoint:
+                            description: |-
+                              URL of the service at which a web identity is exchanged for credentials. Defaults to
+                              `https://sts.<region>.amazonaws.com`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an https:// URL, without credentials or a query
+                              rule: self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')
                         required:
                         - bucket
                         type: object
@@ -654,8 +707,9 @@ spec:
                       bumpRevision:
                         default: 1000000000
                         description: |-
-                          Amount added to the backup's revision, so that clients of the old store cannot mistake an
-                          old revision for a new one. All earlier revisions are marked compacted.
+                          A restored store starts at a revision that follows the clock, so that no revision is served
+                          twice. Only if the backup is ahead of the clock is this amount added to its revision
+                          instead, and at least 1000000000.
                         format: int64
                         maximum: 1000000000000
                         minimum: 1
@@ -710,6 +764,13 @@ spec:
                             x-kubernetes-validations:
                             - message: must be an http:// or https:// URL, without credentials or a query
                               rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          kmsKeyID:
+                            description: ID, alias or ARN of the KMS key with which the service encrypts new backups.
+                            maxLength: 2048
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a key's ID, alias or ARN, without spaces
+                              rule: self.matches('^[!-~]+$')
                           pathStyle:
                             description: |-
                               Puts the bucket in the URL's path instead of its host name. Defaults to true with an
@@ -719,6 +780,34 @@ spec:
                             description: Folder in the bucket for new backups. Stores may share one.
                             maxLength: 512
                             type: string
+                          proxy:
+                            description: The HTTP proxy through which the bucket is reached.
+                            properties:
+                              credentialsSecretRef:
+                                description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              noProxy:
+                                description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                maxLength: 4096
+                                type: string
+                              url:
+                                description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                  rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                            required:
+                            - url
+                            type: object
                           region:
                             description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
                             maxLength: 64
@@ -726,6 +815,15 @@ spec:
                             x-kubernetes-validations:
                             - message: must be a region's code, such as eu-west-1
                               rule: self.matches('^[A-Za-z0-9._-]+$')
+                          serverSideEncryption:
+                            description: |-
+                              Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+                              Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+                            maxLength: 16
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be AES256, aws:kms or aws:kms:dsse
+                              rule: self in ['AES256', 'aws:kms', 'aws:kms:dsse']
                           serviceAccountName:
                             description: |-
                               ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
@@ -733,6 +831,15 @@ spec:
                             maxLength: 253
                             minLength: 1
                             type: string
+                          stsEndpoint:
+                            description: |-
+                              URL of the service at which a web identity is exchanged for credentials. Defaults to
+                              `https://sts.<region>.amazonaws.com`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an https:// URL, without credentials or a query
+                              rule: self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')
                         required:
                         - bucket
                         type: object
@@ -1290,6 +1397,11 @@ spec:
                     description: Time at which the test started.
                     format: date-time
                     type: string
+                  versioned:
+                    description: |-
+                      True if the bucket keeps versions. A deleted backup then stays until a lifecycle rule for
+                      noncurrent versions removes it.
+                    type: boolean
                 required:
                 - settingsHash
                 - time
@@ -1565,7 +1677,7 @@ spec:
                     description: Name of the StoreBackup, or URI of the object.
                     type: string
                   backupRevision:
-                    description: Revision of the backup, before `bumpRevision` was added.
+                    description: Revision of the backup, before the restore raised it.
                     format: int64
                     type: integer
                   time:

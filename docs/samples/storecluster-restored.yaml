@@ -1,5 +1,5 @@
-# A new store restored from a backup. Its revision is raised by bumpRevision, so that clients of the
-# old store list again.
+# A new store restored from a backup. It starts above every revision that was served before, so that
+# clients of the old store list again.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:
@@ -15,4 +15,3 @@ spec:
     restore:
       backupRef:
         name: before-upgrade
-      bumpRevision: 1000000000

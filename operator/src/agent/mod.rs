@@ -6,9 +6,14 @@
 //! to repeat: it looks for an earlier result, writes to a temporary name, verifies and renames.
 
 mod backup;
+mod floor;
 mod restore;
 mod s3;
 mod s3_client;
+mod s3_error;
+mod s3_retry;
+mod unpack;
+mod zip;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -17,7 +22,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::{Args, Subcommand};
-pub use s3_client::{CA_KEY, CREDENTIAL_KEYS};
+pub use floor::revision_floor;
+pub use s3_client::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS};
 use sha2::{Digest, Sha256};
 
 use self::backup::BackupArgs;
@@ -31,6 +37,8 @@ pub const EXIT_NOT_EMPTY: u8 = 3;
 pub const S3_SECRETS_MOUNT: &str = "/etc/ballast/s3";
 /// The file from which the kubelet reads a container's termination message.
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
+/// The termination message of a bucket test that passed in a bucket with versioning.
+pub const VERSIONED: &str = "versioned";
 /// Limit on the part of a command's stderr that an error quotes.
 const STDERR_BYTES_MAX: usize = 800;
 /// An etcd snapshot ends with the SHA-256 of its content.
@@ -59,7 +67,13 @@ pub enum AgentCommand {
     },
     /// Test a bucket: write, read, list and delete an object.
     #[command(mut_arg("s3", |arg| arg.required(true)))]
-    Bucket(ObjectArgs),
+    Bucket {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// Write "versioned" to this file, if it exists and the bucket keeps versions.
+        #[arg(long, default_value = TERMINATION_LOG)]
+        report: PathBuf,
+    },
 }
 
 /// The object that holds a backup. With these flags, the local file is only a working copy.
@@ -106,7 +120,12 @@ pub enum AgentError {
         status: String,
         stderr: String,
     },
-    #[error("{path} is not a snapshot: its length {length} leaves no room for a trailing hash")]
+    #[error("{0}")]
+    Snapshot(String),
+    #[error(
+        "{path} is not a snapshot: its length {length} leaves no room for a trailing hash; it is \
+         truncated, or was not saved with `snapshot save`"
+    )]
     NoTrailer { path: PathBuf, length: u64 },
     #[error("{path} is corrupt: its content has hash {found}, its trailer has {wanted}")]
     Trailer {
@@ -154,7 +173,12 @@ fn execute(command: AgentCommand) -> Result<(), AgentError> {
             Some(object) => object.delete(),
             None => remove(&file),
         },
-        AgentCommand::Bucket(object) => object.open()?.iter().try_for_each(Object::check),
+        AgentCommand::Bucket { object, report } => match object.open()? {
+            Some(object) if object.check()? && report.exists() => {
+                fs::write(&report, VERSIONED).map_err(io_error("write", &report))
+            }
+            _ => Ok(()),
+        },
     }
 }
 

@@ -10,8 +10,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::backup::describe;
-use super::{AgentError, ObjectArgs, call, io_error, part_path, sync_dir, verified_hash};
+use super::floor::{bump, revision_floor};
+use super::unpack::unpack;
+use super::{AgentError, ObjectArgs, call, io_error, part_path, sync_dir};
+use crate::clock;
 
+const BUMP_FLAG: &str = "--bump-revision=";
 /// The file in the data directory that holds the mark.
 const MARK_FILE: &str = "restored-from";
 /// The file in the data directory from which a repeated run reports the revision.
@@ -37,7 +41,8 @@ pub struct RestoreArgs {
     /// Write the snapshot's revision to this file.
     #[arg(long, requires = "mark")]
     report: Option<PathBuf>,
-    /// Flags of `snapshot restore`.
+    /// Flags of `snapshot restore`. `--bump-revision=N` is changed so that the store starts at a
+    /// revision that follows the clock.
     #[arg(last = true)]
     flags: Vec<String>,
 }
@@ -53,8 +58,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
         }
         tracing::info!(dir = %data_dir.display(), "data directory is already restored");
     } else {
-        fetch(args)?;
-        restore(args)?;
+        fetch_and_restore(args)?;
     }
     let Some(report) = &args.report else {
         return Ok(());
@@ -64,46 +68,99 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
     fs::write(report, revision).map_err(io_error("write", report))
 }
 
-/// Downloads the snapshot if it is in a bucket, and verifies it.
-fn fetch(args: &RestoreArgs) -> Result<(), AgentError> {
+/// Downloads and unpacks the snapshot if need be. Errors name the user's file, not those copies.
+fn fetch_and_restore(args: &RestoreArgs) -> Result<(), AgentError> {
+    let (packed, unpacked) = (
+        &args.snapshot,
+        args.snapshot.with_added_extension("unpacked"),
+    );
+    let mut name = packed.display().to_string();
     if let Some(object) = args.object.open()? {
-        object.download(&args.snapshot)?;
+        object.download(packed)?;
+        name = object.uri;
     }
-    let (found, _) = verified_hash(&args.snapshot)?;
-    match &args.sha256 {
-        Some(wanted) if *wanted != found => Err(AgentError::HashMismatch {
-            path: args.snapshot.clone(),
-            found,
-            wanted: wanted.clone(),
-        }),
-        _ => Ok(()),
-    }
+    let done = unpack(packed, &unpacked)
+        .and_then(|was_packed| restore(args, if was_packed { &unpacked } else { packed }));
+    // Most restores have no such file.
+    let _ = fs::remove_file(&unpacked);
+    done.map_err(|error| {
+        let [packed, unpacked] = [packed, &unpacked].map(|path| path.display().to_string());
+        let parts: Vec<_> = error
+            .to_string()
+            .split(&unpacked)
+            .map(|part| part.replace(&packed, &name))
+            .collect();
+        AgentError::Snapshot(parts.join(&format!("the file in {name}")))
+    })
 }
 
-fn restore(args: &RestoreArgs) -> Result<(), AgentError> {
-    let RestoreArgs {
-        ballast,
-        snapshot,
-        data_dir,
-        ..
-    } = args;
-    let part = part_path(data_dir);
-    if part.exists() {
-        fs::remove_dir_all(&part).map_err(io_error("remove", &part))?;
+fn restore(args: &RestoreArgs, snapshot: &Path) -> Result<(), AgentError> {
+    let found = describe(&args.ballast, snapshot)?;
+    if let Some(wanted) = args.sha256.clone().filter(|wanted| *wanted != found.sha256) {
+        return Err(AgentError::HashMismatch {
+            path: snapshot.to_owned(),
+            found: found.sha256,
+            wanted,
+        });
     }
-    let (from, to) = (snapshot.display().to_string(), part.display().to_string());
-    let mut command = vec!["snapshot", "restore", &from, "--data-dir", &to];
-    command.extend(args.flags.iter().map(String::as_str));
-    call(ballast, &command)?;
+    let (data_dir, part) = (&args.data_dir, part_path(&args.data_dir));
+    if let Some(real) = fill(args, snapshot, &part, found.revision)? {
+        fill(args, snapshot, &part, real)?;
+    }
     if let Some(mark) = &args.mark {
         write_durably(&part, MARK_FILE, mark)?;
     }
     if args.report.is_some() {
-        let revision = describe(ballast, snapshot)?.revision;
-        write_durably(&part, REVISION_FILE, &revision.to_string())?;
+        write_durably(&part, REVISION_FILE, &found.revision.to_string())?;
     }
     fs::rename(&part, data_dir).map_err(io_error("rename to", data_dir))?;
     sync_dir(data_dir.parent().unwrap_or(Path::new("/")))
+}
+
+/// Restores a snapshot of this revision into `to`. Returns the snapshot's real revision if that is
+/// so much higher that the store would start ahead of the clock.
+///
+/// `snapshot status` reports the last record, but a compaction may have removed later ones, such as
+/// the one with which an earlier restore raised the revision.
+fn fill(
+    args: &RestoreArgs,
+    snapshot: &Path,
+    to: &Path,
+    revision: i64,
+) -> Result<Option<i64>, AgentError> {
+    if to.exists() {
+        fs::remove_dir_all(to).map_err(io_error("remove", to))?;
+    }
+    let (floor, mut added) = (revision_floor(clock::now_micros()), None);
+    let mut flags = args.flags.clone();
+    for flag in &mut flags {
+        if let Some(requested) = flag.strip_prefix(BUMP_FLAG).and_then(|n| n.parse().ok()) {
+            if revision >= floor {
+                tracing::warn!(
+                    revision,
+                    floor,
+                    "the snapshot's revision is ahead of the clock"
+                );
+            }
+            *flag = format!(
+                "{BUMP_FLAG}{}",
+                added.insert(bump(revision, floor, requested))
+            );
+        }
+    }
+    let (from, to) = (snapshot.display().to_string(), to.display().to_string());
+    let mut command = vec!["snapshot", "restore", &from, "--data-dir", &to];
+    command.extend(flags.iter().map(String::as_str));
+    let printed = call(&args.ballast, &command)?;
+    let start = start_revision(&printed).filter(|n| *n > revision_floor(clock::now_micros()));
+    let real = start.zip(added).map(|(start, added)| start - added);
+    Ok(real.filter(|real| *real > revision))
+}
+
+/// Every release prints "restored 3 records at revision 9, 0 leases".
+fn start_revision(printed: &str) -> Option<i64> {
+    let (_, rest) = printed.split_once(" at revision ")?;
+    rest.split_once(',')?.0.parse().ok()
 }
 
 fn write_durably(folder: &Path, name: &str, content: &str) -> Result<(), AgentError> {

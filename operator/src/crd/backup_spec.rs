@@ -140,6 +140,49 @@ pub struct S3Target {
     /// A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<SecretRef>,
+
+    /// The HTTP proxy through which the bucket is reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ProxySpec>,
+
+    /// URL of the service at which a web identity is exchanged for credentials. Defaults to
+    /// `https://sts.<region>.amazonaws.com`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    #[x_kube(validation = Rule::new("self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')").message("must be an https:// URL, without credentials or a query"))]
+    pub sts_endpoint: Option<String>,
+
+    /// Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+    /// Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms', 'aws:kms:dsse']").message("must be AES256, aws:kms or aws:kms:dsse"))]
+    pub server_side_encryption: Option<String>,
+
+    /// ID, alias or ARN of the KMS key with which the service encrypts new backups.
+    #[serde(default, rename = "kmsKeyID", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 2048))]
+    #[x_kube(validation = Rule::new("self.matches('^[!-~]+$')").message("must be a key's ID, alias or ARN, without spaces"))]
+    pub kms_key_id: Option<String>,
+}
+
+/// An HTTP proxy.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProxySpec {
+    /// URL of the proxy, such as `http://proxy.example.com:3128`.
+    #[schemars(length(max = 512))]
+    #[x_kube(validation = Rule::new("self.matches('^https?://[^/@?#[:space:]]+/?$')").message("must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef"))]
+    pub url: String,
+
+    /// Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 4096))]
+    pub no_proxy: Option<String>,
+
+    /// A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials_secret_ref: Option<SecretRef>,
 }
 
 impl S3Target {
@@ -147,14 +190,22 @@ impl S3Target {
     pub fn key(&self, path: &str) -> String {
         let folders = self.prefix.iter().flat_map(|prefix| prefix.split('/'));
         let parts: Vec<&str> = folders
-            .filter(|part| !part.is_empty())
+            .filter(|part| !matches!(*part, "" | "."))
             .chain([path])
             .collect();
         parts.join("/")
     }
 
+    /// A key that a user gave, who may have pasted the object's whole URI.
+    pub fn plain_key<'a>(&self, key: &'a str) -> &'a str {
+        let (key, root) = (key.trim_end(), format!("s3://{}/", self.bucket));
+        key.strip_prefix(&root)
+            .unwrap_or(key)
+            .trim_start_matches('/')
+    }
+
     pub fn uri(&self, key: &str) -> String {
-        format!("s3://{}/{key}", self.bucket)
+        format!("s3://{}/{}", self.bucket, self.plain_key(key))
     }
 }
 
@@ -221,8 +272,9 @@ pub struct RestoreSpec {
     #[schemars(length(min = 1, max = 1024))]
     pub key: Option<String>,
 
-    /// Amount added to the backup's revision, so that clients of the old store cannot mistake an
-    /// old revision for a new one. All earlier revisions are marked compacted.
+    /// A restored store starts at a revision that follows the clock, so that no revision is served
+    /// twice. Only if the backup is ahead of the clock is this amount added to its revision
+    /// instead, and at least 1000000000.
     #[serde(default = "default_bump")]
     #[schemars(range(min = 1, max = 1_000_000_000_000_i64))]
     pub bump_revision: i64,

@@ -13,8 +13,8 @@ mod store_cluster_status;
 mod tls_spec;
 
 pub use backup_spec::{
-    BackupRef, BackupSpec, BackupStorage, BootstrapSpec, PvcTarget, RestoreSpec, RetentionSpec,
-    S3Target, SecretRef,
+    BackupRef, BackupSpec, BackupStorage, BootstrapSpec, ProxySpec, PvcTarget, RestoreSpec,
+    RetentionSpec, S3Target, SecretRef,
 };
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
 pub use store_backup::{

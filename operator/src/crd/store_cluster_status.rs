@@ -283,6 +283,10 @@ pub struct BucketCheck {
     /// Number of consecutive failed tests of these settings.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub failures: i32,
+    /// True if the bucket keeps versions. A deleted backup then stays until a lifecycle rule for
+    /// noncurrent versions removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub versioned: Option<bool>,
 }
 
 /// A completed restore.
@@ -291,7 +295,7 @@ pub struct BucketCheck {
 pub struct RestoreStatus {
     /// Name of the StoreBackup, or URI of the object.
     pub backup_name: String,
-    /// Revision of the backup, before `bumpRevision` was added.
+    /// Revision of the backup, before the restore raised it.
     pub backup_revision: i64,
     /// Time at which the restored store first answered.
     pub time: Time,

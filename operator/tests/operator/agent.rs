@@ -2,6 +2,8 @@
 
 mod bucket;
 mod fake_s3;
+mod packed;
+mod revisions;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -71,6 +73,17 @@ impl Sandbox {
         run(Cli::try_parse_from(self.words(line)).unwrap().command)
     }
 
+    /// Runs the agent as in a store's image: without root certificates or a proxy.
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ballast-operator"));
+        command
+            .args(self.words(line))
+            .current_dir(self.path(""))
+            .env_clear()
+            .env("SSL_CERT_FILE", "/dev/null");
+        command
+    }
+
     fn backup(&self) -> Result<BackupReport, AgentError> {
         self.run(BACKUP)?;
         Ok(serde_json::from_slice(&fs::read(self.path("report")).unwrap()).unwrap())
@@ -102,9 +115,15 @@ case "$2" in
 esac
 "#;
 
-/// Two sectors of content and their hash.
+/// A `ballast` that runs `script` for `snapshot restore`.
+fn restoring(script: &str) -> String {
+    format!("{SAVE}[ \"$2\" = restore ] || exit 0\n{script}")
+}
+
+/// Two sectors of content, with the magic number of a database, and their hash.
 fn snapshot() -> Vec<u8> {
     let mut bytes = vec![7_u8; 1024];
+    bytes[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
     let trailer = Sha256::digest(&bytes);
     bytes.extend_from_slice(&trailer);
     bytes
@@ -168,43 +187,42 @@ fn the_error_quotes_the_stderr_of_the_command() {
 
 #[test]
 fn pain18_a_restore_is_one_offline_command_that_runs_once() {
-    let sandbox = Sandbox::new("mkdir \"$5\"; echo restored > \"$5/db\"");
+    let sandbox = Sandbox::new(&restoring("mkdir \"$5\"; echo restored > \"$5/db\""));
     sandbox.restore().unwrap();
     sandbox.restore().unwrap();
-    assert_eq!(sandbox.calls().lines().count(), 1);
-    assert!(sandbox.calls().contains("--bump-revision=5"));
+    assert_eq!(sandbox.calls().matches("snapshot restore").count(), 1);
     assert!(exists(&sandbox.path("data/db")));
 }
 
 #[test]
 fn data_that_this_restore_did_not_write_is_refused_and_kept() {
     for earlier in [None, Some("another")] {
-        let sandbox = Sandbox::new("mkdir \"$5\"; echo old > \"$5/db\"");
+        let sandbox = Sandbox::new(&restoring("mkdir \"$5\"; echo old > \"$5/db\""));
         sandbox.restore_as(earlier).unwrap();
         assert!(matches!(sandbox.restore(), Err(AgentError::NotEmpty(_))));
         // Member pods created by release 0.1.0 run the restore without a mark at every start.
         sandbox.restore_as(None).unwrap();
-        assert_eq!(sandbox.calls().lines().count(), 1);
+        assert_eq!(sandbox.calls().matches("snapshot restore").count(), 1);
         assert!(exists(&sandbox.path("data/db")));
     }
 }
 
 #[test]
 fn an_interrupted_restore_begins_again() {
-    let sandbox = Sandbox::new("mkdir \"$5\"; echo half > \"$5/half\"; exit 1");
+    let sandbox = Sandbox::new(&restoring("mkdir \"$5\"; echo half > \"$5/half\"; exit 1"));
     assert!(sandbox.restore().is_err());
     assert!(!exists(&sandbox.path("data")));
-    sandbox.set_script("mkdir \"$5\"; echo whole > \"$5/db\"");
+    sandbox.set_script(&restoring("mkdir \"$5\"; echo whole > \"$5/db\""));
     sandbox.restore().unwrap();
     assert!(exists(&sandbox.path("data/db")) && !exists(&sandbox.path("data/half")));
 }
 
 #[test]
 fn a_file_with_the_wrong_hash_is_not_restored() {
-    let sandbox = Sandbox::new("exit 0");
-    let error = sandbox.run(&format!("{RESTORE} --sha256=00"));
-    assert!(matches!(error, Err(AgentError::HashMismatch { .. })));
-    assert!(sandbox.calls().is_empty());
+    let sandbox = Sandbox::new(SAVE);
+    let error = sandbox.run(&format!("{RESTORE} --sha256=00")).unwrap_err();
+    assert!(error.to_string().contains("is not the recorded backup"));
+    assert!(!sandbox.calls().contains("snapshot restore"));
 }
 
 #[test]

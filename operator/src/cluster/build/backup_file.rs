@@ -10,7 +10,7 @@ use serde_json::json;
 use super::hash;
 use super::helper::empty_volume;
 use super::pod::{claim_volume, mount};
-use crate::agent::{CA_KEY, CREDENTIAL_KEYS, S3_SECRETS_MOUNT};
+use crate::agent::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS, S3_SECRETS_MOUNT};
 use crate::cluster::validate::Desired;
 use crate::crd::{BackupArtifact, BackupLocation, S3Target, SecretRef, StoreBackupStatus};
 
@@ -111,7 +111,9 @@ impl BackupFile {
             .iter()
             .map(|s| project(s, &CREDENTIAL_KEYS));
         let authority = s3.ca_secret_ref.iter().map(|s| project(s, &[CA_KEY]));
-        let sources: Vec<_> = credentials.chain(authority).collect();
+        let proxy = s3.proxy.iter().flat_map(|p| &p.credentials_secret_ref);
+        let proxy = proxy.map(|s| project(s, &PROXY_KEYS));
+        let sources: Vec<_> = credentials.chain(authority).chain(proxy).collect();
         if !sources.is_empty() {
             agent
                 .volume_mounts

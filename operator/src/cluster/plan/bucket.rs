@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::{Step, blocker};
+use crate::agent::VERSIONED;
 use crate::cluster::build::helper::Helper;
 use crate::cluster::build::{HASH_ANNOTATION, hash};
 use crate::cluster::ownership::presence;
@@ -65,7 +66,8 @@ fn new_result(view: &View) -> Option<BucketCheck> {
         .as_deref()
         .filter(|pod| pod_presence(view, pod) == Presence::Current)?;
     let time = pod.creation_timestamp()?;
-    let error = match pod_state::exit(pod, Helper::Bucket.name()) {
+    let exit = pod_state::exit(pod, Helper::Bucket.name());
+    let error = match exit {
         Some(exit) => (exit.exit_code != 0).then(|| pod_state::termination_message(exit)),
         None if pod_state::has_terminated(pod) || view.now > time.0.as_second() + TIMEOUT_SECS => {
             Some(
@@ -81,5 +83,6 @@ fn new_result(view: &View) -> Option<BucketCheck> {
         time,
         failures: error.as_ref().map_or(0, |_| earlier.saturating_add(1)),
         error,
+        versioned: exit.and_then(|exit| (exit.message.as_ref()? == VERSIONED).then_some(true)),
     })
 }

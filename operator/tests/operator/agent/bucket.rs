@@ -1,7 +1,9 @@
 //! Tests the agent's commands against a bucket, always with a Secret and a loopback endpoint.
 
+mod failures;
+mod settings;
+
 use std::fs;
-use std::process::Command;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -9,16 +11,17 @@ use sha2::{Digest, Sha256};
 use super::fake_s3::FakeS3;
 use super::{BACKUP, RESTORE, SAVE, Sandbox, snapshot};
 
-const KEY: &str = "bk/a/b.db";
+pub(super) const KEY: &str = "bk/a/b.db";
 
-struct Bucket {
-    sandbox: Sandbox,
+pub(super) struct Bucket {
+    pub sandbox: Sandbox,
     service: FakeS3,
     target: Value,
+    key: &'static str,
 }
 
 impl Bucket {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let restore = r#"[ "$2" != restore ] || { mkdir "$5"; cp "$3" "$5/db"; }"#;
         let (sandbox, service) = (Sandbox::new(&format!("{SAVE}{restore}")), FakeS3::start());
         let target = json!({
@@ -30,6 +33,7 @@ impl Bucket {
             sandbox,
             service,
             target,
+            key: KEY,
         };
         me.write("AWS_ACCESS_KEY_ID", "\u{feff}test-id\r\n");
         me.write("AWS_SECRET_ACCESS_KEY", "test-key\n");
@@ -40,14 +44,24 @@ impl Bucket {
         fs::write(self.sandbox.path(file), content).unwrap();
     }
 
-    /// Runs the agent as in a store's image: without root certificates or a proxy.
+    /// Puts an object into the bucket, as another tool would.
+    pub(super) fn upload(&self, content: &[u8]) {
+        let objects = &mut self.service.state().objects;
+        objects.insert(KEY.to_owned(), content.to_vec());
+    }
+
+    #[track_caller]
+    pub(super) fn restores(&self, content: &[u8]) {
+        self.run(RESTORE).unwrap();
+        assert!(fs::read(self.sandbox.path("data/db")).unwrap() == content);
+        fs::remove_dir_all(self.sandbox.path("data")).unwrap();
+    }
+
     fn run(&self, line: &str) -> Result<(), String> {
-        let line = format!("{line} --s3={} --s3-key={KEY} --s3-secrets=~", self.target);
-        let output = Command::new(env!("CARGO_BIN_EXE_ballast-operator"))
-            .args(self.sandbox.words(&line))
-            .current_dir(self.sandbox.path(""))
-            .env_clear()
-            .env("SSL_CERT_FILE", "/dev/null")
+        let output = self
+            .sandbox
+            .command(&format!("{line} --s3={} --s3-secrets=~", self.target))
+            .arg(format!("--s3-key={}", self.key))
             .env("AWS_METADATA_ENDPOINT", &self.service.endpoint)
             .output()
             .unwrap();
@@ -59,10 +73,10 @@ impl Bucket {
     }
 
     #[track_caller]
-    fn fails(&self, line: &str, with: &str) {
+    pub(super) fn fails(&self, line: &str, with: &str) {
         let error = self.run(line).unwrap_err();
         assert!(
-            error.contains(with) && !error.contains("test-id"),
+            error.lines().last().unwrap().contains(with) && !error.contains("test-id"),
             "{error}"
         );
     }
@@ -120,12 +134,8 @@ fn pain19_a_snapshot_with_a_wrong_or_missing_hash_is_neither_uploaded_nor_restor
         bucket.fails(BACKUP, error);
         assert!(bucket.service.state().requests.is_empty());
         bucket.write("snapshot", snapshot());
-        bucket
-            .service
-            .state()
-            .objects
-            .insert(KEY.to_owned(), content);
-        bucket.fails(RESTORE, error);
+        bucket.upload(&content);
+        bucket.fails(RESTORE, &format!("s3://backups/{KEY} {error}"));
         assert!(!bucket.sandbox.path("data").exists());
     }
 }

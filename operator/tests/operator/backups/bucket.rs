@@ -41,6 +41,14 @@ fn the_crd_names_mistakes_in_a_bucket() {
             "serviceAccountName",
         ),
         (
+            spec(json!({ "proxy": { "url": "http://me:secret@proxy:3128" } })),
+            "belong in credentialsSecretRef",
+        ),
+        (
+            spec(json!({ "serverSideEncryption": "kms" })),
+            "aws:kms:dsse",
+        ),
+        (
             json!({ "backup": { "storage": { "s3": s3() } } }),
             "one of pvc and s3",
         ),
@@ -90,6 +98,18 @@ async fn a_bucket_is_tested_until_it_passes_and_again_when_its_settings_change()
     world.edit(json!({ "backup": null }));
     world.settle().await;
     assert_eq!(world.kube.names(PODS), ["sample-0"]);
+}
+
+#[tokio::test]
+async fn the_bucket_test_gets_the_proxys_secret_and_its_report_of_versioning_is_recorded() {
+    let proxy = json!({ "url": "http://proxy:3128", "credentialsSecretRef": { "name": "proxy" } });
+    let world = World::running(spec(json!({ "proxy": proxy }))).await;
+    let secret = &world.pod(TEST_POD)["spec"]["volumes"][0]["projected"]["sources"][1]["secret"];
+    assert_eq!(secret["name"], "proxy");
+    assert_eq!(secret["items"][1]["key"], "PROXY_PASSWORD");
+    world.container_ends(TEST_POD, 0, ballast_operator::agent::VERSIONED);
+    world.settle().await;
+    assert_eq!(world.cluster()["status"]["bucketCheck"]["versioned"], true);
 }
 
 #[tokio::test]

@@ -1,0 +1,229 @@
+//! Takes a snapshot out of the packing that another backup tool gave it.
+//!
+//! The content decides, not the name. Nothing but the one snapshot is written, and never to a path
+//! that the archive names. Memory is bounded by the decoders' windows, and disk use by the free
+//! space.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek, Write};
+use std::path::Path;
+
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
+
+use super::{AgentError, io_error, zip};
+use crate::quantity::human;
+
+/// Enough to recognise every format.
+const HEAD_BYTES: u64 = 512;
+/// As in a compressed archive of compressed files, compressed again by an upload.
+const DEPTH_MAX: u32 = 4;
+/// The rest of the node's free disk is left to other pods.
+const FREE_DISK_PERCENT: u64 = 75;
+
+#[derive(Clone, Copy)]
+enum Format {
+    Database,
+    Gzip,
+    Zlib,
+    Zstd,
+    Tar,
+    Zip,
+    /// Not a snapshot; says what it is instead.
+    Other(&'static str),
+    Unknown,
+}
+
+/// The offset and the bytes by which each format is known.
+const MAGIC: [(usize, &[u8], Format); 18] = [
+    (16, b"\xed\xda\x0c\xed", Format::Database),
+    (257, b"ustar", Format::Tar),
+    (0, b"\x1f\x8b\x08", Format::Gzip),
+    (0, b"\x78\x01", Format::Zlib),
+    (0, b"\x78\x9c", Format::Zlib),
+    (0, b"\x78\xda", Format::Zlib),
+    (0, b"\x28\xb5\x2f\xfd", Format::Zstd),
+    // A frame to skip, with which pzstd begins.
+    (0, b"\x50\x2a\x4d\x18", Format::Zstd),
+    (0, zip::FILE_MAGIC, Format::Zip),
+    (
+        0,
+        b"\xfd7zXZ\0",
+        Format::Other("compressed with xz: unpack it"),
+    ),
+    (0, b"BZh", Format::Other("compressed with bzip2: unpack it")),
+    (
+        0,
+        b"\x04\x22\x4d\x18",
+        Format::Other("compressed with lz4: unpack it"),
+    ),
+    (
+        0,
+        b"7z\xbc\xaf",
+        Format::Other("compressed with 7-Zip: unpack it"),
+    ),
+    (
+        0,
+        b"age-encryption.org/",
+        Format::Other("encrypted with age: decrypt it"),
+    ),
+    (
+        0,
+        b"Salted__",
+        Format::Other("encrypted with OpenSSL: decrypt it"),
+    ),
+    (
+        0,
+        b"-----BEGIN ",
+        Format::Other("PEM or armoured text: decrypt it"),
+    ),
+    (
+        0,
+        b"SQLite format 3",
+        Format::Other("an SQLite database: see `ballast import`"),
+    ),
+    (
+        0,
+        b"<",
+        Format::Other("XML or HTML, such as the error page of a download"),
+    ),
+];
+
+/// Writes the snapshot in `packed` to `to`. Returns false, and writes nothing, if the file is not
+/// packed.
+pub(super) fn unpack(packed: &Path, to: &Path) -> Result<bool, AgentError> {
+    let file = File::open(packed).map_err(io_error("open", packed))?;
+    let (format, _) = recognise(&mut &file).map_err(io_error("read", packed))?;
+    let refuse = |why: String| AgentError::Snapshot(format!("{} {why}", packed.display()));
+    match format {
+        Format::Database | Format::Unknown => return Ok(false),
+        Format::Other(what) => return Err(refuse(format!("is not a snapshot: it is {what}"))),
+        Format::Gzip | Format::Zlib | Format::Zstd | Format::Tar | Format::Zip => {}
+    }
+    let search = || {
+        let out = File::create(to)?;
+        let disk = rustix::fs::fstatvfs(&out)?;
+        let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 100 * FREE_DISK_PERCENT;
+        let mut search = Search::new(BufWriter::with_capacity(1 << 20, out), room);
+        (&file).rewind()?;
+        match format {
+            Format::Zip => zip::each_file(&file, |name, content| search.visit(name, content, 1))?,
+            _ => search.visit("its content", &mut &file, 0)?,
+        }
+        search.finish()
+    };
+    search().map_err(|why| refuse(format!("cannot be unpacked: {why}")))?;
+    Ok(true)
+}
+
+/// The format of the content, and the bytes that were read to tell it.
+fn recognise(content: &mut dyn Read) -> io::Result<(Format, Vec<u8>)> {
+    let mut head = Vec::new();
+    content.take(HEAD_BYTES).read_to_end(&mut head)?;
+    let has = |at: usize, magic| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
+    let format = match MAGIC.iter().find(|(at, magic, _)| has(*at, magic)) {
+        Some((.., format)) => *format,
+        None if head.is_empty() => Format::Other("empty"),
+        None => Format::Unknown,
+    };
+    Ok((format, head))
+}
+
+/// Looks for the one database among the files of a packing.
+struct Search<W> {
+    out: W,
+    room: u64,
+    found: Option<String>,
+    /// What the last other file was, for the message if there is no database.
+    other: Option<String>,
+}
+
+impl<W: Write> Search<W> {
+    fn new(out: W, room: u64) -> Self {
+        Self {
+            out,
+            room,
+            found: None,
+            other: None,
+        }
+    }
+
+    fn visit(&mut self, name: &str, content: &mut dyn Read, depth: u32) -> io::Result<()> {
+        let (format, head) = recognise(content)?;
+        let (mut content, inner) = (head.as_slice().chain(content), depth + 1);
+        let what = match format {
+            Format::Database => return self.keep(name, &mut content),
+            Format::Other(what) => what,
+            Format::Unknown => "not a snapshot",
+            Format::Zip => "a zip archive inside another packing: unpack it",
+            _ if depth == DEPTH_MAX => "packed too many times: unpack it",
+            Format::Gzip => return self.visit(name, &mut MultiGzDecoder::new(content), inner),
+            Format::Zlib => return self.visit(name, &mut ZlibDecoder::new(content), inner),
+            Format::Zstd => return self.visit(name, &mut zstd::Decoder::new(content)?, inner),
+            Format::Tar => {
+                return tar::Archive::new(content).entries()?.try_for_each(|entry| {
+                    let mut entry = entry?;
+                    let name = entry.path()?.display().to_string();
+                    self.visit(&name, &mut entry, inner)
+                });
+            }
+        };
+        self.other = Some(format!("{name} is {what}"));
+        Ok(())
+    }
+
+    fn keep(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
+        if let Some(first) = self.found.replace(name.to_owned()) {
+            let why = format!("it holds both {first} and {name}: upload one of them by itself");
+            return Err(io::Error::other(why));
+        }
+        if io::copy(&mut content.take(self.room + 1), &mut self.out)? > self.room {
+            return Err(io::Error::other(format!(
+                "the snapshot is larger than the {} that the node has room for",
+                human(self.room as i64)
+            )));
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> io::Result<()> {
+        if self.found.is_none() {
+            let other = self.other.map(|other| format!("; {other}"));
+            let why = format!("it holds no snapshot{}", other.unwrap_or_default());
+            return Err(io::Error::other(why));
+        }
+        self.out.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn database(length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        bytes[16..20].copy_from_slice(MAGIC[0].1);
+        bytes
+    }
+
+    fn pack(bytes: &[u8]) -> Vec<u8> {
+        zstd::encode_all(bytes, 1).unwrap()
+    }
+
+    #[test]
+    fn unpacking_stops_when_the_room_is_used_up() {
+        let mut search = Search::new(Vec::new(), 4096);
+        let error = search.visit("a", &mut &pack(&database(1 << 20))[..], 0);
+        assert!(error.unwrap_err().to_string().contains("4.0 KiB"));
+        assert_eq!(search.out.len(), 4097);
+    }
+
+    #[test]
+    fn packings_are_followed_only_to_a_fixed_depth() {
+        for (depth, found) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false)] {
+            let packed = (0..depth).fold(database(512), |bytes, _| pack(&bytes));
+            let mut search = Search::new(Vec::new(), 4096);
+            search.visit("a", &mut &packed[..], 0).unwrap();
+            assert_eq!(search.finish().is_ok(), found);
+        }
+    }
+}
