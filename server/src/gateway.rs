@@ -3,6 +3,7 @@
 //!     routes.rs   path -> method          objects.rs    splits a body into JSON objects
 //!     json.rs     JSON <-> protobuf       websocket.rs  the same calls over a WebSocket
 //!     shape.rs    checks a request        encoder.rs    converts a large response in pieces
+//!     numbers.rs  reads `3.0e1` as 30
 //!
 //! Promises: a call goes through [`Mux::answer`] like any other, so every gRPC check, limit and
 //! metric applies to it.
@@ -12,6 +13,7 @@
 
 mod encoder;
 mod json;
+mod numbers;
 mod objects;
 mod routes;
 mod shape;

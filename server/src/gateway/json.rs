@@ -1,7 +1,7 @@
 //! Converts JSON requests to protobuf, and wraps responses and errors as etcd does.
 //!
-//! prost-reflect does the mapping. As in Go's protojson, unknown fields are ignored and base64 may
-//! contain line breaks.
+//! prost-reflect does the mapping. As in Go's protojson, unknown fields are ignored, base64 may
+//! contain line breaks, and an integer may have a fraction or an exponent.
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::encoder::Encoder;
-use super::shape;
+use super::{numbers, shape};
 use crate::rpc::messages::framed;
 
 const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
@@ -26,33 +26,40 @@ pub(super) fn to_grpc(json: &[u8], kind: &MessageDescriptor) -> Result<Bytes, St
 
 fn parse(json: &[u8], kind: &MessageDescriptor) -> serde_json::Result<DynamicMessage> {
     shape::check(json, kind)?;
+    let json = &*numbers::as_integers(json);
     let mut text = serde_json::Deserializer::from_slice(json);
     DynamicMessage::deserialize_with_options(kind.clone(), &mut text, &READ).or_else(|error| {
         let mut value = serde_json::from_slice(json)?;
-        if !unwrap_base64(&mut value, &Kind::Message(kind.clone())) {
+        if !repair_strings(&mut value, &Kind::Message(kind.clone())) {
             return Err(error);
         }
         DynamicMessage::deserialize_with_options(kind.clone(), value, &READ)
     })
 }
 
-/// Removes the line breaks that `base64` and MIME encoders insert. Returns whether there were any.
-fn unwrap_base64(value: &mut Value, kind: &Kind) -> bool {
+/// Removes the line breaks that `base64` and MIME encoders insert, and rewrites quoted numbers as
+/// integers. Returns whether anything changed.
+fn repair_strings(value: &mut Value, kind: &Kind) -> bool {
     let mut found = false;
     match (value, kind) {
         (Value::String(text), Kind::Bytes) => {
             found = text.contains(['\r', '\n']);
             text.retain(|c| !matches!(c, '\r' | '\n'));
         }
+        (Value::String(text), Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64) => {
+            if let Some(digits) = numbers::integer(text) {
+                (*text, found) = (digits, true);
+            }
+        }
         (Value::Array(items), _) => {
             for item in items {
-                found |= unwrap_base64(item, kind);
+                found |= repair_strings(item, kind);
             }
         }
         (Value::Object(fields), Kind::Message(message)) => {
             for (name, value) in fields {
                 let field = shape::field(message, name);
-                found |= field.is_some_and(|field| unwrap_base64(value, &field.kind()));
+                found |= field.is_some_and(|field| repair_strings(value, &field.kind()));
             }
         }
         _ => {}

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::SplitSink;
 use futures::{SinkExt, Stream, StreamExt};
-use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
-use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::upgrade::Upgraded;
@@ -60,6 +60,8 @@ pub fn accept(
         response
             .headers_mut()
             .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+    } else if let Some(token) = cookie_token(request.headers()) {
+        request.headers_mut().entry(AUTHORIZATION).or_insert(token);
     }
     let session = async move {
         if let Ok(upgraded) = hyper::upgrade::on(&mut request).await
@@ -73,8 +75,26 @@ pub fn accept(
 
 fn subprotocol_token(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocols = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
-    let mut rest = protocols.strip_prefix("Bearer")?.split([',', ' ']);
+    let mut rest = protocols.split_once("Bearer")?.1.split([',', ' ']);
     rest.find(|token| !token.is_empty())?.parse().ok()
+}
+
+/// The cookie `token`, unless a page of another host opened the socket: a browser would add the
+/// cookie for that page too.
+fn cookie_token(headers: &HeaderMap) -> Option<HeaderValue> {
+    let host_of = |value: &HeaderValue| {
+        let uri = Uri::try_from(value.as_bytes()).ok()?;
+        uri.host().map(str::to_ascii_lowercase)
+    };
+    if let Some(origin) = headers.get(ORIGIN)
+        && host_of(origin)? != host_of(headers.get(HOST)?)?
+    {
+        return None;
+    }
+    let lines = headers.get_all(COOKIE).iter();
+    let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let token = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(b"token="))?;
+    HeaderValue::from_bytes(token).ok()
 }
 
 async fn serve(

@@ -316,3 +316,66 @@ async fn a_websocket_takes_its_token_from_the_subprotocols() {
         assert!(response.contains(expected), "{response}");
     }
 }
+
+#[tokio::test]
+async fn a_whole_number_may_be_written_in_any_form_and_keeps_every_digit() {
+    let server = Server::start();
+    for (written, id) in [
+        (r#""30.0""#, Some("30")),
+        (r#""1e3""#, Some("1000")),
+        (r#""-1.50E+1""#, Some("-15")),
+        ("4200e-2", Some("42")),
+        ("7.5878900000000001e18", Some("7587890000000000100")),
+        ("7587890000000000123.0", Some("7587890000000000123")),
+        ("9223372036854775808.0", None),
+        ("2.5", None),
+        (r#""2.5""#, None),
+        (r#""1e999999999999""#, None),
+        (r#""1e""#, None),
+        (r#"".0""#, None),
+        (r#"" 1.0""#, None),
+        (r#""""#, None),
+    ] {
+        let body = format!(r#"{{"TTL":60,"ID":{written}}}"#);
+        let (status, answer) = post(&server, "lease/grant", &body).await;
+        let expected = (if id.is_some() { 200 } else { 400 }, id);
+        assert_eq!((status, answer[0]["ID"].as_str()), expected, "{written}");
+    }
+    // Base64 that looks like a number stays as it is.
+    for key in ["10e1", "aw=="] {
+        post(&server, "kv/put", &json!({"key": key}).to_string()).await;
+    }
+    let last = r#"{"a\"1.0":"\\","key":"AA==","range_end":"AA==","sort_order":2.0,"limit":"1.0"}"#;
+    let (_, found) = post(&server, "kv/range", last).await;
+    assert_eq!(found[0]["kvs"][0]["key"], "10e1", "{found:?}");
+}
+
+#[tokio::test]
+async fn a_websocket_takes_a_token_from_a_subprotocol_or_from_a_cookie_of_its_own_host() {
+    let server = Server::start_with(&["--bcrypt-cost=4"]);
+    let session = ballast_testkit::dynamic::Session::at(&server.url()).unwrap();
+    let token = session.enable_auth().await.unwrap().token.unwrap();
+    let cookie = ("Cookie", format!("theme=dark; token={token}"));
+    let origin = |origin: &str| ("Origin", origin.to_owned());
+    let protocols = |list: &str| ("Sec-WebSocket-Protocol", format!("{list}, {token}"));
+    for (headers, is_root) in [
+        (vec![protocols("Bearer")], true),
+        (vec![protocols("json, Bearer")], true),
+        (vec![cookie.clone()], true),
+        (vec![cookie.clone(), origin("http://127.0.0.1:8080")], true),
+        (vec![cookie.clone(), origin("http://other.test")], false),
+        (vec![cookie.clone(), origin("null")], false),
+        (vec![("Cookie", format!("csrftoken={token}"))], false),
+    ] {
+        let mut request = ClientRequestBuilder::new("ws://127.0.0.1/v3/kv/range".parse().unwrap());
+        for (name, value) in &headers {
+            request = request.with_header(*name, value);
+        }
+        let stream = TcpStream::connect(("127.0.0.1", server.port)).await;
+        let opened = tokio_tungstenite::client_async(request, stream.unwrap()).await;
+        let mut socket = opened.unwrap().0;
+        socket.send(KEY.into()).await.unwrap();
+        let answer = socket.next().await.unwrap().unwrap().into_text().unwrap();
+        assert_eq!(answer.contains("header"), is_root, "{headers:?}: {answer}");
+    }
+}
