@@ -10,6 +10,7 @@ mod changes;
 mod check;
 mod client;
 mod defrag;
+mod etcd_snap;
 mod etcd_wal;
 mod etcdutl;
 mod exit_status;

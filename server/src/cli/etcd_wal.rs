@@ -11,6 +11,7 @@
 //!
 //! etcd: server/storage/wal.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,15 @@ const ENTRY: i64 = 2;
 const STATE: i64 = 3;
 const CRC: i64 = 4;
 const SNAPSHOT: i64 = 5;
+
+/// The kinds of an entry.
+const COMMAND: i32 = 0;
+const CONF_CHANGE: i32 = 1;
+
+/// The kinds of a membership change.
+const ADD_VOTER: i32 = 0;
+const REMOVE_MEMBER: i32 = 1;
+const ADD_LEARNER: i32 = 3;
 
 const HEADER_BYTES: u64 = 8;
 const SECTOR_BYTES: usize = 512;
@@ -51,7 +61,6 @@ struct Metadata {
 
 #[derive(Message)]
 struct Entry {
-    /// 0 for a command; otherwise a membership change.
     #[prost(int32, tag = "1")]
     kind: i32,
     #[prost(uint64, tag = "2")]
@@ -84,6 +93,37 @@ struct Snapshot {
 pub(super) struct ConfState {
     #[prost(uint64, repeated, packed = "false", tag = "1")]
     pub(super) voters: Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "2")]
+    pub(super) learners: Vec<u64>,
+}
+
+#[derive(Message)]
+pub(super) struct ConfChange {
+    #[prost(int32, tag = "2")]
+    kind: i32,
+    #[prost(uint64, tag = "3")]
+    member_id: u64,
+}
+
+/// What an entry holds.
+#[derive(Debug)]
+pub(super) enum Logged {
+    V3(Bytes),
+    V2(Bytes),
+    Members(ConfChange),
+}
+
+impl Logged {
+    /// Adds or removes a member's ID, if the entry does.
+    pub(super) fn change(&self, members: &mut BTreeSet<u64>) {
+        if let Self::Members(ConfChange { kind, member_id }) = self {
+            match *kind {
+                ADD_VOTER | ADD_LEARNER => drop(members.insert(*member_id)),
+                REMOVE_MEMBER => drop(members.remove(member_id)),
+                _ => {}
+            }
+        }
+    }
 }
 
 /// The field that only a request of the v2 API has. etcd 3.5 publishes its members that way.
@@ -136,8 +176,8 @@ impl Tail {
         self.entries.len()
     }
 
-    /// Calls `apply` with the index and the bytes of each v3 command.
-    pub(super) fn replay(&self, mut apply: impl FnMut(u64, Bytes) -> Result<()>) -> Result<()> {
+    /// Calls `apply` with the index and the contents of each entry that has any.
+    pub(super) fn replay(&self, mut apply: impl FnMut(u64, Logged) -> Result<()>) -> Result<()> {
         for (segment, offset) in &self.entries {
             let (path, file) = &self.segments[*segment];
             let Frame::Whole(bytes) = read_frame(file, *offset)? else {
@@ -145,9 +185,13 @@ impl Tail {
             };
             let entry = Entry::decode(Record::decode(bytes)?.data)?;
             let is_v2 = V2Request::decode(entry.data.clone()).is_ok_and(|it| it.method.is_some());
-            if entry.kind == 0 && !entry.data.is_empty() && !is_v2 {
-                apply(entry.index, entry.data)?;
-            }
+            let logged = match entry.kind {
+                COMMAND if is_v2 => Logged::V2(entry.data),
+                COMMAND if !entry.data.is_empty() => Logged::V3(entry.data),
+                CONF_CHANGE => Logged::Members(ConfChange::decode(entry.data)?),
+                _ => continue,
+            };
+            apply(entry.index, logged)?;
         }
         Ok(())
     }
@@ -308,7 +352,10 @@ pub(super) fn new_segment(
     at: LogPosition,
 ) -> Vec<u8> {
     let LogPosition { term, index } = at;
-    let members = Some(ConfState { voters });
+    let members = Some(ConfState {
+        voters,
+        learners: Vec::new(),
+    });
     encode([
         (CRC, Vec::new()),
         (
@@ -384,7 +431,10 @@ mod tests {
         let dir = tempfile::tempdir()?;
         fs::write(dir.path().join(FIRST_SEGMENT), log)?;
         let mut found = Vec::new();
-        Tail::read(dir.path(), after)?.replay(|index, data| {
+        Tail::read(dir.path(), after)?.replay(|index, logged| {
+            let Logged::V3(data) = logged else {
+                bail!("{logged:?}");
+            };
             found.push((data[0], index));
             Ok(())
         })?;

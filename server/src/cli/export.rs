@@ -11,8 +11,6 @@
 //!
 //! etcd: Restore in etcdutl/snapshot/v3_snapshot.go.
 
-mod raft_snapshot;
-
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -28,9 +26,9 @@ use prost::Message as _;
 
 use super::offline::{self, Replay};
 use super::target::{self, Staging, Target, TargetArgs};
-use super::{check, etcd_wal, import, snapshot};
+use super::{check, etcd_snap, etcd_wal, import, snapshot};
 use crate::data_dir::{DIR_MODE, DataDirError};
-use crate::raft::entry::KIND_REQUEST;
+use crate::raft::entry::command_of;
 
 /// The position of the exported state in the new cluster's log.
 const START: LogPosition = LogPosition { term: 1, index: 1 };
@@ -74,7 +72,7 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let (checksum, bytes) = write_database(&source, &snap.join("db"), &target)?;
     let cluster_id = target.cluster_id(&[revision.cast_unsigned(), checksum.into()]);
     let name = format!("{:016x}-{:016x}.snap", START.term, START.index);
-    write(&snap, &name, &raft_snapshot::encode(&target, START))?;
+    write(&snap, &name, &etcd_snap::encode(&target, START))?;
     let segment = etcd_wal::new_segment(cluster_id, target.member_id, target.member_ids(), START);
     write(&wal, etcd_wal::FIRST_SEGMENT, &segment)?;
     staging.publish()?;
@@ -121,8 +119,8 @@ fn snapshot_of(
                     "{} lacks entry {next}",
                     wal_dir.display()
                 );
-                if entry.kind == KIND_REQUEST {
-                    replay.apply(&offline::decode(next, entry.payload)?);
+                if let Some(command) = command_of(&entry)? {
+                    replay.apply(&command.0);
                 }
             }
             Ok(())

@@ -7,6 +7,7 @@
 
 mod etcd;
 mod kine;
+mod old_state;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{HashKv, Store, StoreOptions};
@@ -21,7 +21,6 @@ use crate::bootstrap::{Identity, save_identity};
 use crate::clock::Clock;
 use crate::command::Kind;
 use crate::lease::Lessor;
-use crate::raft::entry::decode_command;
 use crate::replica::Replica;
 
 pub(super) const AUTH_TABLES: [Table; 3] = [Table::Auth, Table::AuthUser, Table::AuthRole];
@@ -68,12 +67,6 @@ impl Replay {
             _ => drop(self.0.apply(self.0.store.applied(), request)),
         }
     }
-}
-
-/// Decodes a command of etcd's log or of Ballast's. An unknown command or field is an error.
-pub(super) fn decode(index: u64, command: Bytes) -> Result<InternalRaftRequest> {
-    let command = decode_command(command).with_context(|| format!("log entry {index}"))?;
-    Ok(Arc::unwrap_or_clone(command.0))
 }
 
 /// Replaces the contents of a small table in one transaction.

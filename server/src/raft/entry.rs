@@ -218,6 +218,14 @@ pub(crate) fn decode_entry(entry: &WalEntry) -> Result<Entry, DecodeError> {
     })
 }
 
+/// The command that a member applies for this entry, if any.
+pub(crate) fn command_of(entry: &WalEntry) -> Result<Option<Command>, DecodeError> {
+    Ok(match decode_entry(entry)?.payload {
+        EntryPayload::Normal(command) => Some(command),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    })
+}
+
 fn decode_payload(
     kind: u8,
     bytes: Bytes,

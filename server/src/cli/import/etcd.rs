@@ -3,6 +3,7 @@
 //! The whole log is replayed, also beyond the stored commit index. etcd acknowledges a write before
 //! that index is on disk, and a single member would commit those entries at its next start too.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::sync::Arc;
@@ -11,11 +12,19 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::bolt::{BoltFile, etcd};
 use ballast_storage::mvcc::Store;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
 use super::Import;
-use crate::cli::etcd_wal::Tail;
-use crate::cli::offline::{self, Replay};
+use super::old_state::OldState;
+use crate::cli::etcd_snap;
+use crate::cli::etcd_wal::{Logged, Tail};
+use crate::cli::offline::Replay;
+use crate::raft::entry::decode_command;
+
+/// etcd's default `--bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
 
 pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> Result<Arc<Store>> {
     let database = open_locked(dir)?;
@@ -27,16 +36,17 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
         wal_dir.display()
     );
     let tail = Tail::read(&wal_dir, applied)?;
-    let owner = format!("{:x}", tail.member_id);
-    let known = [
-        database.entries(etcd::MEMBERS)?,
-        database.entries(etcd::MEMBERS_REMOVED)?,
-    ]
-    .concat();
+    let snapshot = etcd_snap::read_newest(&dir.join("member/snap"), applied.max(tail.snapshot));
+    let mut members = member_ids(&database, etcd::MEMBERS)?;
+    // A restore by etcd 3.4 names the new members only in the `.snap` file.
+    let in_snapshot = snapshot.iter().flatten().flat_map(|it| it.members.clone());
+    let mut known = &members | &member_ids(&database, etcd::MEMBERS_REMOVED)?;
+    known.extend(in_snapshot);
     ensure!(
-        known.is_empty() || known.iter().any(|(id, _)| id == owner.as_bytes()),
-        "{} is the log of member {owner}, which is not in this database's cluster",
-        wal_dir.display()
+        known.is_empty() || known.contains(&tail.member_id),
+        "{} is the log of member {:x}, which is not in this database's cluster",
+        wal_dir.display(),
+        tail.member_id
     );
     let received = dir.join(format!("member/snap/{:016x}.snap.db", tail.snapshot));
     ensure!(
@@ -46,7 +56,13 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
     );
     let store = import.load(&database)?;
     let replay = Replay::new(&store)?;
-    tail.replay(|index, command| translate(index, command).map(|request| replay.apply(&request)))?;
+    tail.replay(|index, logged| {
+        logged.change(&mut members);
+        if let Logged::V3(command) = logged {
+            replay.apply(&translate(command).with_context(|| format!("log entry {index}"))?);
+        }
+        Ok(())
+    })?;
 
     let (entries, term, index) = (tail.len(), tail.last.term, tail.last.index);
     import.notes.push(format!(
@@ -57,7 +73,19 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
             "warning: ignored the rest of the log after an incomplete record in {place}"
         ));
     }
-    if let members @ 2.. = database.entries(etcd::MEMBERS)?.len() {
+    // Release 3.6 added this key, and refuses to start with data in the v2 store.
+    if meta_value(&database, etcd::meta_key::STORAGE_VERSION)?.is_none() {
+        match snapshot.and_then(|snapshot| OldState::read(snapshot, &wal_dir)) {
+            Ok(old) => {
+                import.notes.extend(old.warnings());
+                members = &members & &old.members;
+            }
+            Err(error) => import.notes.push(format!(
+                "warning: keys of the v2 API are not imported, and there may be some: {error:#}"
+            )),
+        }
+    }
+    if let members @ 2.. = members.len() {
         import.notes.push(format!(
             "warning: this was one of {members} members; if the log of another ends at a later \
              term or index, import that one instead"
@@ -66,23 +94,39 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
     Ok(store)
 }
 
-/// Decodes one of etcd's commands into one that has the same effect here.
-fn translate(index: u64, command: Bytes) -> Result<InternalRaftRequest> {
-    let mut request = offline::decode(index, command)?;
+/// The keys of a bucket of members.
+fn member_ids(database: &BoltFile, bucket: &str) -> Result<BTreeSet<u64>> {
+    let id = |(key, _): &(Bytes, Bytes)| u64::from_str_radix(str::from_utf8(key).ok()?, 16).ok();
+    Ok(database.entries(bucket)?.iter().filter_map(id).collect())
+}
+
+/// Decodes one of etcd's commands into one that has the same effect here. An unknown command or
+/// field is an error.
+fn translate(command: Bytes) -> Result<InternalRaftRequest> {
+    let mut request = Arc::unwrap_or_clone(decode_command(command)?.0);
     // Auth revision 0 marks an anonymous client in etcd's log, but the server itself in Ballast's.
     let header = request.header.get_or_insert_default();
     header.auth_revision = header.auth_revision.max(1);
-    // Before release 3.5, etcd hashed passwords only when it applied them.
-    let added = request.auth_user_add.iter().map(|it| &it.password);
-    let changed = request
-        .auth_user_change_password
-        .iter()
-        .map(|it| &it.password);
-    ensure!(
-        added.chain(changed).all(String::is_empty),
-        "log entry {index} holds a password without its hash: import a snapshot instead"
-    );
+    let id = header.id;
+    if let Some(add) = &mut request.auth_user_add {
+        hash_password(id, &mut add.password, &mut add.hashed_password)?;
+    }
+    if let Some(change) = &mut request.auth_user_change_password {
+        hash_password(id, &mut change.password, &mut change.hashed_password)?;
+    }
     Ok(request)
+}
+
+/// Before release 3.5, etcd hashed a password only when it applied the command. The salt comes
+/// from the request's unique ID, so that every new member gets the same data.
+fn hash_password(request_id: u64, password: &mut String, hash: &mut String) -> Result<()> {
+    let password = std::mem::take(password);
+    if hash.is_empty() && !password.is_empty() {
+        let salt = Sha256::digest(request_id.to_be_bytes())[..16].try_into()?;
+        let parts = bcrypt::hash_with_salt(password, BCRYPT_COST, salt)?;
+        *hash = BASE64_STANDARD.encode(parts.format_for_version(bcrypt::Version::TwoA));
+    }
+    Ok(())
 }
 
 /// Takes the lock that bbolt takes, so etcd cannot start during the import either.
@@ -102,13 +146,14 @@ fn open_locked(dir: &Path) -> Result<BoltFile> {
     Ok(BoltFile::from_file(file, &path)?)
 }
 
+fn meta_value(database: &BoltFile, name: &[u8]) -> Result<Option<Bytes>> {
+    let mut meta = database.entries(etcd::META)?.into_iter();
+    Ok(meta.find(|(key, _)| key == name).map(|(_, value)| value))
+}
+
 /// The last log entry that the database holds.
 fn consistent_index(database: &BoltFile) -> Result<u64> {
-    let meta = database.entries(etcd::META)?;
-    let Some((_, value)) = meta
-        .iter()
-        .find(|(key, _)| key == etcd::meta_key::CONSISTENT_INDEX)
-    else {
+    let Some(value) = meta_value(database, etcd::meta_key::CONSISTENT_INDEX)? else {
         return Ok(0);
     };
     let index = value[..].try_into().ok().map(i64::from_be_bytes);
