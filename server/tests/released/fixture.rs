@@ -14,7 +14,10 @@ use sha2::{Digest as _, Sha256};
 use crate::member::Member;
 
 /// Relative to the package, where cargo runs tests.
-const FOLDER: &str = "tests/released/118d90e";
+const FOLDER: &str = "tests/released";
+/// The folders of the releases.
+pub(crate) const V0_1: &str = "118d90e";
+pub(crate) const V0_2: &str = "7e08721";
 
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -33,26 +36,24 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    pub(crate) fn unpack(name: &str) -> Self {
-        let fixture = Self::empty(name);
-        let mut tar = Command::new("tar");
-        tar.args(["-xJf", &format!("{FOLDER}/{name}.tar.xz"), "-C"]);
-        assert!(tar.arg(fixture.dir.path()).status().unwrap().success());
+    pub(crate) fn unpack(release: &str, name: &str) -> Self {
+        let fixture = Self::empty(release, name);
+        untar(&format!("{release}/{name}"), fixture.dir.path());
         fixture
     }
 
     /// A fixture that holds only `snapshot.db`.
-    pub(crate) fn snapshot() -> Self {
-        let fixture = Self::empty("snapshot");
+    pub(crate) fn snapshot(release: &str) -> Self {
+        let fixture = Self::empty(release, "snapshot");
         let file = fs::File::create(fixture.path("snapshot.db")).unwrap();
         let mut xz = Command::new("xz");
-        xz.args(["-dc", &format!("{FOLDER}/snapshot.db.xz")]);
+        xz.args(["-dc", &format!("{FOLDER}/{release}/snapshot.db.xz")]);
         assert!(xz.stdout(file).status().unwrap().success());
         fixture
     }
 
-    fn empty(name: &str) -> Self {
-        let facts = fs::read(format!("{FOLDER}/{name}.json")).unwrap();
+    fn empty(release: &str, name: &str) -> Self {
+        let facts = fs::read(format!("{FOLDER}/{release}/{name}.json")).unwrap();
         Self {
             dir: tempfile::tempdir().unwrap(),
             facts: serde_json::from_slice(&facts).unwrap(),
@@ -95,6 +96,12 @@ impl Fixture {
         };
         assert_eq!(found, self.facts, "{}", member.log());
     }
+}
+
+pub(crate) fn untar(name: &str, into: &Path) {
+    let mut tar = Command::new("tar");
+    tar.args(["-xJf", &format!("{FOLDER}/{name}.tar.xz"), "-C"]);
+    assert!(tar.arg(into).status().unwrap().success());
 }
 
 async fn all_keys(member: &Member, revision: i64) -> pb::RangeResponse {

@@ -8,5 +8,6 @@ mod binary;
 mod fixture;
 mod member;
 mod newer;
+mod old_etcd;
 mod opens;
 mod restore;

@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use prost::encoding::{self, DecodeContext};
 
 use crate::binary::ballast;
-use crate::fixture::{Fixture, checksums};
+use crate::fixture::{Fixture, V0_1, checksums};
 use crate::member::Member;
 
 const NEWER: &str = "a newer release wrote it";
@@ -83,7 +83,7 @@ fn field_numbers_in_log(dir: &Path) -> BTreeSet<u32> {
 /// command must add a fixture that contains it.
 #[tokio::test]
 async fn every_field_of_a_request_is_applied_or_refused() {
-    let fixture = Fixture::unpack("commands");
+    let fixture = Fixture::unpack(V0_1, "commands");
     let log = fixture.path("m0/member/wal");
     let last = wal::inspect(&log).unwrap().unwrap().last;
     let mut refused = &command_numbers() - &field_numbers_in_log(&log);
@@ -100,7 +100,7 @@ async fn every_field_of_a_request_is_applied_or_refused() {
 
 #[tokio::test]
 async fn a_newer_entry_in_the_log_is_refused_before_any_file_changes() {
-    let fixture = Fixture::unpack("killed");
+    let fixture = Fixture::unpack(V0_1, "killed");
     let (dir, log) = (fixture.path("m0"), fixture.path("m0/member/wal"));
     let last = wal::inspect(&log).unwrap().unwrap().last;
     for (kind, payload) in [
@@ -136,7 +136,7 @@ async fn from_peer<T>(
 
 #[tokio::test]
 async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
-    let fixture = Fixture::unpack("closed");
+    let fixture = Fixture::unpack(V0_1, "closed");
     let member = Member::start(&fixture.path("m0"), &[]).await;
     let put = [field(1, b"key"), field(UNKNOWN_FIELD, &[])].concat();
     for request in [field(PUT, &put), field(RANGE, &[]), Vec::new()] {
@@ -160,7 +160,7 @@ async fn a_leader_refuses_a_proposal_that_it_cannot_apply_whole() {
 /// If the member stayed up, it would serve its old data for ever.
 #[tokio::test]
 async fn a_member_stops_when_its_leader_sends_a_newer_entry() {
-    let fixture = Fixture::unpack("closed");
+    let fixture = Fixture::unpack(V0_1, "closed");
     let member = Member::start(&fixture.path("m0"), &[]).await;
     let status = member.status().await;
     let (term, index) = (status.raft_term, status.raft_index);

@@ -5,12 +5,17 @@ use ballast_testkit::wait::eventually;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, V0_1, V0_2};
 use crate::member::{Member, restore, run};
 
 const ENGINES: [&str; 2] = ["redb", "sled"];
 /// The members of `three` have these peer ports in their data.
 const PEER_PORTS: [u16; 3] = [24_380, 24_480, 24_580];
+
+fn releases_and_engines() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let with_engines = |release| ENGINES.map(|engine| (release, engine));
+    [V0_1, V0_2].into_iter().flat_map(with_engines)
+}
 
 /// Checks the contents as unpacked, after a defragmentation into `engine`, and after a crash.
 async fn assert_opens(fixture: &Fixture, engine: &str) {
@@ -34,29 +39,29 @@ async fn assert_opens(fixture: &Fixture, engine: &str) {
 
 #[tokio::test]
 async fn a_directory_that_was_closed_opens() {
-    for engine in ENGINES {
-        assert_opens(&Fixture::unpack("closed"), engine).await;
+    for (release, engine) in releases_and_engines() {
+        assert_opens(&Fixture::unpack(release, "closed"), engine).await;
     }
 }
 
 #[tokio::test]
 async fn a_directory_of_a_killed_member_opens() {
-    for engine in ENGINES {
-        assert_opens(&Fixture::unpack("killed"), engine).await;
+    for (release, engine) in releases_and_engines() {
+        assert_opens(&Fixture::unpack(release, "killed"), engine).await;
     }
 }
 
 #[tokio::test]
 async fn a_directory_on_sled_opens() {
-    for engine in ENGINES {
-        assert_opens(&Fixture::unpack("sled"), engine).await;
+    for (release, engine) in releases_and_engines() {
+        assert_opens(&Fixture::unpack(release, "sled"), engine).await;
     }
 }
 
 #[tokio::test]
 async fn a_snapshot_restores() {
-    for engine in ENGINES {
-        let fixture = Fixture::snapshot();
+    for (release, engine) in releases_and_engines() {
+        let fixture = Fixture::snapshot(release);
         let file = fixture.path("snapshot.db");
         run(&["snapshot", "verify"], &file);
         restore(&file, &fixture.path("m0"), &["--storage-engine", engine]);
@@ -67,13 +72,13 @@ async fn a_snapshot_restores() {
 #[tokio::test]
 async fn a_database_that_every_command_changed_opens() {
     for engine in ENGINES {
-        assert_opens(&Fixture::unpack("commands"), engine).await;
+        assert_opens(&Fixture::unpack(V0_1, "commands"), engine).await;
     }
 }
 
 #[tokio::test]
 async fn a_log_with_every_command_replays_to_the_same_state() {
-    let fixture = Fixture::unpack("commands");
+    let fixture = Fixture::unpack(V0_1, "commands");
     fixture.rewind();
     let member = Member::start(&fixture.path("m0"), &[]).await;
     fixture.assert_served_by(&member).await;
@@ -98,8 +103,8 @@ async fn three_members_find_each_other_again() {
         let bind = || async { std::net::TcpListener::bind(("127.0.0.1", port)).ok() };
         held.push(eventually(&format!("port {port} is free"), bind).await);
     }
-    for engine in ENGINES {
-        let fixture = Fixture::unpack("three");
+    for (release, engine) in releases_and_engines() {
+        let fixture = Fixture::unpack(release, "three");
         // A busy machine must not cause an election in the middle of a request.
         let flags = ["--storage-engine", engine, "--election-timeout=3000"];
         let mut members = ["m0", "m1", "m2"].map(|name| Member::spawn(&fixture.path(name), &flags));

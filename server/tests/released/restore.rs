@@ -9,7 +9,7 @@ use ballast_storage::bolt::{BoltFile, FileWriter, etcd};
 use sha2::{Digest as _, Sha256};
 
 use crate::binary::ballast;
-use crate::fixture::{Fixture, checksums};
+use crate::fixture::{Fixture, V0_1, checksums};
 use crate::member::{Member, restore, run};
 
 /// Writes the snapshot again, with `bucket` and, if one is given, one more key in that bucket.
@@ -46,7 +46,7 @@ async fn a_newer_snapshot_is_refused_unless_the_user_gives_up_what_is_unknown() 
         ),
         (&["import"], "meta", Some("colour"), "meta/colour"),
     ] {
-        let fixture = Fixture::snapshot();
+        let fixture = Fixture::snapshot(V0_1);
         let (snapshot, dir) = (fixture.path("snapshot.db"), fixture.path("m0"));
         extend(&snapshot, bucket, key);
         let before = checksums(&fixture.path(""));
@@ -72,7 +72,7 @@ async fn a_newer_snapshot_is_refused_unless_the_user_gives_up_what_is_unknown() 
 
 #[tokio::test]
 async fn a_restore_drops_the_alarms_of_members_that_are_gone() {
-    let fixture = Fixture::snapshot();
+    let fixture = Fixture::snapshot(V0_1);
     let snapshot = fixture.path("snapshot.db");
     restore(&snapshot, &fixture.path("old"), &[]);
     let old = Member::start(&fixture.path("old"), &[]).await;
