@@ -96,6 +96,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if etcdutl::is_program_name() {
         return etcdutl::run(&args);
     }
+    let args = client::flags_behind_command(args);
     match args.first().map(String::as_str) {
         Some("help") => report(Stop::Help),
         Some("version") => report(Stop::Version),
@@ -103,6 +104,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some("check") => check::run(&args[1..]),
         Some("defrag") => defrag::run(&args[1..]),
         Some("export") => run_tool("ballast export", &args[1..], export::run),
+        Some("gateway") => not_supported("gateway", "TCP gateway"),
+        Some("grpc-proxy") => not_supported("grpc-proxy", "gRPC proxy"),
         Some("import") => run_tool("ballast import", &args[1..], import::run),
         Some("mirror") => run_tool("ballast mirror", &args[1..], mirror::run),
         Some("rebuild") => rebuild::run(&args[1..]),
@@ -119,6 +122,15 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             config.map_or_else(report, server::run)
         }
     }
+}
+
+/// Refuses a command of the `etcd` binary, whose name Ballast has in some images.
+fn not_supported(command: &str, what: &str) -> ExitCode {
+    print_error(&format!(
+        "Error: {command} is not supported: this is Ballast, which has no {what}. \
+         etcd's own `etcd {command}` works in front of it."
+    ));
+    ExitCode::from(EXIT_USAGE)
 }
 
 fn utf8_argument(arg: OsString) -> Result<String, Stop> {

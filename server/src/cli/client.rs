@@ -1,12 +1,13 @@
-//! Connects a command to a running store, with etcdctl's flags for endpoints, TLS and users.
+//! Connects a command to a running store, as etcdctl's flags in `client/args.rs` describe it.
 //!
 //! Promises: an error names the endpoint. A dead connection is detected by pings, so no call waits
 //! on one for ever. Passwords and tokens are never printed.
 //!
-//! etcd: etcdctl/ctlv3/command/global.go, client/v3/client.go.
+//! etcd: client/v3/client.go.
+
+mod args;
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,12 +30,14 @@ use tower::service_fn;
 
 use crate::net::url::Url;
 use crate::peer::{Dial, channel};
-use crate::tls::options::TlsOptions;
 use crate::tls::{Tls, TlsError};
+use args::Secret;
+pub(super) use args::{ClientArgs, flags_behind_command};
 
 /// By default etcd disconnects a client that pings more often than every five seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
-const PING_TIMEOUT: Duration = Duration::from_secs(30);
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// kine's answer to LeaseTimeToLive.
+const KINE_HAS_NO_TTL: &str = "lease time to live is not supported";
 const CONCURRENT_CALLS: usize = 64;
 /// The refusals after which a new token helps.
 const STALE_TOKEN: [EtcdError; 3] = [
@@ -45,49 +48,6 @@ const STALE_TOKEN: [EtcdError; 3] = [
 
 /// What a generated client is built on, as in `KvClient::new(channel)`.
 pub(super) type Channel = InterceptedService<transport::Channel, Token>;
-
-// Not a doc comment, which clap would print as the description of each command that includes it.
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Connection")]
-pub(super) struct ClientArgs {
-    /// The client URLs of members, separated by commas.
-    #[arg(long, default_value = "127.0.0.1:2379", value_delimiter = ',')]
-    pub(super) endpoints: Vec<String>,
-    /// CA bundle (PEM) to verify the member's certificate. Defaults to the system's CAs.
-    #[arg(long)]
-    cacert: Option<PathBuf>,
-    /// Client certificate (PEM).
-    #[arg(long, requires = "key")]
-    cert: Option<PathBuf>,
-    /// Key of the client certificate (PEM).
-    #[arg(long, requires = "cert")]
-    key: Option<PathBuf>,
-    /// The user to authenticate as: NAME:PASSWORD, or NAME with --password.
-    #[arg(long, env = "ETCDCTL_USER", hide_env_values = true)]
-    user: Option<Secret>,
-    /// The user's password.
-    #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
-    password: Option<Secret>,
-    /// How long to wait for a connection to one endpoint.
-    #[arg(long, default_value = "5s", value_parser = super::duration)]
-    dial_timeout: Duration,
-}
-
-/// Text that `Debug` does not show.
-#[derive(Clone)]
-struct Secret(String);
-
-impl From<String> for Secret {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("(hidden)")
-    }
-}
 
 /// Why a connection or a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +60,8 @@ pub(super) enum ClientError {
     Runtime(io::Error),
     #[error("cannot connect to {0}")]
     Unreachable(String),
+    #[error("{0}: --command-timeout has expired")]
+    Timeout(String),
     #[error("{endpoint}: {}", .status.message())]
     Call { endpoint: String, status: Status },
 }
@@ -107,13 +69,17 @@ pub(super) enum ClientError {
 impl ClientError {
     /// Whether the member answered with this error.
     pub(super) fn is(&self, error: EtcdError) -> bool {
-        matches!(self, Self::Call { status, .. } if status.message() == error.text())
+        self.says(error.text())
+    }
+
+    pub(super) fn says(&self, text: &str) -> bool {
+        matches!(self, Self::Call { status, .. } if status.message() == text)
     }
 
     /// Whether the connection or the member failed, rather than refused the request.
     pub(super) fn is_transient(&self) -> bool {
         match self {
-            Self::Unreachable(_) => true,
+            Self::Unreachable(_) | Self::Timeout(_) => true,
             Self::Call { status, .. } => matches!(
                 status.code(),
                 Code::Unavailable
@@ -157,7 +123,7 @@ impl ClientArgs {
     pub(super) async fn connect(&self) -> Result<Connection, ClientError> {
         let login = self.login()?;
         let mut failures = Vec::new();
-        for url in self.urls()? {
+        for url in self.urls().await? {
             match self.dial(&url, self.tls(&url)?).await {
                 Ok(channel) => {
                     let connection = Connection {
@@ -165,8 +131,12 @@ impl ClientArgs {
                         channel,
                         login,
                         token: Token::default(),
+                        timeout: self.command_timeout,
                     };
-                    connection.authenticate().await?;
+                    if let Some(token) = self.token() {
+                        connection.set_token(token)?;
+                    }
+                    connection.in_time(connection.authenticate()).await??;
                     return Ok(connection);
                 }
                 Err(error) => failures.push(describe(&url, &error)),
@@ -175,63 +145,27 @@ impl ClientArgs {
         Err(ClientError::Unreachable(failures.join("; ")))
     }
 
-    /// As in etcdctl, an endpoint without a scheme uses TLS if a TLS file is given.
-    fn urls(&self) -> Result<Vec<Url>, ClientError> {
-        let secure = self.cacert.is_some() || self.cert.is_some();
-        let url = |endpoint: &String| {
-            let endpoint = endpoint.trim().trim_end_matches('/');
-            let scheme = match (endpoint.contains("://"), secure) {
-                (true, _) => "",
-                (false, true) => "https://",
-                (false, false) => "http://",
-            };
-            Url::parse(&format!("{scheme}{endpoint}")).map_err(ClientError::BadArgs)
-        };
-        self.endpoints.iter().map(url).collect()
-    }
-
-    /// The name and the password. With `--password`, a colon in `--user` is part of the name.
-    fn login(&self) -> Result<Option<(String, Secret)>, ClientError> {
-        let Some(Secret(user)) = self.user.as_ref().filter(|user| !user.0.is_empty()) else {
-            return Ok(None);
-        };
-        match (&self.password, user.split_once(':')) {
-            (Some(password), _) => Ok(Some((user.clone(), password.clone()))),
-            (None, Some((name, password))) => Ok(Some((name.into(), Secret(password.into())))),
-            (None, None) => Err(ClientError::BadArgs(
-                "--user needs a password: give NAME:PASSWORD, --password or ETCDCTL_PASSWORD"
-                    .into(),
-            )),
-        }
-    }
-
-    /// None for a plaintext URL, even if TLS files are given.
-    fn tls(&self, url: &Url) -> Result<Option<Arc<Tls>>, ClientError> {
-        if !url.is_secure() {
-            return Ok(None);
-        }
-        let (cacert, cert, key) = (self.cacert.clone(), self.cert.clone(), self.key.clone());
-        let options = TlsOptions::for_tool(cacert, cert, key).map_err(ClientError::BadArgs)?;
-        Ok(Some(Tls::load(options, Path::new(""), &[])?))
-    }
-
     async fn dial(
         &self,
         url: &Url,
         tls: Option<Arc<Tls>>,
     ) -> Result<transport::Channel, transport::Error> {
-        let (url, dial) = (url.clone(), Dial::new(tls, PING_TIMEOUT));
+        let (url, dial) = (url.clone(), Dial::new(tls, self.keepalive_timeout));
         let connector = service_fn(move |_| {
             let (url, dial) = (url.clone(), dial.clone());
             async move { channel::connect(&url, &dial).await.map(TokioIo::new) }
         });
         // The URI is a placeholder: the connector has the address.
-        Endpoint::from_static("http://member")
-            .connect_timeout(self.dial_timeout)
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
-            .connect_with_connector(connector)
-            .await
+        let mut endpoint = Endpoint::from_static("http://member");
+        if !self.dial_timeout.is_zero() {
+            endpoint = endpoint.connect_timeout(self.dial_timeout);
+        }
+        if !self.keepalive_time.is_zero() && !self.keepalive_timeout.is_zero() {
+            endpoint = endpoint
+                .http2_keep_alive_interval(self.keepalive_time.max(PING_INTERVAL_MIN))
+                .keep_alive_timeout(self.keepalive_timeout);
+        }
+        endpoint.connect_with_connector(connector).await
     }
 }
 
@@ -252,11 +186,31 @@ pub(super) struct Connection {
     channel: transport::Channel,
     login: Option<(String, Secret)>,
     token: Token,
+    /// Zero for no limit.
+    timeout: Duration,
 }
 
 impl Connection {
-    /// Makes a call. If the token has expired, authenticates again and repeats the call once.
+    /// Gives `work` up when `--command-timeout` expires.
+    pub(super) async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
+        if self.timeout.is_zero() {
+            return Ok(work.await);
+        }
+        let done = tokio::time::timeout(self.timeout, work).await;
+        done.map_err(|_| ClientError::Timeout(self.endpoint.clone()))
+    }
+
+    /// Makes a call within `--command-timeout`. For a stream, that limits only its opening.
     pub(super) async fn call<T>(
+        &self,
+        call: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
+    ) -> Result<T, ClientError> {
+        self.in_time(self.call_to_the_end(call)).await?
+    }
+
+    /// Makes a call without a timeout: a write that was given up could take effect after the
+    /// command has undone it. If the token has expired, authenticates and repeats the call once.
+    pub(super) async fn call_to_the_end<T>(
         &self,
         call: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
     ) -> Result<T, ClientError> {
@@ -282,7 +236,11 @@ impl Connection {
         let lookups = stream::iter(ids).map(|id| async move {
             let request = LeaseTimeToLiveRequest { id, keys: false };
             let call = async |channel| LeaseClient::new(channel).lease_time_to_live(request).await;
-            let ttl = self.call(call).await?.granted_ttl;
+            let ttl = match self.call(call).await {
+                // In kine, the ID of a lease is its TTL.
+                Err(error) if error.says(KINE_HAS_NO_TTL) => id,
+                answer => answer?.granted_ttl,
+            };
             Ok(Lease {
                 id,
                 ttl,
@@ -304,21 +262,24 @@ impl Connection {
             return Ok(());
         };
         let mut client = AuthClient::new(self.channel.clone());
-        let token = match client
+        match client
             .authenticate(AuthenticateRequest { name, password })
             .await
         {
-            Ok(answer) => {
-                let invalid = |_| self.error(EtcdError::InvalidAuthToken.into());
-                let mut token: AsciiMetadataValue =
-                    answer.get_ref().token.parse().map_err(invalid)?;
-                token.set_sensitive(true);
-                Some(token)
+            Ok(answer) => self.set_token(&answer.get_ref().token),
+            Err(status) if status.message() == EtcdError::AuthNotEnabled.text() => {
+                *self.token.0.lock() = None;
+                Ok(())
             }
-            Err(status) if status.message() == EtcdError::AuthNotEnabled.text() => None,
-            Err(status) => return Err(self.error(status)),
-        };
-        *self.token.0.lock() = token;
+            Err(status) => Err(self.error(status)),
+        }
+    }
+
+    fn set_token(&self, token: &str) -> Result<(), ClientError> {
+        let invalid = |_| self.error(EtcdError::InvalidAuthToken.into());
+        let mut token: AsciiMetadataValue = token.parse().map_err(invalid)?;
+        token.set_sensitive(true);
+        *self.token.0.lock() = Some(token);
         Ok(())
     }
 }

@@ -109,7 +109,7 @@ async fn follow_and_reconnect(mirror: &mut Mirror, args: &Run) -> anyhow::Error 
             return error;
         }
         tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-        source.endpoints.rotate_left(1);
+        source.prefer_next_endpoint();
         sleep(RETRY_INTERVAL).await;
     }
 }

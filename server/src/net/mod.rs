@@ -7,5 +7,6 @@ pub mod grpc_frames;
 pub mod http2_frames;
 pub mod ping_limit;
 pub mod receive;
+pub mod srv;
 pub mod stream;
 pub mod url;

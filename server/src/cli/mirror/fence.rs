@@ -71,7 +71,7 @@ impl<'a> Fence<'a> {
             alarm: AlarmType::Corrupt.into(),
         };
         let call = async |channel| MaintenanceClient::new(channel).alarm(request).await;
-        let alarms = self.source.call(call).await?.alarms;
+        let alarms = self.source.call_to_the_end(call).await?.alarms;
         Ok(alarms.iter().map(|alarm| alarm.member_id).collect())
     }
 }

@@ -321,7 +321,10 @@ async fn auth_state(source: &Connection) -> Result<AuthState> {
     };
     let status = match source.call(call).await {
         Err(ClientError::Call { status, .. }) if status.code() == Code::Unimplemented => {
-            bail!("a mirror needs etcd 3.5 or later: stop the source and use `ballast import`");
+            bail!(
+                "a mirror needs etcd 3.5 or later: stop an older etcd and use `ballast import`; \
+                 for kine, use `ballast snapshot save --prefix=/` and import that file"
+            );
         }
         answer => answer?,
     };

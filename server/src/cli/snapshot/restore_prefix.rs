@@ -266,6 +266,6 @@ impl Writer {
             failure: Vec::new(),
         };
         let call = async |channel| KvClient::new(channel).txn(request.clone()).await;
-        Ok(self.store.call(call).await?.succeeded)
+        Ok(self.store.call_to_the_end(call).await?.succeeded)
     }
 }

@@ -11,7 +11,7 @@ use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::builder::NonEmptyStringValueParser;
 
 use super::{Failure, check_hash, save_prefix};
-use crate::cli::client::{self, ClientArgs, Connection};
+use crate::cli::client::{self, ClientArgs, ClientError, Connection};
 use crate::cli::target;
 
 /// Only the owner may read a store.
@@ -28,9 +28,6 @@ pub(super) struct Save {
 }
 
 pub(super) fn run_save(args: &Save) -> Result<String> {
-    if args.client.endpoints.len() > 1 {
-        bail!(Failure::SeveralEndpoints(args.client.endpoints.join(" ")));
-    }
     let part = args.file.with_added_extension("part");
     let saved = client::runtime()?.block_on(save(args, &part));
     if saved.is_err() {
@@ -41,12 +38,24 @@ pub(super) fn run_save(args: &Save) -> Result<String> {
 }
 
 async fn save(args: &Save, part: &Path) -> Result<String> {
+    let endpoints = args.client.endpoints().await?;
+    if endpoints.len() > 1 {
+        bail!(Failure::SeveralEndpoints(endpoints.join(" ")));
+    }
     let member = args.client.connect().await?;
     let details = match &args.prefix {
-        Some(prefix) => save_prefix::save(&member, prefix, part).await?,
-        None => match download(&member, part).await?.as_str() {
-            "" => String::new(),
-            version => format!("Server version {version}\n"),
+        Some(prefix) => {
+            member
+                .in_time(save_prefix::save(&member, prefix, part))
+                .await??
+        }
+        None => match member.in_time(download(&member, part)).await? {
+            Ok(version) if version.is_empty() => version,
+            Ok(version) => format!("Server version {version}\n"),
+            Err(error) if error.downcast_ref().is_some_and(is_from_kine) => {
+                bail!("{error}; if this is kine, save its keys with --prefix=/")
+            }
+            Err(error) => return Err(error),
         },
     };
     // Hash the file on disk, not the stream that was received.
@@ -59,6 +68,10 @@ async fn save(args: &Save, part: &Path) -> Result<String> {
         "Snapshot saved at {}\n{details}",
         args.file.display()
     ))
+}
+
+fn is_from_kine(error: &ClientError) -> bool {
+    error.says("snapshot is not supported")
 }
 
 /// Downloads the snapshot to `part` and syncs it. Returns the storage version that the member

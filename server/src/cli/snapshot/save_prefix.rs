@@ -50,11 +50,15 @@ pub(super) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
         ..range_of(prefix)
     };
     loop {
-        let page = read_page(member, &mut request).await?;
+        let mut page = read_page(member, &mut request).await?;
         if request.revision == 0 {
             request.revision = page.header.unwrap_or_default().revision;
         }
-        for kv in &page.kvs {
+        for kv in &mut page.kvs {
+            // kine counts no versions, and version 0 would mean that the key does not exist.
+            if kv.version == 0 {
+                kv.version = 1 + i64::from(kv.create_revision < kv.mod_revision);
+            }
             let record = kv.encode_to_vec();
             spool.write_all(&record).with_context(failed)?;
             records.push((kv.mod_revision, offset, record.len()));

@@ -1,0 +1,263 @@
+//! Reads etcdctl's connection flags and their `ETCDCTL_` variables.
+//!
+//! Promises: a flag wins over its variable, and an empty variable counts as unset. Passwords and
+//! tokens are never printed.
+//!
+//! etcd: etcdctl/ctlv3/ctl.go, etcdctl/ctlv3/command/global.go.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::builder::BoolishValueParser;
+use clap::{ArgAction, Args as _};
+
+use super::ClientError;
+use crate::config::syntax;
+use crate::net::srv;
+use crate::net::url::Url;
+use crate::tls::Tls;
+use crate::tls::options::TlsOptions;
+
+// Not a doc comment, which clap would print as the description of each command that includes it.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Connection (each flag can also be set as ETCDCTL_<FLAG>)")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(in crate::cli) struct ClientArgs {
+    /// The client URLs of members, separated by commas.
+    #[arg(long, env = if_set("ETCDCTL_ENDPOINTS"), hide_env = true)]
+    #[arg(default_value = "127.0.0.1:2379", value_delimiter = ',')]
+    endpoints: Vec<String>,
+    /// A domain whose SRV records list the endpoints.
+    #[arg(short, long, env = if_set("ETCDCTL_DISCOVERY_SRV"), hide_env = true)]
+    discovery_srv: Option<String>,
+    /// The suffix of those records' service name.
+    #[arg(long, env = if_set("ETCDCTL_DISCOVERY_SRV_NAME"), hide_env = true)]
+    discovery_srv_name: Option<String>,
+    /// Also accept SRV records for plaintext, and for hosts outside the domain.
+    #[arg(long, env = if_set("ETCDCTL_INSECURE_DISCOVERY"), hide_env = true)]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", default_value = "true")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    insecure_discovery: bool,
+    /// CA bundle (PEM) to verify the member's certificate. Defaults to the system's CAs.
+    #[arg(long, env = if_set("ETCDCTL_CACERT"), hide_env = true)]
+    cacert: Option<PathBuf>,
+    /// Client certificate (PEM).
+    #[arg(long, env = if_set("ETCDCTL_CERT"), hide_env = true, requires = "key")]
+    cert: Option<PathBuf>,
+    /// Key of the client certificate (PEM).
+    #[arg(long, env = if_set("ETCDCTL_KEY"), hide_env = true, requires = "cert")]
+    key: Option<PathBuf>,
+    /// Use plaintext for an endpoint without a scheme, unless another flag asks for TLS.
+    #[arg(long, env = if_set("ETCDCTL_INSECURE_TRANSPORT"), hide_env = true)]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", default_value = "true")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    insecure_transport: bool,
+    /// Use TLS, but accept any certificate from the member.
+    #[arg(long, env = if_set("ETCDCTL_INSECURE_SKIP_TLS_VERIFY"), hide_env = true)]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    insecure_skip_tls_verify: bool,
+    /// The user to authenticate as: NAME:PASSWORD, or NAME with --password.
+    #[arg(long, env = if_set("ETCDCTL_USER"), hide_env = true)]
+    user: Option<Secret>,
+    /// The user's password.
+    #[arg(long, env = if_set("ETCDCTL_PASSWORD"), hide_env = true)]
+    password: Option<Secret>,
+    /// A token to send instead of authenticating as --user.
+    #[arg(long, env = if_set("ETCDCTL_AUTH_JWT_TOKEN"), hide_env = true)]
+    auth_jwt_token: Option<Secret>,
+    /// How long to wait for a connection to one endpoint; 0 for no limit.
+    #[arg(long, env = if_set("ETCDCTL_DIAL_TIMEOUT"), hide_env = true)]
+    #[arg(default_value = "5s", value_parser = duration_or_zero)]
+    pub(super) dial_timeout: Duration,
+    /// How long to wait for the answer to a read, or for all of `snapshot save`; 0 for no limit.
+    #[arg(long, env = if_set("ETCDCTL_COMMAND_TIMEOUT"), hide_env = true)]
+    #[arg(default_value = "0", value_parser = duration_or_zero)]
+    pub(super) command_timeout: Duration,
+    /// The time between pings, at least 10s; 0 for no pings.
+    #[arg(long, env = if_set("ETCDCTL_KEEPALIVE_TIME"), hide_env = true)]
+    #[arg(default_value = "10s", value_parser = duration_or_zero)]
+    pub(super) keepalive_time: Duration,
+    /// How long to wait for the answer to a ping; 0 for no pings.
+    #[arg(long, env = if_set("ETCDCTL_KEEPALIVE_TIMEOUT"), hide_env = true)]
+    #[arg(default_value = "30s", value_parser = duration_or_zero)]
+    pub(super) keepalive_timeout: Duration,
+    /// Accepted for compatibility with etcdctl; has no effect.
+    #[arg(long)]
+    max_request_bytes: Option<u64>,
+    /// Accepted for compatibility with etcdctl; has no effect.
+    #[arg(long)]
+    max_recv_bytes: Option<u64>,
+    /// Accepted for compatibility with etcdctl; has no effect.
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", default_value = "false")]
+    #[arg(value_parser = BoolishValueParser::new())]
+    debug: bool,
+    /// How many endpoints go to the end of the list.
+    #[arg(skip)]
+    rotation: usize,
+}
+
+/// Keeps clap from taking an empty variable for a value.
+fn if_set(variable: &'static str) -> Option<&'static str> {
+    let value = std::env::var_os(variable)?;
+    (!value.is_empty()).then_some(variable)
+}
+
+fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {
+    syntax::parse_duration(text).ok_or("must be a duration, such as 500ms, 30s or 1h")
+}
+
+/// Text that `Debug` does not show.
+#[derive(Clone)]
+pub(super) struct Secret(pub(super) String);
+
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
+
+impl ClientArgs {
+    /// Makes the next connection try the endpoint after the one that was tried first.
+    pub(in crate::cli) fn prefer_next_endpoint(&mut self) {
+        self.rotation += 1;
+    }
+
+    /// The endpoints as they were written or discovered. There is at least one.
+    pub(in crate::cli) async fn endpoints(&self) -> Result<Vec<String>, ClientError> {
+        if let Some(domain) = self.discovery_srv.as_deref().filter(|it| !it.is_empty()) {
+            let urls = self.discovered_urls(domain).await?;
+            return Ok(urls.iter().map(Url::to_string).collect());
+        }
+        let mut listed: Vec<String> = self.endpoints.iter().map(|it| it.trim().into()).collect();
+        listed.retain(|endpoint| !endpoint.is_empty());
+        if listed.is_empty() {
+            return Err(ClientError::BadArgs("--endpoints is empty".into()));
+        }
+        Ok(listed)
+    }
+
+    /// The endpoints in the order in which they are tried. As in etcdctl, one without a scheme
+    /// uses TLS if any flag asks for it.
+    pub(super) async fn urls(&self) -> Result<Vec<Url>, ClientError> {
+        let secure = self.cacert.is_some()
+            || self.cert.is_some()
+            || self.insecure_skip_tls_verify
+            || !self.insecure_transport;
+        let url = |endpoint: &String| {
+            let scheme = match (endpoint.contains(":/"), secure) {
+                (true, _) => "",
+                (false, true) => "https://",
+                (false, false) => "http://",
+            };
+            let url = Url::parse(&format!("{scheme}{}", endpoint.trim_end_matches('/')));
+            url.map_err(ClientError::BadArgs)
+        };
+        let mut endpoints = self.endpoints().await?;
+        let first = self.rotation % endpoints.len();
+        endpoints.rotate_left(first);
+        endpoints.iter().map(url).collect()
+    }
+
+    async fn discovered_urls(&self, domain: &str) -> Result<Vec<Url>, ClientError> {
+        let suffix = self.discovery_srv_name.as_deref().unwrap_or_default();
+        let services = srv::Services::new("etcd-client", suffix, domain);
+        let services = services.map_err(ClientError::BadArgs)?;
+        let failed = |why| ClientError::Unreachable(format!("the endpoints of {domain}: {why}"));
+        let mut urls = Vec::new();
+        for text in services.look_up().await.map_err(failed)? {
+            let url = Url::parse(&text).map_err(failed)?;
+            if self.insecure_discovery || (url.is_secure() && srv::is_within(&url, domain)) {
+                urls.push(url);
+            }
+        }
+        if urls.is_empty() {
+            let rule = if self.insecure_discovery {
+                ""
+            } else {
+                " with TLS inside the domain, as --insecure-discovery=false demands"
+            };
+            return Err(failed(format!("{services} list no member{rule}")));
+        }
+        urls.sort_by_key(|url| !url.is_secure());
+        Ok(urls)
+    }
+
+    pub(super) fn token(&self) -> Option<&str> {
+        let token = self.auth_jwt_token.as_ref().map(|token| token.0.trim());
+        token.filter(|token| !token.is_empty())
+    }
+
+    /// The name and the password. With `--password`, a colon in `--user` is part of the name.
+    pub(super) fn login(&self) -> Result<Option<(String, Secret)>, ClientError> {
+        let is_used = |user: &&Secret| !user.0.is_empty() && self.token().is_none();
+        let Some(Secret(user)) = self.user.as_ref().filter(is_used) else {
+            return Ok(None);
+        };
+        let (name, password) = match (&self.password, user.split_once(':')) {
+            (Some(Secret(password)), Some(both)) if password.is_empty() => both,
+            (Some(Secret(password)), _) => (user.as_str(), password.as_str()),
+            (None, Some(both)) => both,
+            (None, None) => {
+                return Err(ClientError::BadArgs(
+                    "--user needs a password: give NAME:PASSWORD, --password or ETCDCTL_PASSWORD"
+                        .into(),
+                ));
+            }
+        };
+        Ok(Some((name.into(), Secret(password.into()))))
+    }
+
+    /// None for a plaintext URL, even if TLS files are given.
+    pub(super) fn tls(&self, url: &Url) -> Result<Option<Arc<Tls>>, ClientError> {
+        if !url.is_secure() {
+            return Ok(None);
+        }
+        let (cacert, cert, key) = (self.cacert.clone(), self.cert.clone(), self.key.clone());
+        let options = TlsOptions {
+            skip_server_verification: self.insecure_skip_tls_verify,
+            ..TlsOptions::for_tool(cacert, cert, key).map_err(ClientError::BadArgs)?
+        };
+        Ok(Some(Tls::load(options, Path::new(""), &[])?))
+    }
+}
+
+/// etcdctl takes connection flags before its command too. If `args` name a command that connects,
+/// this moves such flags behind it.
+pub(in crate::cli) fn flags_behind_command(args: Vec<String>) -> Vec<String> {
+    let known = ClientArgs::augment_args(clap::Command::new(""));
+    let (mut command, mut flags, mut rest) = (Vec::new(), Vec::new(), args.iter().cloned());
+    while let Some(word) = rest.next() {
+        let name = word.split('=').next().unwrap_or_default();
+        let is_named = |flag: &&clap::Arg| {
+            name.strip_prefix("--") == flag.get_long()
+                || flag.get_short().is_some_and(|it| name == format!("-{it}"))
+        };
+        if let Some(flag) = known.get_arguments().find(is_named) {
+            let value_follows = name == word && !flag.is_require_equals_set();
+            flags.push(word);
+            flags.extend(rest.by_ref().take(value_follows.into()));
+            continue;
+        }
+        command.push(word);
+        match (command[0].as_str(), command.len()) {
+            ("snapshot" | "mirror", 1) => {}
+            ("snapshot" | "mirror" | "top" | "changes", _) => {
+                return command.into_iter().chain(flags).chain(rest).collect();
+            }
+            _ => break,
+        }
+    }
+    args
+}
