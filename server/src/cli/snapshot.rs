@@ -10,6 +10,7 @@
 //! etcd: client/v3/snapshot, etcdutl/etcdutl/snapshot_command.go, etcdutl/snapshot/v3_snapshot.go.
 
 mod inspect;
+mod packed;
 mod restore;
 mod restore_prefix;
 mod save;
@@ -30,6 +31,7 @@ use super::client::ClientError;
 use crate::logging;
 pub(super) use inspect::human_bytes;
 use inspect::{StatusArgs, Verify, run_status, run_verify};
+use packed::refuse_packed;
 use restore::{Restore, run_restore};
 use restore_prefix::{RestorePrefix, run_restore_prefix};
 pub(super) use save::download;
@@ -82,6 +84,8 @@ enum Failure {
     Damaged(StorageError),
     #[error("{} problems found:\n{}", .0.len(), .0.messages.join("\n"))]
     Problems(Problems),
+    #[error("{} is packed with {}: unpack it first", .0.display(), .1)]
+    Packed(PathBuf, &'static str),
     #[error("wal-dir {0:?} exists")]
     WalDirExists(PathBuf),
 }
@@ -118,10 +122,8 @@ pub(super) fn run(args: &[String]) -> ExitCode {
 
 /// Opens a file that is a snapshot and has the right hash.
 pub(super) fn open_verified(path: &Path) -> anyhow::Result<BoltFile> {
-    let not_a_snapshot = || format!("{} is not a complete snapshot", path.display());
-    let file = BoltFile::open(path).with_context(not_a_snapshot)?;
-    file.bucket(etcd::KEY.as_bytes())?
-        .with_context(not_a_snapshot)?;
+    refuse_packed(path)?;
+    let file = open_complete(path)?;
     match check_hash(path, false) {
         Err(Failure::MissingHash) => bail!(
             "{} has no hash: it is truncated, or is etcd's database without its log",
@@ -129,6 +131,15 @@ pub(super) fn open_verified(path: &Path) -> anyhow::Result<BoltFile> {
         ),
         checked => checked.with_context(|| format!("{} is damaged", path.display()))?,
     }
+    Ok(file)
+}
+
+/// Opens a file that has all of its pages, with or without a hash.
+fn open_complete(path: &Path) -> anyhow::Result<BoltFile> {
+    let not_a_snapshot = || format!("{} is not a complete snapshot", path.display());
+    let file = BoltFile::open(path).with_context(not_a_snapshot)?;
+    file.bucket(etcd::KEY.as_bytes())?
+        .with_context(not_a_snapshot)?;
     Ok(file)
 }
 

@@ -37,4 +37,5 @@ mod quota;
 mod security;
 mod spans;
 mod tls;
+mod tools;
 mod txn;

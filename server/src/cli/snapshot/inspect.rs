@@ -7,7 +7,7 @@ use ballast_storage::bolt::{self, SnapshotStatus};
 use ballast_storage::check::Problems;
 use clap::ValueEnum;
 
-use super::Failure;
+use super::{Failure, refuse_packed};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct StatusArgs {
@@ -38,6 +38,7 @@ enum Format {
 }
 
 pub(super) fn run_status(args: &StatusArgs) -> Result<String, Failure> {
+    refuse_packed(&args.file)?;
     let status = bolt::status(&args.file).map_err(|error| match error {
         StorageError::Io { .. } => Failure::Storage(error),
         _ => Failure::Damaged(error),
@@ -126,6 +127,7 @@ pub(in crate::cli) fn human_bytes(bytes: u64) -> String {
 }
 
 pub(super) fn run_verify(args: &Verify) -> Result<String, Failure> {
+    refuse_packed(&args.file)?;
     let mut problems = Problems::default();
     let verified = match bolt::verify(&args.file, &mut problems) {
         Ok(verified) => Some(verified),

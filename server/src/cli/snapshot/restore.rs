@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use ballast_storage::backend::Kind;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
 
-use super::{Failure, check_hash};
+use super::{Failure, check_hash, open_complete, refuse_packed};
 use crate::cli::target::{Staging, TargetArgs, check_free};
 
 #[derive(Debug, clap::Args)]
@@ -21,7 +21,8 @@ pub(super) struct Restore {
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", default_value = "false")]
     skip_hash_check: bool,
-    /// Increase the revision by this much, so that no client sees a revision twice.
+    /// Add this much to the snapshot's revision. The same amount in a second restore repeats
+    /// revisions; docs/backup.md computes one that does not.
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
     /// Mark all revisions before the bumped one as compacted. Required with --bump-revision, and
@@ -57,7 +58,8 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
     }
     let data_dir = &target.data_dir;
     check_free(data_dir)?;
-    check_hash(&args.file, args.skip_hash_check)?;
+    refuse_packed(&args.file)?;
+    check_hash(&args.file, args.skip_hash_check).map_err(|why| explain(why, &args.file))?;
     let file = BoltFile::open(&args.file)?;
     let options = RestoreOptions {
         cluster_id: target.cluster_id(&[]),
@@ -86,6 +88,20 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
         "restored snapshot"
     );
     Ok(summary(&report))
+}
+
+/// Adds to etcdutl's text for a missing or wrong hash what is the matter with the file.
+fn explain(failure: Failure, path: &Path) -> anyhow::Error {
+    let file = path.display();
+    match (failure, open_complete(path)) {
+        (failure @ Failure::Storage(_), _) => failure.into(),
+        (failure, Err(cause)) => cause.context(failure),
+        (failure @ Failure::MissingHash, Ok(_)) => anyhow!(
+            "{failure}: {file} has all of its pages, so its end is cut off, or it is a copy of \
+             etcd's member/snap/db"
+        ),
+        (failure, Ok(_)) => anyhow!("{failure}: {file} is damaged"),
+    }
 }
 
 /// Summarizes what was restored and what was dropped.
