@@ -221,7 +221,7 @@ async fn send(channel: Channel, change: Change) -> Result<(), Status> {
 }
 
 /// The innermost error, because tonic's own message is only "transport error".
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
         last = source;

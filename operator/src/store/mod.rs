@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 pub use ballast_api::etcdserverpb::AlarmType;
-pub use grpc::GrpcStoreClient;
+pub use grpc::{GrpcStoreClient, root_cause};
+pub use pool::endpoint;
 
 use crate::tls::Credentials;
 

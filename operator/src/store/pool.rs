@@ -44,7 +44,8 @@ impl Pool {
     }
 }
 
-fn endpoint(target: &Target) -> Result<Endpoint, Error> {
+/// The address and the TLS settings for a connection to a member.
+pub fn endpoint(target: &Target) -> Result<Endpoint, Error> {
     let Some(credentials) = &target.credentials else {
         return Endpoint::from_shared(format!("http://{}", target.address));
     };
