@@ -59,6 +59,15 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
+# NetworkPolicies for the operator and the chart's Jobs, in a namespace that denies by default.
+# docs/samples/network-policy.yaml has those for a store.
+networkPolicy:
+  enabled: false
+  # The ports of `kubectl get endpointslice kubernetes -n default`; 443 and 6443 when empty.
+  apiServerPorts: []
+  # The peers that may read the operator's metrics, as in a NetworkPolicy; all when empty.
+  metricsFrom: []
+
 metrics:
   # A Service for the operator's /metrics.
   service: true

@@ -71,6 +71,16 @@ affinity:
 {{- end }}
 {{- end }}
 
+{{/* Egress rules for the API server, which no selector can name, and for DNS. */}}
+{{- define "ballast-operator.apiServerEgress" -}}
+- ports:
+  - {port: 53, protocol: UDP}
+  - {port: 53, protocol: TCP}
+  {{- range .Values.networkPolicy.apiServerPorts | default (list 443 6443) }}
+  - {port: {{ int . }}}
+  {{- end }}
+{{- end }}
+
 {{/* The operator's permissions in a watched namespace, one rule per purpose. */}}
 {{- define "ballast-operator.rules" -}}
 - apiGroups: ["ballast.dev"]
@@ -105,6 +115,10 @@ affinity:
 - apiGroups: [""]
   resources: ["persistentvolumeclaims"]
   verbs: ["get", "list", "watch", "create", "patch", "delete"]
+# Helper pods get the resources that their namespace demands.
+- apiGroups: [""]
+  resources: ["limitranges"]
+  verbs: ["list"]
 # Secrets are read by name, and never listed or watched.
 - apiGroups: [""]
   resources: ["secrets"]

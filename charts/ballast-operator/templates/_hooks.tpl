@@ -50,6 +50,22 @@ subjects:
   name: {{ $name }}
   namespace: {{ $namespace }}
 {{- end }}
+{{- if (.root.Values.networkPolicy | default dict).enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}
+  namespace: {{ $namespace }}
+  {{- include "ballast-operator.hook" (list .events 1) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      batch.kubernetes.io/job-name: {{ $name }}
+  policyTypes: [Egress]
+  egress:
+  {{- include "ballast-operator.apiServerEgress" .root | nindent 2 }}
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job

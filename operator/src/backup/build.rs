@@ -9,6 +9,7 @@ use crate::cluster::build::backup_file::{BACKUP_MOUNT, BackupFile};
 use crate::cluster::build::helper::{
     AGENT_BINARY, GRACE_SECS, agent_container, empty_volume, in_operator_image, in_store_image,
 };
+use crate::cluster::build::neighbours::{keep_undisturbed, skip_in_velero};
 use crate::cluster::build::pod::{STORE_BINARY, TLS_MOUNT, mount, secret_volume};
 use crate::cluster::build::settings::PodSettings;
 use crate::cluster::build::{
@@ -169,11 +170,14 @@ fn metadata(backup: &StoreBackup, name: String, mut extra: ExtraMetadata) -> Obj
     extra
         .labels
         .extend(own.map(|(k, v)| (k.to_owned(), v.to_owned())));
-    ObjectMeta {
+    let mut metadata = ObjectMeta {
         name: Some(name),
         namespace: backup.namespace(),
         labels: Some(extra.labels),
         annotations: Some(extra.annotations).filter(|all| !all.is_empty()),
         ..ObjectMeta::default()
-    }
+    };
+    skip_in_velero(&mut metadata);
+    keep_undisturbed(&mut metadata);
+    metadata
 }

@@ -13,6 +13,7 @@ use super::build::{
     run_pod_name,
 };
 use super::read_cluster;
+use crate::cluster::apply::create_helper;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::context::Context;
 use crate::crd::{BackupLocation, StoreBackup};
@@ -86,7 +87,7 @@ pub(super) async fn cleanup(
         Some(_) => return Ok(Removal::InProgress),
         None => {
             let pod = new_remover(objects, backup, name, file.clone(), ctx).await?;
-            match objects.create(&pod).await {
+            match create_helper(objects, &pod).await {
                 Err(error) if error.is_namespace_terminating() => match file {
                     // The claim is deleted with the namespace.
                     BackupFile::Claim(_) => Removal::Done,

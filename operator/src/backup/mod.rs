@@ -22,6 +22,7 @@ use self::build::run_pod_name;
 use self::cleanup::Removal;
 use self::plan::{BackupStep, View};
 use crate::clock;
+use crate::cluster::apply::create_helper;
 use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::validate::{Desired, validate};
 use crate::context::Context;
@@ -147,7 +148,7 @@ async fn pass(
             objects.delete(pod).await?;
             Ok(())
         }
-        (BackupStep::CreatePod(pod), _) => objects.create(pod.as_ref()).await,
+        (BackupStep::CreatePod(pod), _) => create_helper(objects, pod).await,
         _ => Ok(()),
     };
     if let Err(error) = &applied {

@@ -1,6 +1,7 @@
 //! Derives the names and URLs of a store's objects, and reads ordinals back from them.
 
 use super::validate::Desired;
+use super::view::{Presence, View};
 
 /// Port of etcd's client API.
 pub const CLIENT_PORT: u16 = 2379;
@@ -8,6 +9,8 @@ pub const CLIENT_PORT: u16 = 2379;
 pub const PEER_PORT: u16 = 2380;
 /// Port for probes and metrics, without TLS.
 pub const METRICS_PORT: u16 = 2381;
+/// The port of the client Service that leads to member 0. The other members' ports follow it.
+const FIRST_MEMBER_PORT: u16 = 23790;
 /// Nine members, and one more while volumes are replaced.
 const SLOTS_MAX: u32 = 10;
 
@@ -101,22 +104,42 @@ impl Desired {
         url(tls, &self.client_host(), CLIENT_PORT)
     }
 
-    /// URLs for a client that balances by itself. A single member is reached through the Service,
-    /// which also covers the temporary members of a surge.
-    pub fn endpoints(&self, tls: bool) -> Vec<String> {
-        if self.replicas <= 1 {
-            return vec![self.endpoint(tls)];
-        }
-        (0..self.replicas)
-            .map(|ordinal| self.client_url(ordinal, tls))
-            .collect()
-    }
-
     /// The ordinal of the member with this peer URL.
     pub fn ordinal_of_url(&self, url: &str) -> Option<u32> {
         let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
         ordinal_of(&self.name, host.split_once('.')?.0).filter(|n| self.member_host(*n) == host)
     }
+}
+
+/// URLs for a client that balances by itself: each member's port of the client Service.
+///
+/// A member's own name also resolves while it is a learner, and etcd's client does not retry a watch
+/// that a learner refuses. It does skip a port that refuses connections, and every member's
+/// certificate has the Service's name. A single member is reached through the main port, which also
+/// covers the temporary members of a surge.
+pub fn endpoints(view: &View) -> Vec<String> {
+    let (desired, tls) = (&view.desired, view.clients_use_tls());
+    let published = &view.last_status.endpoints;
+    // The Service may not have the ports yet.
+    if view.client_service == Presence::Differs && !published.is_empty() {
+        return published.clone();
+    }
+    if desired.replicas <= 1 {
+        return vec![desired.endpoint(tls)];
+    }
+    (0..desired.replicas)
+        .map(|ordinal| url(tls, &desired.client_host(), member_port(ordinal)))
+        .collect()
+}
+
+/// The port of the client Service that leads to one member, while that member is a ready voter.
+pub fn member_port(ordinal: u32) -> u16 {
+    FIRST_MEMBER_PORT + ordinal.min(SLOTS_MAX) as u16
+}
+
+/// Name of `member_port`, and a second name of that member's client port.
+pub fn member_port_name(ordinal: u32) -> String {
+    format!("member-{ordinal}")
 }
 
 pub fn url(tls: bool, host: &str, port: u16) -> String {

@@ -2,6 +2,7 @@
 
 use kube::{Resource, ResourceExt};
 
+use super::build::neighbours::is_as_specified;
 use super::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, MANAGED_BY_LABEL, store_labels};
 use super::validate::Desired;
 use super::view::Presence;
@@ -43,5 +44,8 @@ pub fn has_metadata(desired: &Desired, live: &impl Resource) -> bool {
     store_labels(desired)
         .iter()
         .all(|(key, value)| has_label(live, key, value))
-        && annotations.all(|(key, value)| live.annotations().get(key) == Some(value))
+        && annotations.all(|(key, value)| {
+            let found = live.annotations().get(key);
+            found.is_some_and(|found| is_as_specified(key, value, found))
+        })
 }

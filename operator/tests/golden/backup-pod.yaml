@@ -4,12 +4,14 @@ metadata:
   annotations:
     ballast.dev/source-member: sample-1
     ballast.dev/spec-hash: bd7fdb879d23cc58
+    karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: backup
     app.kubernetes.io/managed-by: ballast-operator
     app.kubernetes.io/name: ballast
     ballast.dev/cluster: sample
     ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
+    velero.io/exclude-from-backup: 'true'
   name: sample-20260301000100-run
   namespace: default
   ownerReferences:

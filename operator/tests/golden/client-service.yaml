@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
-    ballast.dev/spec-hash: 1bc2a3235e88e37d
+    ballast.dev/spec-hash: b17881c2394a82c2
   labels:
     app.kubernetes.io/component: store
     app.kubernetes.io/instance: sample
@@ -22,6 +22,14 @@ spec:
   ports:
   - name: client
     port: 2379
+    protocol: TCP
+    targetPort: 2379
+  - name: member-0
+    port: 23790
+    protocol: TCP
+    targetPort: member-0
+  - name: member-1
+    port: 23791
     protocol: TCP
     targetPort: 2379
   selector:

@@ -9,6 +9,7 @@ metadata:
     app.kubernetes.io/name: ballast
     ballast.dev/cluster: sample
     ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
+    velero.io/exclude-from-backup: 'true'
   name: sample-check
   namespace: default
   ownerReferences:
@@ -45,6 +46,7 @@ spec:
     - --auto-defrag=off
     - --auto-compaction-mode=periodic
     - --auto-compaction-retention=1h
+    - --feature-gates=CompactHashCheck=true
     - --version
     command:
     - /usr/local/bin/ballast

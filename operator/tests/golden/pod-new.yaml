@@ -57,6 +57,7 @@ spec:
     - --max-learners=2
     - --quota-backend-bytes=1073741824
     - --auto-defrag=off
+    - --feature-gates=CompactHashCheck=true
     command:
     - /usr/local/bin/ballast
     env:
@@ -86,6 +87,9 @@ spec:
       protocol: TCP
     - containerPort: 2381
       name: metrics
+      protocol: TCP
+    - containerPort: 2379
+      name: member-0
       protocol: TCP
     readinessProbe:
       failureThreshold: 3

@@ -67,6 +67,7 @@ spec:
     - --peer-skip-client-san-verification
     - --maintenance-client-cn=ballast-operator
     - --backup-client-cn=ballast-backup
+    - --feature-gates=CompactHashCheck=true
     command:
     - /usr/local/bin/ballast
     env:
@@ -96,6 +97,9 @@ spec:
       protocol: TCP
     - containerPort: 2381
       name: metrics
+      protocol: TCP
+    - containerPort: 2379
+      name: member-0
       protocol: TCP
     readinessProbe:
       failureThreshold: 3

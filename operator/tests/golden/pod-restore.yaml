@@ -4,12 +4,14 @@ metadata:
   annotations:
     ballast.dev/restored-revision: '1000'
     ballast.dev/spec-hash: c1f245bbc3d7ed97
+    karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: restore
     app.kubernetes.io/managed-by: ballast-operator
     app.kubernetes.io/name: ballast
     ballast.dev/cluster: sample
     ballast.dev/cluster-uid: 11111111-2222-3333-4444-555555555555
+    velero.io/exclude-from-backup: 'true'
   name: sample-restore
   namespace: default
   ownerReferences:

@@ -1,11 +1,14 @@
 apiVersion: v1
 kind: Pod
 metadata:
+  annotations:
+    karpenter.sh/do-not-disrupt: 'true'
   labels:
     app.kubernetes.io/component: backup
     app.kubernetes.io/managed-by: ballast-operator
     app.kubernetes.io/name: ballast
     ballast.dev/cluster: sample
+    velero.io/exclude-from-backup: 'true'
   name: sample-20260301000100-remove
   namespace: default
 spec:

@@ -11,7 +11,7 @@ use ballast_operator::cluster::build::backup_file::BackupFile;
 use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
 use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod;
-use ballast_operator::cluster::build::service::{build_client_service, build_peer_service};
+use ballast_operator::cluster::build::service::{Routes, build_client_service, build_peer_service};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
 use ballast_operator::cluster::plan::Start;
 use ballast_operator::cluster::validate::Desired;
@@ -94,7 +94,11 @@ fn restore() -> RestoreSource {
 #[test]
 fn services_and_volumes_match_the_golden_files() {
     let d = desired();
-    golden("client-service.yaml", &build_client_service(&d, true));
+    let routes = Routes {
+        serving_only: true,
+        members: [(0, true), (1, false)].into(),
+    };
+    golden("client-service.yaml", &build_client_service(&d, &routes));
     golden("peer-service.yaml", &build_peer_service(&d));
     golden("data-volume.yaml", &data_volume(&d));
     golden(

@@ -11,6 +11,7 @@ mod edits;
 mod generated;
 mod leader;
 mod members;
+mod neighbours;
 mod plan;
 mod plugin;
 mod process;

@@ -46,7 +46,7 @@ async fn a_new_store_is_ready_only_with_all_members_and_its_client_secret() {
     let status = &world.cluster()["status"];
     assert_eq!(
         status["endpoints"][2],
-        "https://sample-2.sample.default.svc:2379"
+        "https://sample-client.default.svc:23792"
     );
     assert_eq!(status["members"][0]["role"], "Leader");
 }

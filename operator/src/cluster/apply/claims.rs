@@ -13,6 +13,7 @@ use crate::clock;
 use crate::cluster::build::helper::{
     RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION, restored_revision,
 };
+use crate::cluster::build::neighbours::keep_from_pruning;
 use crate::cluster::build::volume::build_backup_volume;
 use crate::cluster::build::{marks, store_labels};
 use crate::crd::WhenDeleted;
@@ -39,6 +40,13 @@ impl Applier<'_> {
             "ownerReferences": owners,
         } });
         self.patch(claim, change).await
+    }
+
+    pub(super) async fn protect_volume(&self, name: &str) -> Applied {
+        let claim = required(self.live.claims.get(name))?;
+        let mut metadata = claim.metadata.clone();
+        keep_from_pruning(&mut metadata);
+        self.annotate(claim, json!(metadata.annotations)).await
     }
 
     pub(super) async fn retain_volume(&self, name: &str) -> Applied {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
+pub use pods::create_helper;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -88,6 +89,7 @@ impl Applier<'_> {
                     .await
             }
             Step::SetVolumeOwner(name) => self.set_volume_owner(name).await,
+            Step::ProtectVolume(name) => self.protect_volume(name).await,
             Step::DeleteVolume(name) => self.delete(self.live.claims.get(name)).await,
             Step::RetainVolume(name) => self.retain_volume(name).await,
 
@@ -132,11 +134,11 @@ impl Applier<'_> {
             Step::CreateBackupVolume => self.create_backup_volume().await,
             Step::UpdateBackupVolume => self.grow_backup_volume().await,
             Step::CheckBucket => {
-                self.create(&build_bucket_pod(desired, required(desired.bucket())?))
+                self.create_helper(&build_bucket_pod(desired, required(desired.bucket())?))
                     .await
             }
             Step::RestorePod(source) => {
-                self.create(&build_restore_pod(view, &self.volume(0)?.name, source))
+                self.create_helper(&build_restore_pod(view, &self.volume(0)?.name, source))
                     .await
             }
             Step::RecordRestore => self.record_restore().await,
@@ -158,7 +160,7 @@ impl Applier<'_> {
             Singleton::PeerService => objects.apply(&build_peer_service(desired)).await,
             Singleton::ClientService => {
                 objects
-                    .apply(&build_client_service(desired, self.live.serving_only))
+                    .apply(&build_client_service(desired, &self.live.routes))
                     .await
             }
             Singleton::Budget => objects.apply(&build_budget(self.view)).await,

@@ -1,15 +1,30 @@
 //! Applies the steps that create, change and delete pods.
 
+use k8s_openapi::api::core::v1::{LimitRange, Pod};
 use kube::ResourceExt;
 use serde_json::json;
 
 use super::{Applied, Applier, required};
 use crate::cluster::build::helper::{Helper, build_check_pod};
 use crate::cluster::build::inputs::PodInputs;
+use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::build_pod;
-use crate::cluster::build::{marks, store_labels};
+use crate::cluster::build::{limits, marks, store_labels};
 use crate::cluster::plan::{Start, StopCause};
 use crate::cluster::view::PodMarks;
+use crate::objects::{Objects, RequestError};
+
+/// Creates a pod other than a member's, with the resources that its namespace demands.
+pub async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), RequestError> {
+    let ranges: Vec<LimitRange> = match objects.list("").await {
+        // A role that was written for an earlier release does not allow this list.
+        Err(error) if error.is_refusal() => Vec::new(),
+        listed => listed?,
+    };
+    let mut pod = pod.clone();
+    limits::fit(&mut pod, &ranges);
+    objects.create(&pod).await
+}
 
 impl Applier<'_> {
     pub(super) async fn create_pod(&self, ordinal: u32, start: Start, stable: bool) -> Applied {
@@ -52,7 +67,10 @@ impl Applier<'_> {
             ),
         ]));
         let mut change = json!({ "metadata": { "labels": labels, "annotations": annotations } });
-        // An earlier StoreCluster of this name was deleted with `--cascade=orphan`.
+        for (key, value) in eviction_changes(desired, self.pod(ordinal)?.annotations()) {
+            change["metadata"]["annotations"][key] = json!(value);
+        }
+        // After `--cascade=orphan`, or restored by a tool such as Velero.
         if self.pod(ordinal)?.owner_references().is_empty() {
             change["metadata"]["ownerReferences"] = json!([desired.owner]);
         }
@@ -87,8 +105,12 @@ impl Applier<'_> {
         self.objects
             .admit(&build_pod(view, volume, &inputs, Start::Existing))
             .await?;
-        self.create(&build_check_pod(view, volume, self.pod(ordinal)?))
+        self.create_helper(&build_check_pod(view, volume, self.pod(ordinal)?))
             .await
+    }
+
+    pub(super) async fn create_helper(&self, pod: &Pod) -> Applied {
+        Ok(create_helper(self.objects, pod).await?)
     }
 
     pub(super) async fn delete_helper(&self, helper: Helper) -> Applied {

@@ -6,6 +6,8 @@ use crate::cluster::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, url};
 use crate::cluster::view::{Transport, View};
 use crate::tls::{BACKUP_NAME, MEMBER_NAME, OPERATOR_NAME};
 
+const FEATURE_GATES: &str = "feature-gates";
+
 pub(super) fn member_args(view: &View, ordinal: u32, inputs: &PodInputs) -> Vec<String> {
     let (desired, transport) = (&view.desired, view.transport);
     let advertised = desired.client_url(ordinal, transport == Transport::Tls);
@@ -39,14 +41,25 @@ pub(super) fn member_args(view: &View, ordinal: u32, inputs: &PodInputs) -> Vec<
     if transport.has_tls() {
         args.extend(tls_args());
     }
+    let mut options = inputs.options.clone();
+    enable_hash_check(options.entry(FEATURE_GATES.to_owned()).or_default());
     // The kubelet would expand `$(NAME)`.
     args.extend(
-        inputs
-            .options
+        options
             .iter()
             .map(|(flag, value)| format!("--{flag}={}", value.replace('$', "$$"))),
     );
     args
+}
+
+/// Without a check no CORRUPT alarm is raised, and a member that has diverged is never repaired.
+/// Every release has this gate.
+fn enable_hash_check(gates: &mut String) {
+    let mut named = gates.split([',', '=']).map(str::trim);
+    if !named.any(|gate| matches!(gate, "CompactHashCheck" | "AllAlpha")) {
+        let separator = if gates.is_empty() { "" } else { "," };
+        *gates = format!("CompactHashCheck=true{separator}{gates}");
+    }
 }
 
 /// The flags that a member reads only while it has no data. A joining member needs one running

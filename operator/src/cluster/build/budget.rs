@@ -20,7 +20,9 @@ pub fn build_budget(view: &View) -> PodDisruptionBudget {
                 match_labels: Some(serving_selector(&desired.name)),
                 match_expressions: None,
             }),
-            ..PodDisruptionBudgetSpec::default()
+            // By default, a budget that needs no pod never lets a pod go that is not ready.
+            unhealthy_pod_eviction_policy: (needed == 0).then(|| "AlwaysAllow".to_owned()),
+            max_unavailable: None,
         }),
         status: None,
     }

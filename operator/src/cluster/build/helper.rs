@@ -12,6 +12,7 @@ use kube::ResourceExt;
 use super::arguments::{cluster_args, member_args};
 use super::backup_file::{BACKUP_MOUNT, BackupFile};
 use super::inputs::PodInputs;
+use super::neighbours::{keep_undisturbed, skip_in_velero};
 use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
 };
@@ -230,6 +231,10 @@ fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) ->
     // Keeps the pod out of the Services and of anti-affinity rules among the members.
     labels.insert(COMPONENT_LABEL.to_owned(), helper.name().to_owned());
     labels.remove("app.kubernetes.io/instance");
+    skip_in_velero(&mut metadata);
+    if helper == Helper::Restore {
+        keep_undisturbed(&mut metadata);
+    }
     set_hash(&mut metadata, hash);
     Pod {
         metadata,

@@ -16,8 +16,9 @@ use kube::ResourceExt;
 use super::arguments::member_args;
 use super::helper::Helper;
 use super::inputs::PodInputs;
+use super::neighbours::eviction_changes;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, marks, owned, serving_selector, store_selector};
-use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT};
+use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT, member_port_name};
 use crate::cluster::plan::{Start, secret_mark};
 use crate::cluster::view::{self, View};
 
@@ -33,7 +34,7 @@ pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
 /// The pod of the member that uses `volume`.
 pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
     let (desired, ordinal) = (&view.desired, volume.ordinal);
-    let mut container = store_container(inputs, member_args(view, ordinal, inputs));
+    let mut container = store_container(ordinal, inputs, member_args(view, ordinal, inputs));
     let mut volumes = vec![claim_volume("data", &volume.name, false)];
     if view.transport.has_tls() {
         volumes.push(secret_volume(
@@ -81,10 +82,14 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
         ),
         (marks::SECRET, secret_mark(view, ordinal)),
     ]));
+    for (key, value) in eviction_changes(desired, pod.annotations()) {
+        let value = value.map(str::to_owned);
+        pod.annotations_mut().extend(marks::present([(key, value)]));
+    }
     pod
 }
 
-fn store_container(inputs: &PodInputs, args: Vec<String>) -> Container {
+fn store_container(ordinal: u32, inputs: &PodInputs, args: Vec<String>) -> Container {
     Container {
         name: STORE_CONTAINER.to_owned(),
         image: Some(inputs.image.clone()),
@@ -96,6 +101,8 @@ fn store_container(inputs: &PodInputs, args: Vec<String>) -> Container {
             port("client", CLIENT_PORT),
             port("peer", PEER_PORT),
             port("metrics", METRICS_PORT),
+            // By this second name, a port of the client Service selects this pod alone.
+            port(&member_port_name(ordinal), CLIENT_PORT),
         ]),
         // Recovering a large store can take long, so liveness is probed only after startup.
         startup_probe: Some(probe("/livez", 1, 1800)),

@@ -12,7 +12,7 @@ use kube::CustomResource;
 use serde::{Deserialize, Serialize};
 
 use super::owned;
-use crate::cluster::names::Holder;
+use crate::cluster::names::{Holder, endpoints};
 use crate::cluster::validate::Desired;
 use crate::cluster::view::View;
 use crate::crd::IssuerRef;
@@ -127,7 +127,7 @@ pub fn holder_data(view: &View, holder: &Holder, credentials: &Credentials) -> S
         data.extend(files(HYPERSHIFT_KEYS, credentials));
         let urls = [
             ("endpoint", desired.endpoint(tls)),
-            ("endpoints", desired.endpoints(tls).join(",")),
+            ("endpoints", endpoints(view).join(",")),
         ];
         data.extend(urls.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))));
     }

@@ -1,18 +1,43 @@
 //! Builds the two Services of a store.
 //!
 //! `<name>` is headless and gives DNS names to all members, because peers must reach a member
-//! before it can become ready. `<name>-client` routes clients to ready voters only.
+//! before it can become ready. `<name>-client` routes clients to ready voters only: its main
+//! port to any of them, and one more port for each member to that member alone.
+
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{hash, owned, serving_selector, set_hash, store_selector};
-use crate::cluster::names::{CLIENT_PORT, PEER_PORT};
+use crate::cluster::names::{CLIENT_PORT, PEER_PORT, member_port, member_port_name};
 use crate::cluster::validate::Desired;
 
-/// The Service for clients. `serving_only` is false until the pods of release 0.1 are labelled.
-pub fn build_client_service(desired: &Desired, serving_only: bool) -> Service {
-    let selector = if serving_only {
+/// What the client Service can select, given the pods that earlier releases created.
+#[derive(Clone, Debug, Default)]
+pub struct Routes {
+    /// False until the pods of release 0.1 are labelled.
+    pub serving_only: bool,
+    /// For each ordinal, whether its pod has a port name of its own. If not, any voter stands in.
+    pub members: BTreeMap<u32, bool>,
+}
+
+/// The Service for clients.
+pub fn build_client_service(desired: &Desired, routes: &Routes) -> Service {
+    let mut ports = vec![port("client", CLIENT_PORT)];
+    for (ordinal, is_named) in &routes.members {
+        let name = member_port_name(*ordinal);
+        let target = if *is_named {
+            IntOrString::String(name.clone())
+        } else {
+            IntOrString::Int(CLIENT_PORT.into())
+        };
+        ports.push(ServicePort {
+            target_port: Some(target),
+            ..port(&name, member_port(*ordinal))
+        });
+    }
+    let selector = if routes.serving_only {
         serving_selector
     } else {
         store_selector
@@ -22,7 +47,7 @@ pub fn build_client_service(desired: &Desired, serving_only: bool) -> Service {
         spec: Some(ServiceSpec {
             type_: Some("ClusterIP".to_owned()),
             selector: Some(selector(&desired.name)),
-            ports: Some(vec![port("client", CLIENT_PORT)]),
+            ports: Some(ports),
             ..ServiceSpec::default()
         }),
         status: None,

@@ -14,7 +14,7 @@ use crate::quantity;
 
 /// The amount of each resource that a helper pod needs, in thousandths. A helper sets a resource
 /// whenever its store does, because a ResourceQuota may require it.
-const HELPER_RESOURCES: [(&str, i64); 3] = [
+pub(super) const HELPER_RESOURCES: [(&str, i64); 3] = [
     ("cpu", 100),
     ("memory", (128 << 20) * 1000),
     ("ephemeral-storage", (128 << 20) * 1000),
@@ -127,25 +127,31 @@ fn requirements(amounts: impl Fn(&str, i64) -> (Option<i64>, Option<i64>)) -> Re
     for (name, enough) in HELPER_RESOURCES {
         let (request, limit) = amounts(name, enough);
         for (list, millis) in [(&mut all.requests, request), (&mut all.limits, limit)] {
-            let text = match millis {
-                Some(millis) if millis % 1000 == 0 => (millis / 1000).to_string(),
-                Some(millis) => format!("{millis}m"),
-                None => continue,
-            };
-            list.get_or_insert_default()
-                .insert(name.to_owned(), Quantity(text));
+            if let Some(millis) = millis {
+                set_amount(list, name, millis);
+            }
         }
     }
     all
 }
 
+pub(super) fn set_amount(list: &mut Option<BTreeMap<String, Quantity>>, name: &str, millis: i64) {
+    let text = if millis % 1000 == 0 {
+        (millis / 1000).to_string()
+    } else {
+        format!("{millis}m")
+    };
+    list.get_or_insert_default()
+        .insert(name.to_owned(), Quantity(text));
+}
+
 /// As in Kubernetes, a missing request defaults to the limit.
-fn request(resources: &ResourceRequirements, name: &str) -> Option<i64> {
+pub(super) fn request(resources: &ResourceRequirements, name: &str) -> Option<i64> {
     let named = resources.requests.as_ref().and_then(|all| all.get(name));
     named.map_or_else(|| limit(resources, name), quantity::millis)
 }
 
-fn limit(resources: &ResourceRequirements, name: &str) -> Option<i64> {
+pub(super) fn limit(resources: &ResourceRequirements, name: &str) -> Option<i64> {
     quantity::millis(resources.limits.as_ref()?.get(name)?)
 }
 

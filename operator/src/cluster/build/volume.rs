@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::marks::volume_annotations;
+use super::neighbours::keep_from_pruning;
 use super::{COMPONENT_LABEL, owned};
 use crate::cluster::validate::{Desired, DesiredBackup};
 use crate::cluster::view::VolumeMarks;
@@ -27,6 +28,7 @@ pub fn build_data_volume(
         .annotations
         .get_or_insert_default()
         .extend(volume_annotations(marks));
+    keep_from_pruning(&mut metadata);
     if desired.storage.when_deleted == WhenDeleted::Retain {
         metadata.owner_references = None;
     }
@@ -48,6 +50,7 @@ pub fn build_backup_volume(
     let (name, target) = backup.claim_to_create()?;
     let mut metadata = owned(desired, name.to_owned());
     metadata.owner_references = None;
+    keep_from_pruning(&mut metadata);
     let labels = metadata.labels.get_or_insert_default();
     labels.insert(COMPONENT_LABEL.to_owned(), "backup".to_owned());
     Some(PersistentVolumeClaim {

@@ -8,12 +8,13 @@ use kube::{Api, ResourceExt};
 
 use super::{Live, complete};
 use crate::cluster::build::helper::{RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION};
+use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::volume::{capacity_bytes, is_pending, requested_bytes};
 use crate::cluster::build::{CLUSTER_UID_LABEL, MANAGED_BY_LABEL, marks};
 use crate::cluster::names::parse_volume_name;
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::validate::Desired;
-use crate::cluster::view::{PodState, Transport, View, Volume};
+use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::requests;
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, request};
 use crate::pod_state;
@@ -42,6 +43,12 @@ pub(super) async fn observe(
         .filter_map(|claim| summarise(&desired, claim))
     {
         view.add_volume(volume);
+    }
+    for (name, claim) in &live.claims {
+        let is_kept = |claim: &PersistentVolumeClaim| is_kept_from_pruning(&claim.metadata);
+        if presence(&desired, Some(claim), is_kept) == Presence::Differs {
+            view.prunable_claims.push(name.clone());
+        }
     }
     Ok(())
 }

@@ -24,6 +24,7 @@ pub use secrets::Secrets;
 
 use super::build::CLUSTER_LABEL;
 use super::build::inputs::PodInputs;
+use super::build::service::Routes;
 use super::effective;
 use super::ownership::is_ours;
 use super::validate::Desired;
@@ -40,8 +41,7 @@ pub struct Live {
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     pub secrets: Secrets,
     pub targets: BTreeMap<u32, Target>,
-    /// The client Service may select by the serving label.
-    pub serving_only: bool,
+    pub routes: Routes,
 }
 
 /// Reads the state of one StoreCluster.

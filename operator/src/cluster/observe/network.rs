@@ -1,6 +1,6 @@
 //! Compares the live Services and the PodDisruptionBudget with the built ones.
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde::Serialize;
 use serde_json::json;
@@ -8,10 +8,13 @@ use serde_json::json;
 use super::Live;
 use crate::cluster::build::budget::build_budget;
 use crate::cluster::build::marks::SERVING_LABEL;
+use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::service::{build_client_service, build_peer_service};
+use crate::cluster::names::member_port_name;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
 use crate::objects::{Kind, Objects, RequestError, contains};
+use crate::pod_state;
 
 pub(super) async fn observe(
     objects: &Objects<'_>,
@@ -29,20 +32,36 @@ pub(super) async fn observe(
     let selector = client
         .as_ref()
         .and_then(|service| service.spec.as_ref()?.selector.as_ref());
-    live.serving_only = selector.is_none_or(|selector| selector.contains_key(SERVING_LABEL))
+    live.routes.serving_only = selector.is_none_or(|selector| selector.contains_key(SERVING_LABEL))
         || view.pods().all(|pod| pod.marks.serving);
+    // A member that is still to be removed keeps its port, and so do its clients.
+    for ordinal in (0..desired.replicas).chain(view.slots.keys().copied()) {
+        let pod = live.pods.get(&desired.member_name(ordinal));
+        let is_named = pod.is_none_or(|pod| has_port(pod, &member_port_name(ordinal)));
+        live.routes.members.insert(ordinal, is_named);
+    }
     view.peer_service = compare(view, peer.as_ref(), &build_peer_service(&desired));
     view.client_service = compare(
         view,
         client.as_ref(),
-        &build_client_service(&desired, live.serving_only),
+        &build_client_service(&desired, &live.routes),
     );
 
-    // A single member needs no budget, and without a quorum the number of voters is unknown.
+    // A single member needs no budget, but one that is left over must let it go even while it is
+    // down. Without a quorum, the number of a replicated store's voters is unknown.
     let budget = compare(view, budget.as_ref(), &build_budget(view));
-    let matters = view.group.is_some() && (budget.is_usable() || view.is_replicated());
+    let matters = if view.is_replicated() {
+        view.group.is_some()
+    } else {
+        budget.is_usable() && (view.group.is_some() || desired.replicas == 1)
+    };
     view.budget = if matters { budget } else { Presence::Current };
     Ok(())
+}
+
+fn has_port(pod: &Pod, name: &str) -> bool {
+    let ports = pod_state::container(pod, STORE_CONTAINER).and_then(|c| c.ports.as_ref());
+    ports.is_some_and(|ports| ports.iter().any(|port| port.name.as_deref() == Some(name)))
 }
 
 fn compare<K: Kind + Serialize>(view: &View, live: Option<&K>, built: &K) -> Presence {

@@ -60,6 +60,7 @@ enum Procedure {
 /// The procedures, in order of precedence.
 const PROCEDURES: &[Procedure] = &[
     Single(diagnose::store),
+    Several(volumes::protection),
     PerSlot(volumes::owner),
     PerSlot(marks::volume),
     PerSlot(marks::pod),

@@ -70,6 +70,8 @@ pub enum Step {
     UpdateVolume(u32),
     /// Sets the claim's labels, and its owner according to `whenDeleted`.
     SetVolumeOwner(String),
+    /// Annotates a claim so that Argo CD does not prune it.
+    ProtectVolume(String),
     DeleteVolume(String),
     RetainVolume(String),
 
@@ -146,6 +148,7 @@ impl Step {
             Self::RecordProgress(_) => "RecordProgress",
             Self::UpdateVolume(_) => "UpdateVolume",
             Self::SetVolumeOwner(_) => "SetVolumeOwner",
+            Self::ProtectVolume(_) => "ProtectVolume",
             Self::DeleteVolume(_) => "DeleteVolume",
             Self::RetainVolume(_) => "RetainVolume",
             Self::CreatePod { .. } => "CreatePod",
@@ -198,6 +201,7 @@ impl Step {
             Self::RecordProgress(n) => format!("learner {} is advancing", name(n)),
             Self::UpdateVolume(n) => format!("requesting a larger volume for {}", name(n)),
             Self::SetVolumeOwner(claim) => format!("updating the owner and labels of {claim}"),
+            Self::ProtectVolume(claim) => format!("protecting volume {claim} from pruning"),
             Self::DeleteVolume(claim) => format!("deleting volume {claim}, which has no member"),
             Self::RetainVolume(claim) => format!("retaining volume {claim} of a former member"),
             Self::CreatePod { ordinal, .. } => format!("creating pod {}", name(ordinal)),

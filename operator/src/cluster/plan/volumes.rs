@@ -13,6 +13,12 @@ use crate::cluster::view::{Presence, Slot, View, Volume};
 use crate::crd::WhenDeleted;
 use crate::quantity::{self, human};
 
+/// Protects the claims of earlier releases, including those that the store no longer uses.
+pub(super) fn protection(view: &View) -> Vec<Step> {
+    let claims = view.prunable_claims.iter().cloned();
+    claims.map(Step::ProtectVolume).collect()
+}
+
 /// `Retain` removes the owner immediately. A retained claim is adopted only after the new store has
 /// answered: deleting a StoreCluster that never ran must not delete the data of an earlier one.
 pub(super) fn owner(view: &View, slot: &Slot) -> Option<Step> {

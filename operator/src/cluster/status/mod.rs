@@ -37,7 +37,7 @@ pub fn compute(
     let mut status = view.last_status.clone();
     status.observed_generation = desired.generation;
     status.endpoint = Some(desired.endpoint(view.clients_use_tls()));
-    status.endpoints = desired.endpoints(view.clients_use_tls());
+    status.endpoints = super::names::endpoints(view);
     status.selector =
         Some(kube::core::Selector::from_iter(store_selector(&desired.name)).to_string());
     if is_rolled_out(view) && view.stable_inputs.as_ref() != Some(&view.inputs) {

@@ -57,6 +57,8 @@ pub struct View {
     pub peer_service: Presence,
     pub client_service: Presence,
     pub budget: Presence,
+    /// The store's claims, of data or backups, that Argo CD could prune.
+    pub prunable_claims: Vec<String>,
     pub certificates: Certificates,
     pub check: Option<Check>,
     pub backups: Backups,
@@ -95,6 +97,7 @@ impl View {
             peer_service: Presence::Absent,
             client_service: Presence::Absent,
             budget: Presence::Absent,
+            prunable_claims: Vec::new(),
             certificates: Certificates::default(),
             check: None,
             backups: Backups::default(),

@@ -1,0 +1,75 @@
+# Lets the StoreCluster sample work in a namespace that denies all traffic by default.
+# Adapt the store's name and the lines marked "Yours". The chart's value networkPolicy.enabled does
+# the same for the operator's namespace.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: sample-members
+spec:
+  podSelector:
+    matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - ports: [{port: 2380}]
+      from:
+        - podSelector:
+            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+    # Every port of the Service sample-client leads to this one.
+    - ports: [{port: 2379}]
+      from:
+        - podSelector:
+            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: backup}
+        - podSelector:
+            matchLabels: {app: tenant-apiserver} # Yours: the clients.
+    - ports: [{port: 2379}, {port: 2381}]
+      from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: ballast-system} # Yours: the operator's.
+          podSelector:
+            matchLabels: {app.kubernetes.io/name: ballast-operator}
+    - ports: [{port: 2381}]
+      from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: monitoring} # Yours: Prometheus's.
+  egress:
+    - ports: [{port: 2380}]
+      to:
+        - podSelector:
+            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+    # DNS. There is no `to`, because no selector matches a cache on the node.
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+---
+# The pods that write, restore and remove backups, and test the bucket.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: sample-helpers
+spec:
+  podSelector:
+    matchLabels: {ballast.dev/cluster: sample}
+    matchExpressions:
+      - {key: app.kubernetes.io/component, operator: NotIn, values: [store, check]}
+  policyTypes: [Egress]
+  egress:
+    - ports: [{port: 2379}]
+      to:
+        - podSelector:
+            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+    # Yours: the bucket or its proxy, and the service that gives the pod its credentials.
+    - ports: [{port: 443}]
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: sample-clients
+spec:
+  podSelector:
+    matchLabels: {app: tenant-apiserver} # Yours: the clients.
+  policyTypes: [Egress]
+  egress:
+    - ports: [{port: 2379}]
+      to:
+        - podSelector:
+            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
