@@ -128,9 +128,16 @@ impl Values {
         value: &str,
     ) -> Result<(), Stop> {
         let invalid = |why| Stop::BadFlag(format!("invalid value {value:?} for {name}: {why}"));
-        if let (Form::Text, Some(stray)) = (flag.form, stray_characters(value)) {
+        // The path of a Unix socket may hold any character. Other forms refuse a comment.
+        let is_free = flag.form == Form::Text || (flag.form == Form::Urls && has_comment(value));
+        if is_free && let Some(stray) = stray_characters(value) {
+            let shown = if flag == flags::DISCOVERY_PASSWORD {
+                "***"
+            } else {
+                value
+            };
             self.warnings.push(format!(
-                "environment variable {name} has {stray} and is used unchanged: {value:?}"
+                "environment variable {name} has {stray} and is used unchanged: {shown:?}"
             ));
         }
         self.set(flag, value).map_err(invalid)
@@ -146,6 +153,10 @@ fn utf8<'a>(name: &str, value: &'a OsStr) -> Result<&'a str, Stop> {
     })
 }
 
+fn has_comment(value: &str) -> bool {
+    value.split_whitespace().any(|word| word.starts_with('#'))
+}
+
 /// Describes characters that a shell would have removed, but that `docker --env-file` or a file
 /// from Windows leaves in a value.
 fn stray_characters(value: &str) -> Option<&'static str> {
@@ -153,6 +164,8 @@ fn stray_characters(value: &str) -> Option<&'static str> {
         Some("quotes")
     } else if value.ends_with('\\') {
         Some("a trailing backslash")
+    } else if has_comment(value) {
+        Some("a comment")
     } else if value.trim() != value {
         Some("leading or trailing whitespace")
     } else {
@@ -322,6 +335,28 @@ mod tests {
             assert_eq!(values.text(flags::DATA_DIR), value);
             assert!(values.warnings[0].contains("ETCD_DATA_DIR"));
         }
+    }
+
+    #[test]
+    fn a_comment_behind_a_variable_is_refused_or_warned_of() {
+        let read = |name: &str, value: &str| run("").complete(&env(&[(name, value)]));
+        for flag in FLAGS.iter().filter(|flag| flag.effect != Effect::Ignored) {
+            for comment in [" # why", "\t#why"] {
+                let name = flag.env_name();
+                let said = match read(&name, &(samples(flag).0 + comment)) {
+                    Ok(values) => values.warnings.concat(),
+                    Err(stop) => format!("{stop:?}"),
+                };
+                assert!(said.contains(&name), "{name} with {comment:?}: {said}");
+            }
+        }
+        let socket = read("ETCD_LISTEN_CLIENT_URLS", "unix:///s # why").unwrap();
+        assert!(socket.warnings[0].contains("has a comment"));
+        assert!(read("ETCD_DATA_DIR", "/d#1").unwrap().warnings.is_empty());
+        let warnings = read("ETCD_DISCOVERY_PASSWORD", "secret #1")
+            .unwrap()
+            .warnings;
+        assert!(!warnings[0].contains("secret"), "{warnings:?}");
     }
 
     #[test]
