@@ -93,8 +93,7 @@ impl Node {
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
         let spans = spans.map_err(StartError::Tracing)?;
         let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
-        let auth =
-            AuthSettings::load(&config.auth, config.request_timeout()).map_err(StartError::Auth)?;
+        let auth = AuthSettings::load(&config.auth).map_err(StartError::Auth)?;
         entry::refuse_newer_log(&data_dir.wal)?;
         let security = TlsSides::load(&config)?;
         let store = open_store(&config, &data_dir).await?;

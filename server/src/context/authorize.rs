@@ -6,7 +6,6 @@
 //! etcd: AuthInfoFromCtx and doSerialize in server/etcdserver/v3_server.go.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ballast_api::ballastpeerpb::FindTokenRequest;
 use ballast_api::error::Error;
@@ -36,7 +35,7 @@ pub struct AuthSettings {
 }
 
 impl AuthSettings {
-    pub fn load(options: &AuthOptions, request_timeout: Duration) -> Result<Self, String> {
+    pub fn load(options: &AuthOptions) -> Result<Self, String> {
         if options.ignored {
             tracing::warn!(
                 "--unsafe-ignore-auth is set: this member will serve every client, even if the data has authentication enabled"
@@ -55,7 +54,7 @@ impl AuthSettings {
         });
         Ok(Self {
             tokens,
-            passwords: Passwords::new(options.bcrypt_cost, request_timeout),
+            passwords: Passwords::new(options.bcrypt_cost),
             ignored: options.ignored,
             certificate_users: options.certificate_users,
             audit: audit.transpose()?.map(Arc::new),

@@ -4,6 +4,7 @@
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
+use prost::Message;
 use tonic::Status;
 
 use crate::auth::{FIRST_REVISION, Principal, tokens};
@@ -35,6 +36,8 @@ pub(super) async fn authenticate(
             format!("user:{:?}", login.name)
         })
     };
+    // The request stays in memory while the login waits for a core.
+    let _charge = caller.account.charge(login.encoded_len());
     // A token is issued for a revision at which the user had the hash that was verified.
     let mut verified = None;
     let mut deadline = None;

@@ -12,7 +12,8 @@ use tokio::net::TcpListener;
 use crate::config::Config;
 use crate::net::url::Endpoint;
 
-const BACKLOG: i32 = 1024;
+/// The kernel lowers this to `net.core.somaxconn`, which is what etcd uses.
+const BACKLOG: i32 = i32::MAX;
 /// A dead client's connection, with its watches, is closed after 30 + 9 x 15 seconds.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))

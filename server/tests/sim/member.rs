@@ -317,7 +317,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
         fragment_bytes: 1 << 20,
         election_timeout: ELECTION,
     };
-    let auth = AuthSettings::load(&AuthOptions::default(), second).unwrap();
+    let auth = AuthSettings::load(&AuthOptions::default()).unwrap();
     Context::new(replica, Arc::clone(raft), limits, rules, watch, None, auth)
 }
 
