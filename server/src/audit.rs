@@ -17,11 +17,13 @@ use tonic::Status;
 use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::logging::output::LogFile;
-use crate::logging::{Limit, Rotation};
+use crate::logging::{Limit, Rotation, escape_controls};
 
 const DENIALS_PER_SECOND_MAX: u32 = 10;
 /// Text that a client chooses is cut at this length.
 const TEXT_BYTES_MAX: usize = 1024;
+/// The lines name keys and users.
+const FILE_MODE: u32 = 0o600;
 
 #[derive(Debug)]
 pub struct AuditLog {
@@ -96,7 +98,7 @@ impl AuditLog {
                 "not a regular file; give a file, or `stdout`",
             ));
         } else {
-            Some(Mutex::new(LogFile::open(path, Some(rotation))?))
+            Some(Mutex::new(LogFile::open(path, Some(rotation), FILE_MODE)?))
         };
         Ok(Self {
             file,
@@ -120,7 +122,8 @@ impl AuditLog {
             code: format!("{:?}", outcome.code()),
             error: cut(outcome.message()),
         };
-        let line = serde_json::to_string(&line).expect("its keys are strings") + "\n";
+        let line = serde_json::to_string(&line).expect("its keys are strings");
+        let line = escape_controls(line) + "\n";
         let written = match &self.file {
             Some(file) => file.lock().write(line.as_bytes()),
             None => io::stdout().write_all(line.as_bytes()),

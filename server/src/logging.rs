@@ -151,6 +151,27 @@ impl<const PER_SECOND_MAX: u32> Default for Limit<PER_SECOND_MAX> {
     }
 }
 
+/// Writes each control character as `\u00XX`, so that a terminal does not obey it. One line of JSON
+/// keeps its meaning: serde_json leaves U+007F to U+009F as they are, and only within strings.
+pub fn escape_controls(text: String) -> String {
+    if !text.contains(char::is_control) {
+        return text;
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+fn json(value: impl Into<Value>) -> String {
+    escape_controls(value.into().to_string())
+}
+
 /// Logs to stderr with the default level and format, for commands that have no log flags.
 pub fn start_default() {
     start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
@@ -209,10 +230,10 @@ where
                 write!(
                     writer,
                     "{ts}\t{on}{level}{off}\t{caller}\t{}",
-                    fields.message
+                    escape_controls(fields.message)
                 )?;
                 if !fields.rest.is_empty() {
-                    write!(writer, "\t{}", Value::Object(fields.rest))?;
+                    write!(writer, "\t{}", json(fields.rest))?;
                 }
                 writeln!(writer)
             }
@@ -220,11 +241,11 @@ where
                 write!(
                     writer,
                     r#"{{"level":"{level}","ts":"{ts}","caller":{},"msg":{}"#,
-                    Value::from(caller),
-                    Value::from(fields.message)
+                    json(caller),
+                    json(fields.message)
                 )?;
                 for (name, value) in fields.rest {
-                    write!(writer, ",{}:{value}", Value::from(name))?;
+                    write!(writer, ",{}:{}", json(name), json(value))?;
                 }
                 writeln!(writer, "}}")
             }

@@ -17,6 +17,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
 use super::client::{self, ClientArgs, ClientError};
+use crate::logging::escape_controls;
 
 /// Keeps a stream that fails at once from being reopened in a busy loop.
 const RESUME_DELAY: Duration = Duration::from_millis(200);
@@ -92,7 +93,7 @@ async fn follow(args: &Args) -> Result<std::convert::Infallible, Failure> {
                 }
                 let changes = position.advance(response).into_iter();
                 let lines: String = changes
-                    .map(|it| to_json(it, args.values).to_string() + "\n")
+                    .map(|it| escape_controls(to_json(it, args.values).to_string()) + "\n")
                     .collect();
                 io::stdout().write_all(lines.as_bytes())?;
             }

@@ -123,8 +123,8 @@ impl Http {
             .into_iter()
             .map(PeerMember::from)
             .collect();
-        let mut body = serde_json::to_string(&members).unwrap_or_default();
-        body.push('\n');
+        let body = serde_json::to_string(&members).unwrap_or_default();
+        let body = logging::escape_controls(body) + "\n";
         let mut reply = json(StatusCode::OK, body);
         let id = format!("{:x}", cluster.cluster_id);
         if let Ok(id) = header::HeaderValue::from_str(&id) {

@@ -11,6 +11,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -26,6 +27,8 @@ use super::journal::{self, Journal};
 use crate::clock::Clock;
 
 const MEGABYTE: u64 = 1024 * 1024;
+/// The server's log leaves its permissions to the umask.
+const LOG_MODE: u32 = 0o666;
 const GZIP: &str = "gz";
 /// The timestamp in `server-2026-11-30T05-40-00.000.log`.
 const BACKUP_TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
@@ -105,6 +108,7 @@ enum Sink {
 #[derive(Debug)]
 pub(crate) struct LogFile {
     path: PathBuf,
+    mode: u32,
     file: File,
     bytes: u64,
     rotation: Option<Rotation>,
@@ -132,7 +136,9 @@ impl Outputs {
                 Target::Stderr => Sink::Stderr,
                 Target::Stdout => Sink::Stdout,
                 Target::Journal => Sink::Journal(Journal::open(journal::SOCKET.as_ref())?),
-                Target::File(path) => Sink::File(Mutex::new(LogFile::open(path, rotation)?)),
+                Target::File(path) => {
+                    Sink::File(Mutex::new(LogFile::open(path, rotation, LOG_MODE)?))
+                }
             })
         };
         let sinks: io::Result<Vec<Sink>> = targets.iter().map(open).collect();
@@ -187,17 +193,19 @@ impl Write for Lines<'_> {
 }
 
 impl LogFile {
-    pub(crate) fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
+    /// New files get `mode`. An existing file keeps its own.
+    pub(crate) fn open(path: &Path, rotation: Option<Rotation>, mode: u32) -> io::Result<Self> {
         if rotation.is_some()
             && let Some(dir) = path.parent()
         {
             fs::create_dir_all(dir)?;
         }
-        let file = append(path)?;
+        let file = append(path, mode)?;
         let bytes = file.metadata()?.len();
         let housekeeper = rotation.map(|rotation| start_housekeeper(path.to_owned(), rotation));
         Ok(Self {
             path: path.to_owned(),
+            mode,
             file,
             bytes,
             rotation,
@@ -224,7 +232,7 @@ impl LogFile {
         {
             return Err(error);
         }
-        self.file = append(&self.path)?;
+        self.file = append(&self.path, self.mode)?;
         self.bytes = 0;
         if let Some(housekeeper) = &self.housekeeper {
             // A full channel means that a cleanup is already pending.
@@ -279,7 +287,8 @@ fn clean_up(log: &Path, rotation: Rotation) -> io::Result<()> {
 fn compress(path: &Path) -> io::Result<()> {
     let mut plain = File::open(path)?;
     let metadata = plain.metadata()?;
-    let packed = File::create(path.with_added_extension(GZIP))?;
+    let packed = append(&path.with_added_extension(GZIP), 0o600)?;
+    packed.set_len(0)?;
     packed.set_permissions(metadata.permissions())?;
     let mut encoder = GzEncoder::new(packed, Compression::default());
     io::copy(&mut plain, &mut encoder)?;
@@ -289,8 +298,12 @@ fn compress(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-fn append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+fn append(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(mode)
+        .open(path)
 }
 
 /// The parts of a backup's name before and after the timestamp.
@@ -358,6 +371,8 @@ fn is_backup_time(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     fn wait_until(is_done: impl Fn() -> bool) {
@@ -398,14 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn rotation_recreates_a_file_that_was_deleted() {
+    fn rotation_recreates_a_file_that_was_deleted_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("server.log");
         let rotation = Rotation::parse(r#"{"maxsize": 1}"#).unwrap();
-        let mut log = LogFile::open(&path, Some(rotation)).unwrap();
+        let mut log = LogFile::open(&path, Some(rotation), 0o600).unwrap();
         log.write(&vec![b'x'; 1 << 20]).unwrap();
         fs::remove_file(&path).unwrap();
         log.write(b"line\n").unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_to_string(path).unwrap(), "line\n");
     }
 
