@@ -97,6 +97,10 @@ impl Dial {
             ..self
         }
     }
+
+    fn refuses(&self, url: &Url) -> bool {
+        !url.is_secure() && self.tls.as_ref().is_some_and(|tls| tls.is_tls_only())
+    }
 }
 
 /// How many of a member's previous URLs are still tried after an update.
@@ -157,6 +161,14 @@ impl Peers {
         let parsed: Vec<Url> = (dial_urls.iter())
             .filter_map(|url| Url::parse(url).ok())
             .collect();
+        let refused = |url: &String| Url::parse(url).is_ok_and(|url| self.dial.refuses(&url));
+        if urls.iter().all(refused) {
+            tracing::warn!(
+                remote_peer_id = %format!("{id:x}"),
+                urls = %urls.join(","),
+                "not connecting to a member without a TLS peer URL, because this member requires peer certificates"
+            );
+        }
         let clients = PURPOSES
             .iter()
             .map(|purpose| {
@@ -193,6 +205,12 @@ impl Peers {
             }
         };
         known.insert(id, peer);
+    }
+
+    /// Whether a membership change may name a peer URL without TLS.
+    pub fn admits_plaintext_members(&self) -> bool {
+        let tls = self.dial.tls.as_ref();
+        tls.is_none_or(|tls| tls.admits_plaintext_members())
     }
 
     pub fn remove(&self, id: u64) {
@@ -304,6 +322,15 @@ impl Peers {
         let known = self.known.read();
         let silent = known.iter().filter(|(_, peer)| peer.unanswered);
         silent.map(|(id, _)| *id).collect()
+    }
+
+    /// The members whose release had no authentication when they last answered.
+    pub fn without_auth(&self) -> Vec<u64> {
+        let known = self.known.read();
+        let old = known
+            .iter()
+            .filter(|(_, peer)| peer.supports_auth == Some(false));
+        old.map(|(id, _)| *id).collect()
     }
 
     /// The number of reachable peers.

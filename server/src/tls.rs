@@ -90,6 +90,7 @@ pub struct Tls {
 #[derive(Debug)]
 struct Loaded {
     files: Files,
+    verifier: Arc<Verifier>,
     /// None without a certificate.
     server: Option<Arc<ServerConfig>>,
     client: Arc<ClientConfig>,
@@ -149,6 +150,31 @@ impl Tls {
     /// Whether the remote address must match the names in the remote certificate.
     pub fn checks_addresses(&self) -> bool {
         !self.options.skip_client_san_verification
+    }
+
+    /// Whether this side refuses to connect to a URL without TLS.
+    pub fn is_tls_only(&self) -> bool {
+        self.options.tls_only
+    }
+
+    /// Whether a member may be given a peer URL without TLS. With only a CA file it may, because
+    /// etcd's clients do that and expect success; this member still does not connect to it.
+    pub fn admits_plaintext_members(&self) -> bool {
+        !(self.options.tls_only && self.options.client_cert_auth)
+    }
+
+    /// Whether this side accepts the certificates of `other`'s clients, whatever their names.
+    pub fn accepts_clients_of(&self, other: &Self) -> bool {
+        let options = &self.options;
+        if !(options.can_serve() && options.requires_certificates())
+            || !(other.options.can_serve() && other.options.requires_certificates())
+            || !(options.allowed_cns.is_empty() && options.allowed_hostnames.is_empty())
+        {
+            return false;
+        }
+        let [own, others] = [self, other].map(|tls| Arc::clone(&tls.current.lock().verifier));
+        let is_trusted = |ca: &Certificate| own.trusted().iter().any(|own| own.vouches_for(ca));
+        others.trusted().iter().any(is_trusted)
     }
 
     /// The configuration for one incoming handshake.
@@ -290,9 +316,10 @@ impl Loaded {
         let own = files.own.as_ref().map(Pair::load).transpose()?;
         let own_client = files.own_client.as_ref().map(Pair::load).transpose()?;
         let client = client_config(options, own_client.or(own.clone()), Arc::clone(&verifier))?;
-        let server = own.map(|own| server_config(options, own, verifier));
+        let server = own.map(|own| server_config(options, own, Arc::clone(&verifier)));
         Ok(Self {
             files,
+            verifier,
             server: server.transpose()?.map(Arc::new),
             client: Arc::new(client),
         })
@@ -306,7 +333,7 @@ fn server_config(
 ) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&options.versions.provider))
         .with_protocol_versions(&options.versions.protocols)?;
-    let mut config = if options.trusted_ca_file.is_some() || options.client_cert_auth {
+    let mut config = if options.requires_certificates() {
         if verifier.trusted().is_empty() {
             let flag = options.side.flag("trusted-ca-file");
             return Err(TlsError::NoAuthorities { flag });

@@ -4,6 +4,8 @@
 //!
 //! etcd: server/embed/{config,etcd}.go, client/pkg/tlsutil.
 
+use std::net::IpAddr;
+
 use super::Config;
 use super::flags::{self, Flag};
 use super::values::Values;
@@ -104,6 +106,7 @@ fn side_from_values(
         allowed_cns,
         allowed_hostnames,
         refused_cns: Vec::new(),
+        tls_only: false,
         skip_client_san_verification: side == Side::Client
             || values.bool(flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
         skip_server_verification: false,
@@ -148,11 +151,11 @@ pub fn from_values(
     // A peer receives every key, and clients and peers often share a CA.
     let limited = limited_names(values)?;
     peer.refused_cns = [limited.maintenance, limited.backup].concat();
+    let listeners = Url::parse_list(values.text(flags::LISTEN_PEER_URLS));
+    peer.tls_only =
+        peer.requires_certificates() && listeners.is_ok_and(|urls| urls.iter().all(Url::is_secure));
     for (options, names) in [(&client, CLIENT), (&peer, PEER)] {
-        if options.crl_file.is_some()
-            && options.trusted_ca_file.is_none()
-            && !options.client_cert_auth
-        {
+        if options.crl_file.is_some() && !options.requires_certificates() {
             let flag = names.crl_file.name;
             warnings.push(format!(
                 "--{flag} rejects no incoming connection, because certificates are not required"
@@ -222,8 +225,20 @@ pub fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<(), Str
             ));
         }
         warn_if_plaintext(url, peer, "HTTP", "peer-url", warnings);
+        if client.requires_certificates() && !peer.requires_certificates() && !is_local(url) {
+            warnings.push(format!(
+                "clients need a certificate but peers do not, so every key can be read through {url}; set --peer-trusted-ca-file"
+            ));
+        }
     }
     Ok(())
+}
+
+/// True for a listen URL that only this machine can reach.
+fn is_local(url: &Url) -> bool {
+    url.host().is_none_or(|host| {
+        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    })
 }
 
 fn warn_if_plaintext(

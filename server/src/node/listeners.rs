@@ -145,10 +145,14 @@ impl TlsSides {
         let clients = hosts(&[&config.listen_client_urls, &config.listen_client_http_urls]);
         let peers = hosts(&[&config.listen_peer_urls]);
         let (client, peer) = (config.client_tls.clone(), config.peer_tls.clone());
-        Ok(Self {
-            client: Tls::load(client, &config.data_dir, &clients)?,
-            peer: Tls::load(peer, &config.data_dir, &peers)?,
-        })
+        let client = Tls::load(client, &config.data_dir, &clients)?;
+        let peer = Tls::load(peer, &config.data_dir, &peers)?;
+        if peer.accepts_clients_of(&client) {
+            tracing::warn!(
+                "the peer port trusts the clients' CA, so every client can read and write all keys as a peer; set --peer-cert-allowed-cn, or give peers a CA of their own"
+            );
+        }
+        Ok(Self { client, peer })
     }
 
     /// Chooses plain, TLS or both for a listener, by the schemes of its URLs.

@@ -1,7 +1,8 @@
 //! Connects to a member over HTTP/2, on demand and again after a failure, trying its URLs in order.
 //!
 //! Promises: host names are resolved at each attempt, so late or changed DNS records are picked up.
-//! Pings detect a dead peer even on an idle connection.
+//! Pings detect a dead peer even on an idle connection. A member that accepts only peers with
+//! certificates connects to no plaintext URL, because a peer receives every key.
 //!
 //! All peer connections are built here, including their TLS, over the real or a simulated network.
 //!
@@ -127,6 +128,12 @@ pub async fn connect(url: &Url, dial: &Dial) -> io::Result<Stream> {
 }
 
 async fn connect_once(url: &Url, dial: &Dial) -> io::Result<Stream> {
+    if dial.refuses(url) {
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the URL has no TLS, and this member requires peer certificates",
+        ));
+    }
     let socket = dial.network.connect(url).await?;
     if !url.is_secure() {
         return Ok(Stream::Plain(socket));

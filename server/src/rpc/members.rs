@@ -35,6 +35,7 @@ pub(super) async fn change(
     context: &Context,
     requested: ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
+    check_schemes(context, &requested)?;
     let timeout = context.limits.request_timeout;
     let changed = call_leader(context, &requested);
     let reply = if matches!(requested, ChangeRequest::Promote(_)) {
@@ -96,6 +97,8 @@ pub(super) async fn change_as_leader(
     context: &Context,
     requested: ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
+    // The member that forwarded the change may have other flags, or an earlier release.
+    check_schemes(context, &requested)?;
     let lock = context.raft.lock_changes().await;
     // A quorum timeout also becomes `NotLeader`: nothing has been proposed yet.
     context
@@ -146,6 +149,25 @@ pub(super) async fn change_as_leader(
         member,
         members: context.cluster.members(),
     })
+}
+
+/// Refuses a peer URL that this member would never connect to.
+fn check_schemes(context: &Context, requested: &ChangeRequest) -> Result<(), Status> {
+    let urls = match requested {
+        ChangeRequest::Add(add) => &add.peer_ur_ls,
+        ChangeRequest::Update(update) => &update.peer_ur_ls,
+        ChangeRequest::Remove(_) | ChangeRequest::Promote(_) => return Ok(()),
+    };
+    let mut urls = urls.iter().filter_map(|url| Url::parse(url).ok());
+    match urls.find(|url| !url.is_secure()) {
+        Some(url) if !context.raft.peers().admits_plaintext_members() => {
+            Err(Status::invalid_argument(format!(
+                "ballast: the peer URL {url} has no TLS, and member {:x} requires peer certificates; use https, or first add an http URL to --listen-peer-urls on every member",
+                context.cluster.member_id
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the Raft change for a request, if the request is allowed.

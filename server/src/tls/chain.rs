@@ -105,6 +105,13 @@ impl Certificate {
         format!("{:?}", self.x509.subject_name())
     }
 
+    /// Whether trust in this CA extends to what `other` issues: both have one key, or this one
+    /// signed `other`.
+    pub(super) fn vouches_for(&self, other: &Self) -> bool {
+        (self.subject == other.subject && self.key.public_eq(&other.key))
+            || (self.subject == other.issuer && other.x509.verify(&self.key).unwrap_or(false))
+    }
+
     fn has_weak_signature(&self) -> bool {
         let algorithm = self.x509.signature_algorithm().object().nid();
         let digest = algorithm.signature_algorithms().map(|parts| parts.digest);

@@ -61,6 +61,8 @@ pub struct TlsOptions {
     pub allowed_hostnames: Vec<String>,
     /// The common names refused in the remote certificate, even if they are allowed.
     pub refused_cns: Vec<String>,
+    /// Every listener of this side requires a certificate, so no outgoing connection is plaintext.
+    pub tls_only: bool,
     pub skip_client_san_verification: bool,
     pub skip_server_verification: bool,
     /// Generate a self-signed certificate. False if a certificate file is given.
@@ -73,6 +75,11 @@ impl TlsOptions {
     /// True when this side can be served over TLS.
     pub fn can_serve(&self) -> bool {
         self.auto || self.cert_file.is_some()
+    }
+
+    /// True when a client of a TLS listener must present a certificate.
+    pub fn requires_certificates(&self) -> bool {
+        self.trusted_ca_file.is_some() || self.client_cert_auth
     }
 
     /// The options of a command-line tool. Without `cacert` it trusts the system's CAs.
@@ -93,6 +100,7 @@ impl TlsOptions {
             allowed_cns: Vec::new(),
             allowed_hostnames: Vec::new(),
             refused_cns: Vec::new(),
+            tls_only: false,
             skip_client_san_verification: true,
             skip_server_verification: false,
             auto: false,

@@ -226,3 +226,20 @@ fn flags_and_urls_that_do_not_fit_are_refused_in_etcds_words() {
         Some(Path::new("/c"))
     );
 }
+
+#[test]
+fn a_reachable_peer_port_without_certificates_is_warned_of_if_clients_need_one() {
+    let warns = |line: &str| {
+        let warnings = config(line).unwrap().warnings;
+        warnings.concat().contains("but peers do not")
+    };
+    let (clients, open) = (
+        "--trusted-ca-file=ca",
+        "--listen-peer-urls=http://0.0.0.0:1",
+    );
+    assert!(warns(&format!("{clients} {open}")));
+    assert!(!warns(clients) && !warns(open));
+    assert!(!warns(&format!(
+        "{clients} {open} --peer-trusted-ca-file=ca"
+    )));
+}
