@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -84,6 +84,36 @@ impl Action {
         let duration_seconds = took.as_secs_f64();
         self.log
             .write(Kind::Action { duration_seconds }, &self.event, outcome);
+    }
+}
+
+/// An action that lasts as long as a stream of responses. It is written when this is dropped.
+#[derive(Debug)]
+pub struct StreamedAction {
+    action: Action,
+    began: Instant,
+    outcome: Status,
+}
+
+impl StreamedAction {
+    pub fn begin(action: Action) -> Self {
+        Self {
+            action,
+            began: Clock::default().now(),
+            outcome: Status::cancelled(""),
+        }
+    }
+
+    /// Without this call, the line says that the stream was cancelled.
+    pub fn complete(mut self) {
+        self.outcome = Status::ok("");
+    }
+}
+
+impl Drop for StreamedAction {
+    fn drop(&mut self) {
+        let took = Clock::default().now() - self.began;
+        self.action.finish(&self.outcome, took);
     }
 }
 

@@ -25,6 +25,7 @@ use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::WriteTxn;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tokio::sync::watch;
 
 use crate::clock::Clock;
 use crate::command::{AuthCommand, Kind};
@@ -55,6 +56,7 @@ pub struct AuthStore {
     /// Locked after `accounts`, so that tokens and the auth revision change together.
     tokens: Mutex<SimpleTokens>,
     epoch: AtomicU64,
+    changes: watch::Sender<()>,
     clock: Clock,
 }
 
@@ -64,6 +66,7 @@ impl AuthStore {
             accounts: RwLock::new(accounts),
             tokens: Mutex::default(),
             epoch: AtomicU64::default(),
+            changes: watch::Sender::default(),
             clock: Clock::default(),
         };
         store.publish(&store.accounts());
@@ -72,12 +75,19 @@ impl AuthStore {
 
     fn publish(&self, accounts: &Accounts) {
         let epoch = accounts.revision() << 1 | u64::from(accounts.is_enabled());
-        self.epoch.store(epoch, Ordering::Release);
+        if self.epoch.swap(epoch, Ordering::AcqRel) != epoch {
+            self.changes.send_replace(());
+        }
         AUTH_REVISION.set(accounts.revision() as i64);
     }
 
     pub fn epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    /// Signals each later change of the epoch.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// The guard holds up the apply of auth commands.

@@ -28,6 +28,15 @@ pub struct Caller {
     /// The name of the gRPC method that was called, for the audit log.
     pub method: &'static str,
     token: Option<HeaderValue>,
+    stream_user: Option<Arc<StreamUser>>,
+}
+
+/// The user that a stream's credentials proved.
+#[derive(Debug)]
+pub struct StreamUser {
+    pub name: String,
+    /// The last auth revision at which the credentials were known to be valid.
+    pub revision: u64,
 }
 
 impl Caller {
@@ -61,6 +70,19 @@ impl Caller {
     /// The IP address. An IPv4 client of a dual-stack listener has its IPv4 form.
     pub fn host(&self) -> Option<IpAddr> {
         self.address.map(|address| address.ip().to_canonical())
+    }
+
+    /// Makes later checks use this user in place of the credentials, which may expire while a
+    /// stream runs. The first user stays, and an anonymous one is ignored.
+    pub fn keep_user(&mut self, name: String, revision: u64) {
+        if self.stream_user.is_none() && !name.is_empty() {
+            self.stream_user = Some(Arc::new(StreamUser { name, revision }));
+        }
+    }
+
+    /// See [`Self::keep_user`].
+    pub fn stream_user(&self) -> Option<&StreamUser> {
+        self.stream_user.as_deref()
     }
 
     /// The token as it was sent, not yet verified.

@@ -21,7 +21,7 @@ use crate::context::{AuthSettings, Context, Limits, MemberRules};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::defrag::{self, Cause};
 use crate::jobs::membership::{follow_members, probe_peers};
-use crate::jobs::{auto_compaction, cluster_version, corruption_check, lease_expiry};
+use crate::jobs::{self, auto_compaction, cluster_version, corruption_check, lease_expiry};
 use crate::lease::Lessor;
 use crate::logging;
 use crate::metrics::{self, GateState};
@@ -202,6 +202,10 @@ impl Node {
                 self.serving.stop.clone(),
             ));
         }
+        self.serving.tasks.spawn(jobs::auth::run(
+            Arc::clone(context),
+            self.serving.stop.clone(),
+        ));
         self.serving.tasks.spawn(cluster_version::run(
             Arc::clone(context),
             config.downgrade_check_interval,

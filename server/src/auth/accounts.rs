@@ -38,6 +38,8 @@ pub struct Accounts {
 #[derive(Debug)]
 pub(super) struct Account {
     user: User,
+    /// The auth revision before the user was added, or 0 if that was before this process started.
+    added_after: u64,
     pub(super) readable: KeySet,
     pub(super) writable: KeySet,
 }
@@ -62,13 +64,15 @@ impl Accounts {
         let roles = roles.into_iter().map(|role| (role.name.clone(), role));
         let mut accounts = Self {
             enabled: setting(auth::ENABLED) == Some(auth::ON),
-            revision: revision.max(FIRST_REVISION),
+            // Until the users are indexed, so that they count as added before every revision.
+            revision: 0,
             users: BTreeMap::new(),
             roles: roles.collect(),
         };
         for user in users {
             accounts.index(user);
         }
+        accounts.revision = revision.max(FIRST_REVISION);
         Some(accounts)
     }
 
@@ -90,6 +94,12 @@ impl Accounts {
 
     pub(super) fn account(&self, name: &str) -> Result<&Account, Error> {
         self.users.get(name.as_bytes()).ok_or(Error::UserNotFound)
+    }
+
+    /// Whether a user that existed at `revision` still does, and not another of the same name.
+    pub fn has_user_since(&self, name: &str, revision: u64) -> bool {
+        self.account(name)
+            .is_ok_and(|account| account.added_after < revision)
     }
 
     pub fn user(&self, name: &str) -> Result<User, Error> {
@@ -306,7 +316,9 @@ impl Accounts {
             let granted = roles.flat_map(|role| &role.key_permission);
             KeySet::of(granted.filter(|granted| kinds.contains(&granted.perm_type)))
         };
+        let known = self.users.get(&user.name);
         let account = Account {
+            added_after: known.map_or(self.revision, |account| account.added_after),
             readable: keys(permission::Type::Read),
             writable: keys(permission::Type::Write),
             user,

@@ -2,6 +2,7 @@
 //!
 //! Promises: a member that lags refuses nothing that the cluster allows, because it catches up
 //! before it refuses. A write is checked again when it is applied, and a read after it was read.
+//! A watch or an observer outlives its token, but not its user or its permission.
 //!
 //! etcd: AuthInfoFromCtx and doSerialize in server/etcdserver/v3_server.go.
 
@@ -31,7 +32,7 @@ pub struct AuthSettings {
     pub passwords: Passwords,
     pub ignored: bool,
     certificate_users: bool,
-    audit: Option<Arc<AuditLog>>,
+    pub audit: Option<Arc<AuditLog>>,
 }
 
 impl AuthSettings {
@@ -110,6 +111,19 @@ impl Context {
         Ok(result)
     }
 
+    /// Checks a running stream again. This member has applied the change, so a refusal is final.
+    pub fn authorize_stream(&self, caller: &mut Caller, need: Need<'_>) -> Result<(), Status> {
+        let refusal = match self.authorize_locally(caller, need) {
+            Ok(user) => {
+                // The stream may have begun while authentication was disabled.
+                caller.keep_user(user.name, user.revision);
+                return Ok(());
+            }
+            Err(error) => error.into(),
+        };
+        Err(self.deny(caller, caller.method, refusal, || need.describe()))
+    }
+
     /// Decides from this member's state alone, which may lag. A refusal is not final.
     pub fn authorize_locally(&self, caller: &Caller, need: Need<'_>) -> Result<Principal, Error> {
         let epoch = self.auth.epoch();
@@ -154,6 +168,17 @@ impl Context {
 
     /// `None` without credentials. A token takes precedence over a certificate.
     fn identify(&self, caller: &Caller) -> Result<Option<Principal>, Error> {
+        if let Some(user) = caller.stream_user() {
+            let exists = self
+                .auth
+                .accounts()
+                .has_user_since(&user.name, user.revision);
+            let user = exists.then(|| Principal {
+                name: user.name.clone(),
+                revision: u64::MAX,
+            });
+            return user.map(Some).ok_or(Error::PermissionDenied);
+        }
         let settings = &self.auth_settings;
         let Some(token) = caller.token() else {
             let name = caller.common_name.as_deref();
@@ -207,7 +232,9 @@ impl Context {
         if let Some(log) = &self.auth_settings.audit {
             log.denied(&refusal, || {
                 let user = self.authorize_locally(caller, Need::Nothing);
-                let name = user.map(|user| user.name).unwrap_or_default();
+                let deleted = || caller.stream_user().map(|user| user.name.clone());
+                let name = user.ok().map(|user| user.name).or_else(deleted);
+                let name = name.unwrap_or_default();
                 Event::new(caller, &name, method, &request())
             });
         }

@@ -14,9 +14,13 @@ use ballast_api::{API_VERSION, etcdserverpb as pb};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
+use tonic::Status;
 use tonic::body::Body;
 use tracing_subscriber::filter::LevelFilter;
 
+use crate::audit::{Action, Event};
+use crate::auth::Need;
+use crate::caller::Caller;
 use crate::config::options::HttpAccess;
 use crate::context::Context;
 use crate::logging;
@@ -34,6 +38,7 @@ pub enum Endpoints {
     Peer,
 }
 
+const LOG_LEVEL: &str = "/debug/log-level";
 /// The largest body of a request that sets the log level.
 const LEVEL_BYTES_MAX: usize = 1024;
 
@@ -135,15 +140,23 @@ impl Http {
 
     /// Answers on a metrics URL, the only place that has `/debug/log-level`. GET reads the level
     /// and PUT sets it, in zap's form: `{"level":"debug"}`.
-    pub async fn answer_operator<B>(&self, request: Request<B>) -> Reply
+    pub async fn answer_operator<B>(&self, request: Request<B>, caller: &Caller) -> Reply
     where
         B: http_body::Body<Data = Bytes> + Send,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        if request.uri().path() != "/debug/log-level" {
+        if request.uri().path() != LOG_LEVEL {
             return self.serve(request, Endpoints::Metrics).await;
         }
         if request.method() == Method::PUT {
+            let caller = caller.for_call(LOG_LEVEL, request.headers());
+            let user = match self.admit_level_change(&caller).await {
+                Ok(user) => user,
+                Err(refusal) => {
+                    let why = serde_json::json!({"error": refusal.message()});
+                    return json(StatusCode::FORBIDDEN, format!("{why}\n"));
+                }
+            };
             let body = Limited::new(request.into_body(), LEVEL_BYTES_MAX);
             let asked = match body.collect().await {
                 Ok(body) => parse_level(&body.to_bytes()),
@@ -154,8 +167,7 @@ impl Http {
                     r#"{"error":"the body must be {\"level\":\"debug\"}, info, warn or error"}"#;
                 return json(StatusCode::BAD_REQUEST, format!("{why}\n"));
             };
-            logging::set_level(level);
-            tracing::info!(level = logging::level_name(level), "log level changed");
+            self.change_level(&caller, &user, level);
         } else if request.method() != Method::GET {
             return text(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -164,6 +176,43 @@ impl Http {
         }
         let level = logging::level_name(logging::level());
         json(StatusCode::OK, format!("{{\"level\":\"{level}\"}}\n"))
+    }
+
+    /// Returns the user. A metrics port is often open to a whole network, so without users the
+    /// caller must be on this machine or have a certificate.
+    async fn admit_level_change(&self, caller: &Caller) -> Result<String, Status> {
+        let user = self.context.authorize(caller, Need::Admin).await;
+        let user = user.map_err(|status| {
+            let why = status.message();
+            Status::permission_denied(format!(
+                "{why}; send the token of a user with the root role in the Authorization header"
+            ))
+        })?;
+        if !user.name.is_empty() || is_local_or_certified(caller) {
+            return Ok(user.name);
+        }
+        let refusal = Status::permission_denied(
+            "ballast: set the log level from a loopback address, or with a client certificate",
+        );
+        Err(self.context.deny(caller, LOG_LEVEL, refusal, String::new))
+    }
+
+    fn change_level(&self, caller: &Caller, user: &str, level: LevelFilter) {
+        let (before, to) = (logging::level(), logging::level_name(level));
+        // The line is written at the more verbose of the two levels, so that neither hides it.
+        logging::set_level(level.max(before));
+        tracing::warn!(
+            from = logging::level_name(before),
+            to,
+            user,
+            remote_addr = caller.address.map(tracing::field::display),
+            "log level changed"
+        );
+        logging::set_level(level);
+        if let Some(log) = self.context.auth_settings.audit.clone() {
+            let event = Event::new(caller, user, LOG_LEVEL, &format!("level:{to}"));
+            Action { log, event }.finish(&Status::ok(""), Duration::ZERO);
+        }
     }
 
     fn version(&self) -> String {
@@ -211,6 +260,10 @@ impl From<pb::Member> for PeerMember {
     }
 }
 
+fn is_local_or_certified(caller: &Caller) -> bool {
+    caller.common_name.is_some() || caller.host().is_none_or(|host| host.is_loopback())
+}
+
 fn not_found() -> Reply {
     text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
 }
@@ -241,4 +294,26 @@ fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>)
         header::HeaderValue::from_static("nosniff"),
     );
     reply
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::caller::LimitedNames;
+
+    #[test]
+    fn without_users_a_remote_caller_needs_a_certificate_to_set_the_log_level() {
+        for (address, common_name, allowed) in [
+            ("192.0.2.1:1", None, false),
+            ("[::ffff:192.0.2.1]:1", None, false),
+            ("192.0.2.1:1", Some("admin"), true),
+            ("[::ffff:127.0.0.1]:1", None, true),
+            ("[::1]:1", None, true),
+            ("a Unix socket", None, true),
+        ] {
+            let common_name = common_name.map(str::to_owned);
+            let caller = LimitedNames::default().caller(address.parse().ok(), common_name);
+            assert_eq!(is_local_or_certified(&caller), allowed, "{address}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Background loops that need the whole member. `node.rs` starts and cancels them.
 
+pub mod auth;
 pub mod auto_compaction;
 pub mod cluster_version;
 pub mod corruption_check;

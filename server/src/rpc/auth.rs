@@ -41,15 +41,15 @@ impl AuthService {
         request: Request<P>,
     ) -> Result<(Caller, Principal, P), Status> {
         let (caller, request) = Caller::split(request);
-        let description = match Kind::of(&request.clone().into_command()) {
+        let (description, enables) = match Kind::of(&request.clone().into_command()) {
             Kind::Auth(command) => {
                 check_new_name(command)?;
-                command.to_string()
+                (command.to_string(), matches!(command, AuthCommand::Enable))
             }
-            _ => String::new(),
+            _ => (String::new(), false),
         };
         let user = self.0.administer(&caller, &description).await?;
-        login::require_support(&self.0).await?;
+        login::require_support(&self.0, enables).await?;
         Ok((caller, user, request))
     }
 

@@ -1,7 +1,8 @@
 //! Implements the Election service: the leader is the key at the front of a `lock_queue.rs` queue.
 //!
 //! Promises: an observer sees every leader and every proclaimed value in order, unless it falls
-//! behind a compaction; it then continues with the current leader.
+//! behind a compaction; it then continues with the current leader. It ends when its user may no
+//! longer read the election.
 //!
 //! etcd: server/etcdserver/api/v3election.
 
@@ -15,10 +16,12 @@ use ballast_api::v3electionpb as pb;
 use ballast_storage::mvcc::EventKind;
 use futures::stream::{self, BoxStream};
 use pb::election_server::Election;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use super::lock_queue::{Queue, conditional, created_at, delete, only};
+use super::lock_queue::{Queue, conditional, created_at, delete, etcd_code, only};
 use super::require_leader;
+use crate::auth::{Access, Need};
 use crate::caller::Caller;
 use crate::context::Context;
 use crate::watch::{LocalWatch, WatchEnd};
@@ -96,7 +99,12 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let needs_raft_leader = require_leader::is_requested(request.metadata().as_ref());
         let (caller, request) = Caller::split(request);
-        let observer = Observer::at(Queue::new(&self.0, caller, &request.name), 0).await?;
+        let mut queue = Queue::new(&self.0, caller, &request.name);
+        let need = Need::Range(Access::Read, &queue.keys.key, &queue.keys.end);
+        let user = self.0.authorize(&queue.caller, need).await;
+        let user = user.map_err(etcd_code)?;
+        queue.caller.keep_user(user.name, user.revision);
+        let observer = Observer::at(queue, 0).await?;
         let responses = stream::try_unfold(observer, move |mut observer| async move {
             let context = &observer.queue.context;
             let lost = require_leader::lost(context.raft.changes(), context.watch.election_timeout);
@@ -138,6 +146,7 @@ struct Observer {
     queue: Queue,
     /// Watches the leader's key, or the whole queue while it is empty.
     watch: LocalWatch,
+    auth_changes: watch::Receiver<()>,
     has_leader: bool,
     /// A revision and its leader that have not been reported yet.
     unsent: Option<(i64, KeyValue)>,
@@ -146,6 +155,7 @@ struct Observer {
 impl Observer {
     /// Starts at `revision`, or at the current one if that is 0 or compacted.
     async fn at(queue: Queue, mut revision: i64) -> Result<Self, Status> {
+        let auth_changes = queue.context.auth.changes();
         let (header, leader) = match queue.front(revision).await {
             Err(status) if status.message() == Error::Compacted.text() => {
                 revision = 0;
@@ -159,6 +169,7 @@ impl Observer {
         let keys = leader.as_ref().map_or_else(|| queue.keys.clone(), only);
         Ok(Self {
             watch: LocalWatch::after(&queue.context.hub, revision, &[keys]),
+            auth_changes,
             has_leader: leader.is_some(),
             unsent: leader.map(|kv| (revision, kv)),
             queue,
@@ -170,7 +181,14 @@ impl Observer {
             if let Some(unsent) = self.unsent.take() {
                 break unsent;
             }
-            let changed_at = match self.watch.next().await {
+            let next = tokio::select! {
+                next = self.watch.next() => next,
+                _ = self.auth_changes.changed() => {
+                    self.authorize()?;
+                    continue;
+                }
+            };
+            let changed_at = match next {
                 Ok(event) if self.has_leader && event.kind == EventKind::Put => {
                     break (event.kv.mod_revision, event.kv);
                 }
@@ -180,9 +198,16 @@ impl Observer {
             };
             *self = Self::at(self.queue.clone(), changed_at).await?;
         };
+        self.authorize()?;
         Ok(pb::LeaderResponse {
             header: Some(self.queue.context.headers.at(revision)),
             kv: Some(kv),
         })
+    }
+
+    fn authorize(&mut self) -> Result<(), Status> {
+        let queue = &mut self.queue;
+        let need = Need::Range(Access::Read, &queue.keys.key, &queue.keys.end);
+        queue.context.authorize_stream(&mut queue.caller, need)
     }
 }

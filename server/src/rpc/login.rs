@@ -83,7 +83,7 @@ async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
             let digest = tokens::digest(token.as_bytes());
             // An old member must not lock out the administrator who could remove it. The token then
             // stays out of the log, and other members ask this one for it.
-            if require_support(context).await.is_err() {
+            if require_support(context, false).await.is_err() {
                 let is_current = context.auth.adopt_token(&digest, &user);
                 return Ok(is_current.then_some(token).ok_or(Error::AuthOldRevision)?);
             }
@@ -100,14 +100,16 @@ async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
 }
 
 /// Fails while a member runs a release without auth commands. A member whose release is unknown
-/// holds up only the cluster's first auth command, so that an outage does not stop later ones.
-pub(super) async fn require_support(context: &Context) -> Result<(), Status> {
-    let is_first = context.auth.epoch().revision() == FIRST_REVISION;
+/// holds up only the cluster's first auth command and one that `enables` authentication, so that an
+/// outage does not stop others. An old member could not apply them, and would keep serving.
+pub(super) async fn require_support(context: &Context, enables: bool) -> Result<(), Status> {
+    let epoch = context.auth.epoch();
+    let strict = epoch.revision() == FIRST_REVISION || (enables && !epoch.is_enabled());
     let check = |member: pb::Member| async move {
-        let problem = match probe::supports_auth(context.raft.peers(), member.id, is_first).await {
+        let problem = match probe::supports_auth(context.raft.peers(), member.id, strict).await {
             Some(false) => "runs a release without authentication; upgrade it first",
             // A member has a name once it has started.
-            None if is_first && !member.name.is_empty() => {
+            None if strict && !member.name.is_empty() => {
                 "is unreachable, and may run a release without authentication; start or remove it first"
             }
             _ => return Ok(()),

@@ -1,27 +1,30 @@
 //! Implements the Peer service: Raft messages and forwarded requests from other members.
 //!
 //! Promises: every method except `Members` rejects callers from another cluster and removed
-//! members.
+//! members. A download of the store is written to the audit log.
 //!
 //! etcd: server/etcdserver/api/rafthttp/http.go, server/etcdserver/api/etcdhttp/peer.go.
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll};
+use std::task::Poll;
 
 use ballast_api::error::Error;
 use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
-use futures::{FutureExt, Stream, StreamExt};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use hyper::body::Incoming;
 use peerpb::peer_server::{Peer, PeerServer};
 use prost::Message;
 use tonic::body::Body;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 use tower::Service;
 
 use super::{lease, maintenance, members};
+use crate::audit::{Action, Event, StreamedAction};
+use crate::caller::Caller;
 use crate::cluster::has_run;
 use crate::context::Context;
 use crate::http::{Endpoints, Http};
@@ -31,6 +34,11 @@ use crate::peer::identity::{self, MemberIdentity};
 use crate::peer::probe;
 use crate::raft::snapshot;
 use crate::version::Version;
+
+/// A peer message may exceed `--max-request-bytes` by this much. A batch adds about 1 MiB to its
+/// largest entry; the rest is for members whose limit is, or was, higher than this one's.
+const MESSAGE_SLACK_BYTES: usize = 64 << 20;
+const FETCH_SNAPSHOT: &str = "FetchSnapshot";
 
 type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -68,6 +76,30 @@ impl PeerService {
         self.0.raft.peers().record_request(from);
         Ok(from)
     }
+
+    /// Checks the sender of `FetchSnapshot`, and returns its member id.
+    fn admit_rebuild<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+        let from = self.check_sender(request)?;
+        if self.0.auth.epoch().is_enabled() && self.0.raft.peers().without_auth().contains(&from) {
+            return Err(Status::failed_precondition(format!(
+                "member {from:x} last ran a release without authentication; start it with a newer one first"
+            )));
+        }
+        Ok(from)
+    }
+}
+
+/// Logs a message that is too large. Its stream just ends, so the sender does not learn why.
+fn log_if_too_large<T>(from: u64, received: &Result<T, Status>) {
+    if let Err(status) = received
+        && status.code() == Code::OutOfRange
+    {
+        tracing::error!(
+            remote_peer_id = %format!("{from:x}"),
+            error = status.message(),
+            "rejected a peer message that is too large; give all members the same --max-request-bytes"
+        );
+    }
 }
 
 #[tonic::async_trait]
@@ -82,6 +114,7 @@ impl Peer for PeerService {
         self.0.raft.check_never_ran(from).await?;
         let peers = Arc::clone(self.0.raft.peers());
         let requests = request.into_inner().inspect(move |request| {
+            log_if_too_large(from, request);
             if let Ok(request) = request {
                 peers.received(from, request.encoded_len());
             }
@@ -165,7 +198,9 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<peerpb::Proposals>>,
     ) -> Result<Response<Self::ProposeStream>, Status> {
-        let batches = self.admit(request)?;
+        let from = self.check_sender(&request)?;
+        let batches = request.into_inner();
+        let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
         let refusals = Arc::clone(&self.0.raft).propose_stream(batches);
         Ok(Response::new(Box::pin(refusals)))
     }
@@ -256,14 +291,28 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let format_max = self.admit(request)?.format;
+        let caller = Caller::of(&request);
+        let from = self
+            .admit_rebuild(&request)
+            .map_err(|refusal| self.0.deny(&caller, FETCH_SNAPSHOT, refusal, String::new))?;
         // Confirm leadership with a quorum: this member may have been deposed without knowing.
         if self.0.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
         let store = Arc::clone(&self.0.store);
+        let format_max = request.get_ref().format;
         let parts = self.0.raft.snapshot_for_rebuild(store, format_max);
-        Ok(Response::new(Box::pin(parts)))
+        let mut action = self.0.auth_settings.audit.clone().map(|log| {
+            let event = Event::new(&caller, "", FETCH_SNAPSHOT, &format!("member:{from:x}"));
+            StreamedAction::begin(Action { log, event })
+        });
+        let end = stream::poll_fn(move |_| {
+            if let Some(action) = action.take() {
+                action.complete();
+            }
+            Poll::Ready(None)
+        });
+        Ok(Response::new(Box::pin(parts.chain(end))))
     }
 
     async fn hash_kv(
@@ -306,28 +355,26 @@ pub struct PeerMux {
 impl PeerMux {
     pub fn new(context: &Arc<Context>, http: Arc<Http>) -> Self {
         let service = PeerService(Arc::clone(context));
+        let request_bytes_max = context.limits.request_bytes_max;
         Self {
-            // The member that accepted a client's request has already limited its size.
             peer: PeerServer::new(service)
-                .max_decoding_message_size(usize::MAX)
+                .max_decoding_message_size(request_bytes_max.saturating_add(MESSAGE_SLACK_BYTES))
                 .max_encoding_message_size(usize::MAX),
             http,
         }
     }
-}
 
-impl Service<HttpRequest<Incoming>> for PeerMux {
-    type Response = HttpResponse<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: HttpRequest<Incoming>) -> Self::Future {
+    pub fn answer(
+        &self,
+        mut request: HttpRequest<Incoming>,
+        caller: &Caller,
+    ) -> BoxFuture<'static, Result<HttpResponse<Body>, Infallible>> {
         if is_grpc(&request) {
-            return self.peer.call(request).boxed();
+            // The other calls are not audited, and some are on the path of every read.
+            if request.uri().path().ends_with(FETCH_SNAPSHOT) {
+                request.extensions_mut().insert(caller.clone());
+            }
+            return self.peer.clone().call(request).boxed();
         }
         let http = Arc::clone(&self.http);
         async move { Ok(http.serve(request, Endpoints::Peer).await) }.boxed()

@@ -14,7 +14,6 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
-use tower::Service;
 
 use crate::caller::{Caller, LimitedNames};
 use crate::config::Config;
@@ -75,8 +74,8 @@ impl Routes {
         let grpc = Arc::new(Mux::new(context));
         let split = !config.listen_client_http_urls.is_empty();
         let tls = &config.client_tls;
-        let requires_certificates = (tls.client_cert_auth || tls.trusted_ca_file.is_some())
-            && config.listen_client_urls.iter().any(Url::is_secure);
+        let requires_certificates =
+            tls.requires_certificates() && config.listen_client_urls.iter().any(Url::is_secure);
         Arc::new(Self {
             gateway: config.grpc_gateway.then(|| Gateway::new(Arc::clone(&grpc))),
             gateway_needs_tls: split && requires_certificates,
@@ -113,7 +112,7 @@ impl Routes {
                 Endpoints::Metrics => {
                     let request =
                         request.map(|body| ReceivedBody::new(body, &client.caller.account, false));
-                    routes.http.answer_operator(request).await
+                    routes.http.answer_operator(request, &client.caller).await
                 }
                 Endpoints::Peer => routes.http.serve(request, endpoints).await,
             })
@@ -172,7 +171,7 @@ impl Served {
                 caller.account = routes.accounts.open();
                 caller
             }
-            Served::Peer(_) => Caller::default(),
+            Served::Peer(_) => LimitedNames::default().caller(address, common_name),
         }
     }
 
@@ -206,7 +205,7 @@ impl Served {
             }
             Served::Grpc(routes) => routes.http(request, Endpoints::Client, client),
             Served::HttpOnly(routes, endpoints) => routes.http(request, *endpoints, client),
-            Served::Peer(mux) => mux.clone().call(request),
+            Served::Peer(mux) => mux.answer(request, &client.caller),
         })
     }
 

@@ -233,6 +233,13 @@ impl Hub {
         self.catch_up.raise();
     }
 
+    /// Wakes every stream, whether or not it has events.
+    pub fn wake_streams(&self) {
+        for stream in self.core.lock().streams.iter().flatten() {
+            stream.mailbox.wake();
+        }
+    }
+
     /// The current revision, for headers of control responses.
     pub(crate) fn revision(&self) -> i64 {
         self.store.view().revision()

@@ -220,6 +220,24 @@ async fn the_first_auth_command_waits_for_a_member_whose_release_is_unknown() {
 }
 
 #[tokio::test]
+async fn enabling_authentication_waits_for_a_member_whose_release_is_unknown() {
+    let mut cluster = Cluster::start(3, &[FAST]).await;
+    anonymous(&cluster, 0).add_user("root", &[]).await.unwrap();
+    cluster.stop(2).await;
+    cluster.stop(0).await;
+    cluster.run(0, "existing");
+    cluster.members[0].wait_for_log(READY).await;
+    let session = anonymous(&cluster, 0);
+    let role = json!({"name": "r"});
+    call(&session, "Auth/RoleAdd", role).await.unwrap();
+    let enable = || session.call("Auth/AuthEnable", json!({}));
+    let refusal = enable().await.unwrap_err();
+    assert!(refusal.message().contains("is unreachable"), "{refusal}");
+    cluster.run(2, "existing");
+    eventually("authentication", || async { enable().await.ok() }).await;
+}
+
+#[tokio::test]
 async fn a_lease_expires_although_the_server_has_no_user() {
     let cluster = Cluster::start(1, &[FAST]).await;
     let root = anonymous(&cluster, 0).enable_auth().await.unwrap();

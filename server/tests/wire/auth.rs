@@ -19,9 +19,9 @@ use crate::authority::Authority;
 use crate::binary::ballast;
 use crate::security::Secured;
 
-const AUDIT: &str = "--audit-log-file={dir}/audit/log";
+pub(crate) const AUDIT: &str = "--audit-log-file={dir}/audit/log";
 
-fn audit_lines(store: &Secured) -> Vec<Value> {
+pub(crate) fn audit_lines(store: &Secured) -> Vec<Value> {
     let text = fs::read_to_string(store.server.data_dir().join("../audit/log")).unwrap();
     text.lines().map(|line| line.parse().unwrap()).collect()
 }

@@ -1,5 +1,9 @@
 //! Walks the tables of docs/security.md: every call and HTTP path with every kind of credential.
 
+mod logs;
+mod peers;
+mod streams;
+
 use std::collections::BTreeSet;
 
 use ballast_api::error::Error;

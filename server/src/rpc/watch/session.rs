@@ -1,7 +1,8 @@
 //! Runs one watch stream: handles its requests and orders its responses.
 //!
 //! Promises: `created` precedes the watcher's events, because one task writes both. Progress is
-//! written only after every event taken from the mailbox.
+//! written only after every event taken from the mailbox. A watcher gets no event that was applied
+//! after its user lost the permission.
 //!
 //! etcd: serverWatchStream in server/etcdserver/api/v3rpc/watch.go.
 
@@ -25,7 +26,7 @@ use tonic::{Status, Streaming};
 
 use super::Shared;
 use super::batch::{Batch, ResponseSettings};
-use crate::auth::{Access, Need};
+use crate::auth::{Access, Epoch, Need, Principal};
 use crate::caller::Caller;
 use crate::net::account::Charge;
 use crate::rpc::require_leader;
@@ -51,7 +52,7 @@ const INVALID_WATCH_ID: i64 = -1;
 /// The stream's state for one watcher.
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "independent flags, two of them straight from the request"
+    reason = "independent flags, three of them straight from the request"
 )]
 #[derive(Debug)]
 pub(super) struct Watcher {
@@ -60,8 +61,8 @@ pub(super) struct Watcher {
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
     start_revision: i64,
-    /// The first key of the range, if the watcher requested progress notifications.
-    progress_notify: Option<Bytes>,
+    range: KeyRange,
+    progress_notify: bool,
     /// No event was sent since the last tick, so the next tick sends a progress notification.
     pub(super) idle: bool,
     /// Cancelled as compacted. The id stays taken until the client cancels it, as in etcd.
@@ -127,12 +128,23 @@ impl Watchers {
     }
 }
 
-/// A create request that its caller may make, or the `cancel_reason`.
-type Authorized = Result<pb::WatchCreateRequest, String>;
+/// A create request and the user that may make it, or the `cancel_reason`.
+type Authorized = Result<(pb::WatchCreateRequest, Principal), String>;
+
+/// Clients compare this text, which is how grpc-go prints a status.
+fn cancel_reason(status: &Status) -> String {
+    let (code, message) = (status.code(), status.message());
+    format!("rpc error: code = {code:?} desc = {message}")
+}
 
 pub(super) struct Session {
     shared: Arc<Shared>,
+    /// Creates watchers, which needs valid credentials each time.
     caller: Caller,
+    /// The caller as the user of the existing watchers, which outlive a token.
+    owner: Caller,
+    /// The epoch at which all watchers were last checked.
+    checked: Option<Epoch>,
     /// A pending check of a create request. Later requests wait for it; events do not.
     authorizing: Option<BoxFuture<'static, Authorized>>,
     /// `None` once the client has half-closed the stream. Events are still sent.
@@ -180,6 +192,8 @@ impl Session {
                     .boxed()
             }),
             shared,
+            owner: caller.clone(),
+            checked: None,
             caller,
             authorizing: None,
             inbound: Some(inbound),
@@ -210,6 +224,7 @@ impl Session {
         }
         loop {
             self.poll_requests(cx, out)?;
+            self.cancel_forbidden(out);
             self.poll_ticker(cx);
             if self.is_paused(cx) {
                 return Ok(());
@@ -227,9 +242,12 @@ impl Session {
                 self.inbox.extend(self.taken.drain(..));
                 continue;
             }
-            // Check after registering the waker, or a close between the two would be missed.
+            // Check these after registering the waker, or a change between the two would be missed.
             if self.stream.mailbox.is_closed() {
                 return Err(Error::Stopped.into());
+            }
+            if self.is_unchecked() {
+                continue;
             }
             self.write_progress(out);
             return Ok(());
@@ -243,6 +261,10 @@ impl Session {
                     return Ok(());
                 };
                 self.authorizing = None;
+                // Users and roles may have changed since that check.
+                if request.is_ok() {
+                    self.checked = None;
+                }
                 self.answer_create(request, out);
             }
             let Some(inbound) = &mut self.inbound else {
@@ -260,24 +282,12 @@ impl Session {
 
     fn handle(&mut self, request: pb::WatchRequest, out: &mut BytesMut) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => {
-                self.authorizing = self.authorize(&request);
-                if self.authorizing.is_none() {
-                    self.answer_create(Ok(request), out);
-                }
-            }
+            Some(RequestUnion::CreateRequest(request)) => match self.authorize(&request) {
+                Ok(user) => self.answer_create(Ok((request, user)), out),
+                Err(check) => self.authorizing = Some(check),
+            },
             Some(RequestUnion::CancelRequest(request)) => {
-                if let Some(watcher) = self.watchers.remove(request.watch_id) {
-                    self.unfollow_reads(&watcher);
-                    self.stream.cancel(watcher.id);
-                    let head = Head {
-                        revision: self.stream.hub().revision(),
-                        watch_id: request.watch_id,
-                        canceled: true,
-                        ..Head::default()
-                    };
-                    self.write_control(out, head);
-                }
+                self.cancel(request.watch_id, String::new(), out);
             }
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.progress_requests = (self.progress_requests + 1).min(PROGRESS_REQUESTS_MAX);
@@ -288,31 +298,73 @@ impl Session {
         }
     }
 
-    /// Returns `None` if the caller may read the range, and otherwise a check that is final.
+    fn cancel(&mut self, watch_id: i64, cancel_reason: String, out: &mut BytesMut) {
+        let Some(watcher) = self.watchers.remove(watch_id) else {
+            return;
+        };
+        self.unfollow_reads(&watcher);
+        self.stream.cancel(watcher.id);
+        let head = Head {
+            revision: self.stream.hub().revision(),
+            watch_id,
+            canceled: true,
+            cancel_reason,
+            ..Head::default()
+        };
+        self.write_control(out, head);
+    }
+
+    /// Whether users or roles have changed since the watchers were checked.
+    fn is_unchecked(&self) -> bool {
+        self.shared.member.as_ref().map(|it| it.auth.epoch()) != self.checked
+    }
+
+    /// Cancels the watchers whose range their user may no longer read. Apply changes the epoch
+    /// before it delivers a later event, so this must run between taking events and writing them.
+    fn cancel_forbidden(&mut self, out: &mut BytesMut) {
+        let Some(member) = self.shared.member.as_ref().filter(|_| self.is_unchecked()) else {
+            return;
+        };
+        self.checked = Some(member.auth.epoch());
+        let mut forbidden = Vec::new();
+        for watcher in self.watchers.active() {
+            let need = Need::Range(Access::Read, &watcher.range.key, &watcher.range.end);
+            if let Err(status) = member.authorize_stream(&mut self.owner, need) {
+                forbidden.push((watcher.watch_id, cancel_reason(&status)));
+            }
+        }
+        for (watch_id, reason) in forbidden {
+            self.cancel(watch_id, reason, out);
+        }
+    }
+
+    /// Returns the user if it may read the range, and otherwise a check that is final.
     fn authorize(
         &self,
         request: &pb::WatchCreateRequest,
-    ) -> Option<BoxFuture<'static, Authorized>> {
-        let member = self.shared.member.as_ref()?;
+    ) -> Result<Principal, BoxFuture<'static, Authorized>> {
+        let Some(member) = &self.shared.member else {
+            return Ok(Principal::SERVER);
+        };
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
-        member.authorize_locally(&self.caller, need).err()?;
+        if let Ok(user) = member.authorize_locally(&self.caller, need) {
+            return Ok(user);
+        }
         let (member, caller, request) = (Arc::clone(member), self.caller.clone(), request.clone());
-        Some(Box::pin(async move {
+        Err(Box::pin(async move {
             let need = Need::Range(Access::Read, &request.key, &request.range_end);
             match member.authorize(&caller, need).await {
-                Ok(_) => Ok(request),
-                // Clients compare this text, which is how grpc-go prints a status.
-                Err(status) => Err(format!(
-                    "rpc error: code = {:?} desc = {}",
-                    status.code(),
-                    status.message()
-                )),
+                Ok(user) => Ok((request, user)),
+                Err(status) => Err(cancel_reason(&status)),
             }
         }))
     }
 
     fn answer_create(&mut self, request: Authorized, out: &mut BytesMut) {
-        let created = request.and_then(|request| self.create(request));
+        let created = request.and_then(|(request, user)| {
+            self.owner.keep_user(user.name, user.revision);
+            self.create(request)
+        });
         let head = created.unwrap_or_else(|reason| Head {
             revision: self.stream.hub().revision(),
             watch_id: INVALID_WATCH_ID,
@@ -355,20 +407,19 @@ impl Session {
         };
         let slot = self.watchers.next_slot;
         self.watchers.next_slot += 1;
-        let start = request.progress_notify.then(|| range.key.clone());
         let filter = |kind: FilterType| request.filters.contains(&(kind as i32));
         let (id, revision) = self.stream.create(
             slot,
             CreateWatch {
-                range,
+                range: range.clone(),
                 start_revision: request.start_revision,
                 no_put: filter(FilterType::Noput),
                 no_delete: filter(FilterType::Nodelete),
                 prev_kv: request.prev_kv,
             },
         );
-        if let Some(start) = &start {
-            self.stream.follow_reads(start, id, slot);
+        if request.progress_notify {
+            self.stream.follow_reads(&range.key, id, slot);
         }
         self.watchers.ids.insert(watch_id, slot);
         self.watchers.slots.insert(
@@ -379,7 +430,8 @@ impl Session {
                 prev_kv: request.prev_kv,
                 fragment: request.fragment,
                 start_revision: request.start_revision,
-                progress_notify: start,
+                range,
+                progress_notify: request.progress_notify,
                 idle: true,
                 compacted: false,
                 last_link: u32::MAX,
@@ -400,8 +452,8 @@ impl Session {
     }
 
     fn unfollow_reads(&self, watcher: &Watcher) {
-        if let Some(start) = &watcher.progress_notify {
-            self.stream.unfollow_reads(start, watcher.id);
+        if watcher.progress_notify {
+            self.stream.unfollow_reads(&watcher.range.key, watcher.id);
         }
     }
 
@@ -471,7 +523,7 @@ impl Session {
         while sleep.as_mut().poll(cx).is_ready() {
             sleep.set(tokio::time::sleep(*period));
             for (slot, watcher) in &mut self.watchers.slots {
-                if watcher.progress_notify.is_some() && !watcher.compacted {
+                if watcher.progress_notify && !watcher.compacted {
                     // A watcher that received events since the last tick needs no notification.
                     if watcher.idle {
                         self.due.insert(*slot);
