@@ -22,6 +22,8 @@ use serde_json::{Value, json};
 pub const MANAGER: &str = "ballast-operator";
 /// Slightly above the API server's longest timeout for an admission webhook.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
+/// A budget refuses an eviction with the status 429, which kube's client would retry for minutes.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A namespaced Kubernetes resource.
 pub trait Kind:
@@ -197,6 +199,34 @@ impl Objects<'_> {
     pub async fn force_delete(&self, pod: &Pod) -> Result<(), RequestError> {
         self.delete_with(pod, DeleteParams::default().grace_period(0))
             .await
+    }
+
+    /// Deletes the pod with this UID if its disruption budget allows that.
+    pub async fn evict(&self, pod: &Pod) -> Result<(), RequestError> {
+        // `Api::evict` sends the options under a name that the API server ignores.
+        let (api, name) = (self.api::<Pod>(), pod.name_any());
+        let eviction = json!({
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": { "name": name },
+            "deleteOptions": { "preconditions": { "uid": pod.uid() } },
+        });
+        let params = PostParams::default();
+        let call = api.create_subresource::<_, Value>("eviction", &name, &params, &eviction);
+        let request = request::<Pod, _>("evict", &name, call);
+        match tokio::time::timeout(EVICTION_TIMEOUT, request).await {
+            // Kubernetes evicts no pod that a second budget selects too.
+            Ok(Err(error)) if error.why.contains("more than one PodDisruptionBudget") => {
+                self.delete(pod).await
+            }
+            Ok(Err(error)) if !error.is_stale() => Err(error),
+            Ok(_) => Ok(()),
+            Err(_) => Err(RequestError {
+                what: format!("evict Pod {name}"),
+                why: "the disruption budget does not allow it yet".to_owned(),
+                status: None,
+            }),
+        }
     }
 
     async fn delete_with<K: Kind>(

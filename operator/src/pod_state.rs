@@ -35,6 +35,16 @@ pub fn ready_transition(pod: &Pod) -> Option<i64> {
     Some(time.0.as_second())
 }
 
+/// When the container started, if it has passed its startup probe. None on a node that has stopped
+/// reporting: Kubernetes then marks the pod as not ready, and leaves the container's status as it was.
+pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
+    let status = statuses(pod).find(|c| c.name == name)?;
+    let is_stale = status.ready && !is_ready(pod);
+    let running = status.state.as_ref()?.running.as_ref()?;
+    let time = running.started_at.as_ref()?.0.as_second();
+    (status.started == Some(true) && !is_stale).then_some(time)
+}
+
 /// The claim behind the pod's volume of that name.
 pub fn claim<'a>(pod: &'a Pod, volume: &str) -> Option<&'a str> {
     let volume = pod

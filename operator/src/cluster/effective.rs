@@ -8,11 +8,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::build::inputs::PodInputs;
 use super::build::pod::STORE_CONTAINER;
-use super::plan::Reason;
+use super::plan::{Reason, has_headroom};
 use super::validate::Desired;
 use super::version::is_first_release;
 use super::view::{Presence, Transport, View};
-use crate::crd::{CompactionMode, CompactionSpec};
+use crate::crd::{CompactionMode, CompactionSpec, StoreClusterStatus};
 use crate::pod_state;
 use crate::quantity::{self, human};
 
@@ -27,10 +27,12 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
     let mut desired = Desired::clone(&view.desired);
     let running = Running {
         pod: running,
-        stable: PodInputs::stable(&view.last_status),
+        status: &view.last_status,
     };
     storage(&mut desired, view);
+    storage_class(&mut desired, view);
     quota(&mut desired, view, &running);
+    keep_quota_above_data(&mut desired, &running);
     compaction(&mut desired, &running);
     tls(&mut desired, view);
     desired
@@ -38,13 +40,26 @@ pub fn resolve(view: &View, running: Option<&Pod>) -> Desired {
 
 /// Where the current values are found. A store of release 0.1 has them only in its pod.
 struct Running<'a> {
-    stable: Option<PodInputs>,
+    status: &'a StoreClusterStatus,
     pod: Option<&'a Pod>,
 }
 
 impl Running<'_> {
     fn flag(&self, flag: &str) -> Option<&str> {
         pod_state::argument(self.pod?, STORE_CONTAINER, flag)
+    }
+
+    /// The quota that all members last ran or, if that is not recorded, the largest that one runs.
+    fn quota(&self) -> Option<i64> {
+        let stable = PodInputs::stable(self.status).map(|stable| stable.quota_bytes);
+        stable.or_else(|| {
+            let members = self.status.members.iter().map(|member| &member.sizes);
+            let reported = members.chain([&self.status.sizes]).flatten();
+            let flag = self.flag("--quota-backend-bytes");
+            (reported.map(|sizes| sizes.quota))
+                .chain(flag.and_then(|bytes| bytes.parse().ok()))
+                .max()
+        })
     }
 }
 
@@ -86,6 +101,20 @@ fn storage(desired: &mut Desired, view: &View) {
     desired.storage.size = Quantity(current.to_string());
 }
 
+/// A member may be removed before its successor has a volume, so a new class must exist.
+fn storage_class(desired: &mut Desired, view: &View) {
+    let class = &mut desired.storage.storage_class_name;
+    let Some(missing) = class.take_if(|_| view.class_is_missing) else {
+        return;
+    };
+    let mut bound = view.volumes().filter(|volume| !volume.pending);
+    *class = bound.find_map(|volume| volume.class.clone());
+    desired.findings.push(Reason::InvalidSpec.because(format!(
+        "StorageClass {missing} does not exist, so the members keep their volumes: \
+         see `kubectl get storageclass`"
+    )));
+}
+
 /// A full disk stops a member, so the quota stays below the capacity of the smallest volume.
 fn quota(desired: &mut Desired, view: &View, running: &Running<'_>) {
     let claims = || {
@@ -109,14 +138,7 @@ fn quota(desired: &mut Desired, view: &View, running: &Running<'_>) {
         return;
     }
     let share = (volume / 100 * QUOTA_SHARE_PERCENT).max(QUOTA_MIN_BYTES);
-    let kept = running
-        .stable
-        .as_ref()
-        .map(|stable| stable.quota_bytes)
-        .or_else(|| running.flag("--quota-backend-bytes")?.parse().ok())
-        .or(view.last_status.sizes.as_ref().map(|sizes| sizes.quota))
-        .filter(fits)
-        .unwrap_or(share);
+    let kept = running.quota().filter(fits).unwrap_or(share);
     let grown = requested.max(desired.storage_bytes);
     if desired.quota_is_default && wanted >= grown {
         desired.quota_bytes = kept.max(share);
@@ -136,6 +158,21 @@ fn quota(desired: &mut Desired, view: &View, running: &Running<'_>) {
     });
 }
 
+/// The first member with a quota below its data would raise NOSPACE for the whole store.
+fn keep_quota_above_data(desired: &mut Desired, running: &Running<'_>) {
+    let (wanted, sizes) = (desired.quota_bytes, running.status.sizes.as_ref());
+    let too_much = sizes.filter(|sizes| !has_headroom(wanted, sizes.db_size_in_use));
+    let Some(kept) = too_much.and_then(|_| running.quota().filter(|kept| *kept > wanted)) else {
+        return;
+    };
+    desired.quota_bytes = kept;
+    desired.findings.push(Reason::InvalidSpec.because(format!(
+        "quota {} is too small: the data in use would fill over 90% of it; keeping {}",
+        human(wanted),
+        human(kept)
+    )));
+}
+
 fn compaction(desired: &mut Desired, running: &Running<'_>) {
     let Some(wanted) = desired.compaction.take_if(|wanted| !is_valid(wanted)) else {
         return;
@@ -144,8 +181,8 @@ fn compaction(desired: &mut Desired, running: &Running<'_>) {
         "compaction.retention {:?} is invalid in mode {:?} and is ignored",
         wanted.retention, wanted.mode
     )));
-    if let Some(stable) = &running.stable {
-        desired.compaction.clone_from(&stable.compaction);
+    if let Some(stable) = PodInputs::stable(running.status) {
+        desired.compaction = stable.compaction;
         return;
     }
     let mode = [CompactionMode::Periodic, CompactionMode::Revision]

@@ -2,7 +2,7 @@
 //!
 //! A listed member that has no slot counts as an unhealthy voter.
 
-use super::plan::{Reason, Wait};
+use super::plan::{Reason, StopCause, Wait};
 use super::view::{Slot, View};
 use crate::store::Group;
 
@@ -78,6 +78,26 @@ pub fn min_available(voters: usize, replicas: u32) -> usize {
         0 | 1 => 0,
         size => majority(size).max(voters.saturating_sub(1)),
     }
+}
+
+/// Whether so many voters have been running since `time` that they should have elected a leader.
+/// Without a quorum, only the claims and the last status tell who the voters are.
+pub fn majority_runs_since(view: &View, time: i64) -> bool {
+    let is_voter = |slot: &&Slot| {
+        view.has_member(slot) && slot.volume.as_ref().is_some_and(|v| !v.marks.learner)
+    };
+    let voters = || view.slots.values().filter(is_voter);
+    let recorded = view.last_status.members.iter().filter(|m| m.id.is_some());
+    let running = voters().filter(|slot| slot.started_at().is_some_and(|at| at <= time));
+    running.count() >= majority(voters().count().max(recorded.count()))
+}
+
+/// Whether the pod is stopped through the Eviction API. A drain may have taken another member since
+/// this pass observed the store, and only the disruption budget knows of that.
+pub fn stops_by_eviction(view: &View, ordinal: u32, cause: StopCause) -> bool {
+    matches!(cause, StopCause::OutOfDate | StopCause::Fenced)
+        && view.voters().count() > 1
+        && view.slots.get(&ordinal).is_some_and(Slot::is_serving)
 }
 
 /// Requires `needed` voters, other than `subject`, for which `counts` holds.

@@ -1,6 +1,7 @@
 //! Implements `StoreClient` over gRPC. Every call has a timeout, so a hung member blocks nothing.
 
 use std::error::Error as _;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,7 +16,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::pool::Pool;
-use super::{Alarm, Change, Group, Member, MemberReport, StoreClient, StoreError, Target};
+use super::{
+    Alarm, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError, Target,
+};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// For calls that need a quorum; long enough for an election.
@@ -39,6 +42,12 @@ pub struct GrpcStoreClient {
 impl StoreClient for GrpcStoreClient {
     async fn status(&self, member: &Target) -> Result<MemberReport, StoreError> {
         self.call(member, STATUS_TIMEOUT, status).await
+    }
+
+    async fn progress(&self, metrics: SocketAddr) -> Result<Progress, StoreError> {
+        let read = tokio::time::timeout(STATUS_TIMEOUT, Progress::read(metrics)).await;
+        let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        read.map_err(|error| StoreError::Unreachable(format!("{metrics}: {error:#}")))
     }
 
     async fn group(&self, voter: &Target) -> Result<Group, StoreError> {
@@ -116,6 +125,7 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         .await?;
     let (extra, status, _) = response.into_parts();
     let extra = |key: &str| Some(extra.get(key)?.to_str().ok()?.to_owned());
+    let bytes = |key: &str| extra(key)?.parse().ok();
     let header = status.header.unwrap_or_default();
     Ok(MemberReport {
         cluster_id: header.cluster_id,
@@ -132,6 +142,9 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
         release: extra(metadata::RELEASE),
         defragmenting: extra(metadata::DEFRAGMENTING).map(|value| value == "true"),
         disk_full: extra(metadata::DISK_FULL).is_some_and(|value| value == "true"),
+        disk_free: bytes(metadata::DISK_FREE),
+        data_bytes: bytes(metadata::DATA_BYTES),
+        data_limit: bytes(metadata::DATA_LIMIT_BYTES),
         certificate: extra(metadata::CERT_SHA256),
         trust: extra(metadata::CA_SHA256),
     })

@@ -4,6 +4,7 @@
 
 mod grpc;
 mod pool;
+mod progress;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use async_trait::async_trait;
 pub use ballast_api::etcdserverpb::AlarmType;
 pub use grpc::{GrpcStoreClient, root_cause};
 pub use pool::endpoint;
+pub use progress::Progress;
 
 use crate::tls::Credentials;
 
@@ -37,7 +39,8 @@ pub enum StoreError {
     Refused(String),
 }
 
-/// A member's response to Status. Learners and members without a quorum answer too.
+/// A member's response to Status. A member answers once it has caught up with a leader, and from
+/// then on also without a quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     pub cluster_id: u64,
@@ -57,6 +60,12 @@ pub struct MemberReport {
     pub release: Option<String>,
     pub defragmenting: Option<bool>,
     pub disk_full: bool,
+    /// Bytes available on the database's file system. Release 0.2.0 does not report them.
+    pub disk_free: Option<i64>,
+    /// The size of all keys and values before compression, and the size at which that raises
+    /// NOSPACE. Release 0.2.0 has no such limit.
+    pub data_bytes: Option<i64>,
+    pub data_limit: Option<i64>,
     /// Digest of the certificate that the member serves.
     pub certificate: Option<String>,
     /// Digest of the authorities that the member trusts.
@@ -133,6 +142,8 @@ pub enum Change {
 #[async_trait]
 pub trait StoreClient: Send + Sync {
     async fn status(&self, member: &Target) -> Result<MemberReport, StoreError>;
+    /// Reads how far a member has caught up from its metrics port, which answers from its start.
+    async fn progress(&self, metrics: SocketAddr) -> Result<Progress, StoreError>;
     /// Reads the group linearizably from a voter, so success proves a quorum.
     async fn group(&self, voter: &Target) -> Result<Group, StoreError>;
     async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError>;

@@ -468,7 +468,7 @@ async fn the_wait_for_a_failing_pod_quotes_the_kubelet_or_the_last_log_line() {
 }
 
 #[tokio::test]
-async fn a_member_of_another_cluster_is_reported_and_gets_no_clients() {
+async fn a_member_of_another_cluster_is_reported_and_kept_stopped() {
     let world = World::running(json!({})).await;
     world.store.set_report(Some(StoreReport {
         cluster_id: 0xdef,
@@ -476,7 +476,33 @@ async fn a_member_of_another_cluster_is_reported_and_gets_no_clients() {
     }));
     world.settle().await;
     assert_eq!(world.status_and_reason("Ready"), "False WrongCluster");
-    assert!(world.pod("sample-0")["metadata"]["labels"]["ballast.dev/serving"].is_null());
+    assert!(world.kube.names(PODS).is_empty());
+
+    // The user puts the right data back, and follows the message.
+    let unmark = json!({ "metadata": { "annotations": { "ballast.dev/other-cluster": null } } });
+    assert!(world.message().contains("ballast.dev/other-cluster-"));
+    world.kube.change(CLAIMS, "data-sample-0", unmark);
+    world.settle().await;
+    world.kubelet_starts();
+    world.settle().await;
+    assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_roll_stops_no_member_that_the_disruption_budget_protects() {
+    let world = World::replicated(json!({})).await;
+    let pods = world.pod_uids();
+    world.kube.refuse("/eviction", 429);
+    world.edit(json!({ "quota": "2Gi" }));
+    for _ in 0..5 {
+        world.pass().await.unwrap();
+    }
+    assert_eq!(world.pod_uids(), pods);
+
+    world.kube.allow_all();
+    world.edit(json!({ "quota": "1500Mi" }));
+    world.converge().await;
+    assert!(world.pod_uids().iter().all(|uid| !pods.contains(uid)));
 }
 
 #[tokio::test]

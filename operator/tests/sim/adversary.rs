@@ -1,12 +1,11 @@
-//! Injects faults and edits the spec, and in the end undoes what the operator cannot repair.
+//! Injects faults, edits the spec, and deletes objects or hands them back.
 
-use ballast_operator::cluster::plan::{Reason, Step};
 use ballast_operator::cluster::view::{PodState, Presence};
 use ballast_operator::store::{Alarm, AlarmType};
 use rand::prelude::*;
 use serde_json::{Value, json};
 
-use crate::model::kubelet::{Defect, Disk, Node};
+use crate::model::kubelet::{Defect, Disk, MISSING_CLASS, Node};
 use crate::model::{MIB, World, image};
 
 /// What can happen to one member.
@@ -23,6 +22,8 @@ pub(crate) enum Fault {
     DeleteClaimAndPod,
     BlankDisk,
     Disk(Defect),
+    /// The claim is expanded by hand, or by an autoscaler.
+    Expand,
     Corrupt,
     RequestRestart,
     RequestLead,
@@ -38,12 +39,14 @@ const FAULTS: &[Fault] = &[
     Fault::Drain,
     Fault::Node(Node::Partitioned),
     Fault::Node(Node::Down),
+    Fault::Node(Node::Lost),
     Fault::Node(Node::Deleted),
     Fault::DeleteClaim,
     Fault::DeleteClaimAndPod,
     Fault::BlankDisk,
     Fault::Disk(Defect::Damaged),
     Fault::Disk(Defect::Full),
+    Fault::Expand,
     Fault::Corrupt,
     Fault::RequestRestart,
     Fault::RequestLead,
@@ -81,7 +84,7 @@ impl World {
         self.log(format_args!("FAULT {fault:?} on s-{ordinal}"));
         let working = self.census().0;
         let claim = &mut self.claims[index];
-        let has_node = !claim.facts.pending && claim.node != Node::Deleted;
+        let has_node = !claim.facts.pending && !claim.node.is_gone();
         match (fault, claim.disk.id) {
             (Fault::Node(node), _) if has_node => claim.node = node,
             (Fault::Drain, _) if has_node && claim.node == Node::Up => claim.node = Node::Cordoned,
@@ -92,6 +95,10 @@ impl World {
             (Fault::Disk(defect @ (Defect::Stalled | Defect::Slow)), _)
             | (Fault::Disk(defect), Some(_)) => {
                 claim.disk.defect = claim.disk.defect.or(Some(defect));
+            }
+            (Fault::Expand, _) if has_node => {
+                claim.facts.requested = claim.facts.requested.max(20 << 30);
+                claim.expands_at = Some(self.clock.now + 10);
             }
             // The leader names a member only if a majority agrees on another hash.
             (Fault::Corrupt, Some(member)) if working >= 3 && self.raft.alarms.is_empty() => {
@@ -119,8 +126,10 @@ impl World {
         match fault {
             Fault::Crash
             | Fault::BlankDisk
-            | Fault::Disk(Defect::Damaged | Defect::Full)
-            | Fault::Node(Node::Down | Node::Deleted) => (pod.process, pod.acts_at) = (None, soon),
+            | Fault::Disk(Defect::Damaged)
+            | Fault::Node(Node::Down | Node::Lost | Node::Deleted) => {
+                (pod.process, pod.acts_at) = (None, soon);
+            }
             Fault::EndPod if pod.process.is_some() => {
                 pod.process = None;
                 pod.set_state(PodState::Terminated, now);
@@ -144,17 +153,61 @@ impl World {
     /// Fills the quota with old revisions.
     pub(crate) fn exhaust_quota(&mut self) {
         self.log(format_args!("FAULT NOSPACE"));
-        self.raft.history = self.inputs.quota;
+        self.raft.history = (self.inputs.quota - self.raft.live).max(0);
         self.raft.revision += 1000;
-        for peer in &self.raft.members {
-            self.raft.alarms.push(Alarm {
-                member: peer.entry.id,
-                kind: AlarmType::Nospace,
-            });
+        self.raft.raise_no_space();
+    }
+
+    /// Lets the live data grow to this share of the quota.
+    pub(crate) fn grow_data(&mut self, percent: i64) {
+        self.log(format_args!(
+            "FAULT live data fills {percent}% of the quota"
+        ));
+        self.raft.live = self.raft.live.max(self.inputs.quota / 100 * percent);
+    }
+
+    /// Lets the database outgrow the members' memory limit, which kills them all.
+    pub(crate) fn outgrow_memory(&mut self) {
+        self.log(format_args!("FAULT the members run out of memory"));
+        self.memory_needed = 1500 * MIB;
+        for ordinal in self.pods.keys().copied().collect::<Vec<_>>() {
+            if self.pods[&ordinal].inputs.memory < self.memory_needed {
+                self.inject(ordinal, Fault::Crash);
+            }
         }
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    /// Makes a move that concerns the whole store.
+    fn disturb_store(&mut self) {
+        match self.rng.random_range(0..12) {
+            0 => self.fragment(),
+            1 => self.exhaust_quota(),
+            2 => {
+                self.grow_data(65);
+                self.exhaust_quota();
+            }
+            3 | 4 => self.outgrow_memory(),
+            5 => {
+                for ordinal in 0..self.desired.replicas {
+                    self.inject(ordinal, Fault::Disk(Defect::Full));
+                }
+            }
+            6 => {
+                self.log(format_args!(
+                    "FAULT the Services and the budget are deleted"
+                ));
+                self.delete_services();
+            }
+            7 | 8 => {
+                self.log(format_args!("FAULT the status is saved, or handed back"));
+                self.hand_back_status();
+            }
+            9 | 10 => self.recreate(),
+            _ => self.restore_in_its_place("second.db"),
+        }
+    }
+
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         *choices.choose(&mut self.rng).unwrap()
     }
 
@@ -166,7 +219,7 @@ impl World {
             .map_or(0, |claim| claim.facts.ordinal);
         let joining = self.claims.iter().find(|claim| claim.disk.applied == 0);
         match (
-            self.rng.random_range(0..100),
+            self.rng.random_range(0..112),
             joining.map(|claim| claim.facts.ordinal),
         ) {
             (0..10, Some(learner)) => {
@@ -194,9 +247,8 @@ impl World {
                 self.log(format_args!("FAULT the operator reaches no member"));
                 self.operator.cut_off = true;
             }
-            (95, _) => self.fragment(),
-            (96, _) => self.exhaust_quota(),
-            _ => self.end_outages(),
+            (95..98, _) => self.end_outages(),
+            _ => self.disturb_store(),
         }
     }
 
@@ -212,7 +264,7 @@ impl World {
     }
 
     fn random_edit(&mut self, ordinal: u32) -> Value {
-        match self.rng.random_range(0..24) {
+        match self.rng.random_range(0..26) {
             0..7 => json!({ "replicas": self.pick(&[0, 1, 1, 2, 3, 3, 3, 4, 5]) }),
             7 => json!({ "replicas": self.rng.random_range(0..=9) }),
             8 | 9 => json!({ "image": self.pick(&[image::FIRST, image::PATCHED, image::PATCHED]) }),
@@ -226,21 +278,20 @@ impl World {
             } }),
             16 | 17 => json!({ "tls": { "authorityGeneration": self.desired.generation } }),
             18 => json!({ "storage": { "size": self.pick(&["6Gi", "12Gi", "16Gi"]) } }),
-            19 => json!({ "storage": { "storageClassName": self.pick(&["fast", "offline"]) } }),
+            19 => {
+                json!({ "storage": { "storageClassName": self.pick(&["fast", "offline", MISSING_CLASS]) } })
+            }
             20 => json!({ "storage": { "whenScaled": "Retain", "whenDeleted": "Retain" } }),
             21 | 22 => json!({ "fenced": [self.desired.member_name(ordinal)] }),
+            23 | 24 => json!({ "quota": self.pick(&["60%", "2Gi", "128Mi"]) }),
             _ => json!({ "paused": !self.desired.paused }),
         }
     }
 
-    /// Brings back every node that still exists, and lets the operator's requests through.
+    /// Brings back every node that can return, and lets the operator's requests through.
     pub(crate) fn end_outages(&mut self) {
         self.log(format_args!("ALL OUTAGES END"));
-        for claim in self
-            .claims
-            .iter_mut()
-            .filter(|claim| claim.node != Node::Deleted)
-        {
+        for claim in self.claims.iter_mut().filter(|claim| !claim.node.is_gone()) {
             claim.node = Node::Up;
         }
         (
@@ -248,42 +299,5 @@ impl World {
             self.operator.cut_off,
             self.nodes_full,
         ) = (None, false, false);
-    }
-
-    /// The operator cannot tell a damaged disk from a new image that misreads it. It stops the roll
-    /// and leaves the decision to the user, who is played here.
-    pub(crate) fn replace_damaged_in_stopped_roll(&mut self) {
-        let mut waits = self.operator.pending.iter().filter_map(Step::as_wait);
-        if waits.any(|wait| wait.reason == Reason::RollStopped) {
-            self.log(format_args!("THE USER REPLACES DAMAGED MEMBERS"));
-            for claim in &mut self.claims {
-                claim.facts.replace_requested |= claim.disk.defect == Some(Defect::Damaged);
-            }
-            self.run();
-        }
-    }
-
-    /// Ends all faults and leaves a spec that can be met. Lost data stays lost.
-    pub(crate) fn rest(&mut self) {
-        self.end_outages();
-        self.operator.failure_percent = 0;
-        if self.desired.paused || !self.desired.fenced.is_empty() {
-            self.edit(json!({ "paused": false, "fenced": [] }));
-        }
-        if self.desired.replicas == 0 {
-            let replicas = self.pick(&[1, 3]);
-            self.edit(json!({ "replicas": replicas }));
-        }
-        if image::BAD.contains(&self.desired.image.as_str()) {
-            let image = self.pick(&[image::FIRST, image::PATCHED]);
-            self.edit(json!({ "image": image }));
-        }
-        if self
-            .claims
-            .iter()
-            .any(|claim| claim.disk.defect == Some(Defect::Full))
-        {
-            self.edit(json!({ "storage": { "size": "32Gi" } }));
-        }
     }
 }

@@ -3,10 +3,12 @@
 //! `World::call` precedes each write. It is where the operator dies or a request is refused.
 
 use ballast_operator::cluster::build::backup::{build_backup, build_scheduled_backup};
+use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
 use ballast_operator::cluster::names::parse_volume_name;
 use ballast_operator::cluster::plan::{
     DefragCause, Singleton, Start, Step, StopCause, secret_mark,
 };
+use ballast_operator::cluster::quorum::stops_by_eviction;
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
 use ballast_operator::store::{Alarm, AlarmType, Change, Member};
@@ -14,6 +16,7 @@ use kube::ResourceExt;
 
 use crate::model::World;
 use crate::model::kubelet::{CheckPod, Claim, Pod};
+use crate::model::restore::RestorePod;
 use crate::model::secrets::Files;
 use crate::observe::wanted_budget;
 
@@ -39,7 +42,7 @@ impl World {
             Step::CreateVolume(n, marks) => self.create_claim(view, *n, marks)?,
             Step::MarkVolume(n, marks) => self.claim_mut(claim(n)).facts.marks = marks.clone(),
             Step::RecordProgress(n) => {
-                let applied = view.slots[n].report().unwrap().applied;
+                let applied = view.slots[n].progress.unwrap().applied;
                 self.claim_mut(claim(n)).facts.progress = Some((now, applied));
             }
             Step::UpdateVolume(n) => {
@@ -47,8 +50,9 @@ impl World {
                 (claim.facts.requested, claim.expands_at) = (desired.storage_bytes, Some(now + 10));
             }
             Step::SetVolumeOwner(name) => {
-                self.claim_mut(name).facts.owned =
-                    desired.storage.when_deleted == WhenDeleted::Delete;
+                let facts = &mut self.claim_mut(name).facts;
+                facts.owned = desired.storage.when_deleted == WhenDeleted::Delete;
+                (facts.inherited, facts.presence) = (false, Presence::Current);
             }
             Step::DeleteVolume(name) => self.claim_mut(name).facts.presence = Presence::Terminating,
             Step::RetainVolume(name) => self.claim_mut(name).facts.retired = true,
@@ -64,12 +68,7 @@ impl World {
                 pod.founds &= !marks.serving;
             }
             Step::DeletePod(n, StopCause::Abandoned) => drop(self.pods.remove(n)),
-            Step::DeletePod(n, StopCause::OutOfDate) => {
-                self.claim_mut(claim(n)).facts.marks.inputs = Some(view.inputs.clone());
-                self.call()?;
-                self.delete_pod(*n);
-            }
-            Step::DeletePod(n, _) => self.delete_pod(*n),
+            Step::DeletePod(n, cause) => self.stop_pod(view, *n, *cause)?,
             Step::CheckUpdate(n) => {
                 let (inputs, tls) = (self.inputs.clone(), view.transport.has_tls());
                 self.check = Some(CheckPod {
@@ -79,7 +78,17 @@ impl World {
                     ends_at: self.soon(),
                 });
             }
+            Step::DeleteHelper(Helper::Restore) => self.restore = None,
             Step::DeleteHelper(_) => self.check = None,
+            Step::RestorePod(source) => {
+                self.restore = Some(RestorePod {
+                    object: Box::new(build_restore_pod(view, claim(&0), source)),
+                    claim: claim(&0).clone(),
+                    tls: view.transport.has_tls(),
+                    ends_at: self.soon(),
+                });
+            }
+            Step::RecordRestore => self.claim_mut(claim(&0)).facts.restored_revision = Some(1000),
 
             Step::AddLearner { ordinal, tls } => {
                 self.change(Change::AddLearner {
@@ -139,6 +148,19 @@ impl World {
         Ok(())
     }
 
+    fn stop_pod(&mut self, view: &View, ordinal: u32, cause: StopCause) -> Applied {
+        if cause == StopCause::OutOfDate {
+            let claim = self.claim_mut(&volume(view, ordinal).name);
+            claim.facts.marks.inputs = Some(view.inputs.clone());
+            self.call()?;
+        }
+        if stops_by_eviction(view, ordinal, cause) && !self.budget_allows(ordinal) {
+            return Err("the disruption budget allows no eviction");
+        }
+        self.delete_pod(ordinal);
+        Ok(())
+    }
+
     fn create_claim(&mut self, view: &View, ordinal: u32, marks: &VolumeMarks) -> Applied {
         let (desired, name) = (&view.desired, view.next_volume_name(ordinal));
         if self.claim_index(&name).is_some() {
@@ -152,7 +174,7 @@ impl World {
             marks: marks.clone(),
             owned: desired.storage.when_deleted == WhenDeleted::Delete,
             class: desired.storage.storage_class_name.clone(),
-            requested: desired.storage_bytes,
+            requested: view.new_volume_bytes(),
             pending: true,
             ..Volume::default()
         };
@@ -218,8 +240,9 @@ impl World {
             self.call()?;
         }
         let end = self.clock.now + DEFRAGMENTATION_SECS;
+        let has_room = self.can_defragment(&self.pods[&ordinal]);
         let process = self.pod_mut(ordinal).process.as_mut().unwrap();
-        process.defragments_until = Some(end);
+        process.defragments_until = has_room.then_some(end);
         self.operator.defragmenting = Some((ordinal, process.disk.free));
         Ok(())
     }

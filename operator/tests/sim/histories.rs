@@ -17,6 +17,7 @@ use rand::prelude::*;
 use serde_json::json;
 
 use crate::model::World;
+use crate::model::restore::bootstrap;
 
 const HISTORIES: u64 = 10_000;
 /// A thread stops after this many failed histories. The shortest of each kind is printed.
@@ -41,6 +42,7 @@ const KINDS: &[&str] = &[
     "Defragment Rule",
     "DeleteHelperPod",
     "DeletePod Abandoned",
+    "DeletePod DiskFull",
     "DeletePod Fenced",
     "DeletePod Hibernation",
     "DeletePod OutOfDate",
@@ -56,6 +58,8 @@ const KINDS: &[&str] = &[
     "MoveLeader",
     "PromoteLearner",
     "RecordProgress",
+    "RecordRestore",
+    "RestorePod",
     "RetainVolume",
     "RetireAuthority",
     "SetPeerURL",
@@ -87,6 +91,10 @@ static STARTS: LazyLock<Vec<World>> = LazyLock::new(|| {
                 "replicas": replicas,
                 "tls": { "mode": mode, "overlapSeconds": 30 },
                 "update": { "strategy": if index % 2 == 0 { "Rolling" } else { "Surge" } },
+                "quota": if index % 3 == 0 { "60%" } else { "2Gi" },
+                "resources": { "limits": { "memory": "1Gi" } },
+                "storage": { "storageClassName": (index == 7).then_some("offline") },
+                "bootstrap": (index % 4 == 1).then(|| bootstrap("first.db")),
                 "backup": (index % 4 == 2).then_some(backup),
             }));
             if index >= 2 {
@@ -134,7 +142,7 @@ fn play(world: &mut World) {
     if world.has_lost_majority() {
         return;
     }
-    world.replace_damaged_in_stopped_roll();
+    world.follow_advice();
     world.check_convergence();
     if world.violation.is_none() && !world.operator.sparse_status {
         world.check_idle();

@@ -6,8 +6,8 @@ use ballast_operator::crd::WhenScaled;
 use ballast_operator::crd::conditions::{self, DEGRADED, READY};
 
 use crate::model::World;
-use crate::model::group::{Peer, Process, accepts};
-use crate::model::kubelet::{Claim, Defect, Node, Pod};
+use crate::model::group::{DATA_BYTES, Peer, Process, accepts};
+use crate::model::kubelet::{Claim, Defect, Pod};
 
 type Verdict = Result<(), &'static str>;
 
@@ -43,14 +43,14 @@ impl World {
         self.claims.iter().find(|claim| {
             claim.disk.id == Some(peer.entry.id)
                 && claim.disk.defect != Some(Defect::Damaged)
-                && claim.node != Node::Deleted
+                && !claim.node.is_gone()
                 && claim.facts.presence.is_usable()
                 && !self.raft.is_corrupt(peer.entry.id)
         })
     }
 
     fn matches_storage(&self, claim: &Claim) -> bool {
-        claim.facts.requested <= self.desired.storage_bytes
+        claim.facts.marks.size <= Some(self.desired.storage_bytes)
             && claim.facts.class == self.desired.storage.storage_class_name
     }
 
@@ -176,6 +176,10 @@ impl World {
         )?;
         ensure(voters != 2, "one of two voters is stopped")?;
         ensure(
+            self.inputs.quota >= pod.inputs.quota || self.inputs.quota > DATA_BYTES,
+            "a voter is restarted with a quota below its data",
+        )?;
+        ensure(
             voters > 1 || !self.desired.update.surge || cause == StopCause::Fenced,
             "the only voter is restarted despite Surge",
         )?;
@@ -286,7 +290,7 @@ impl World {
             .filter_map(|peer| self.intact_claim(peer))
             .count();
         match self.raft.voters().count() {
-            0 => self.claims.iter().any(|claim| claim.node == Node::Deleted),
+            0 => self.claims.iter().any(|claim| claim.node.is_gone()),
             voters => intact * 2 <= voters,
         }
     }
@@ -323,7 +327,7 @@ impl World {
             )?;
             let fits = |claim: &Claim| {
                 self.matches_storage(claim)
-                    && claim.facts.capacity == Some(desired.storage_bytes)
+                    && claim.facts.capacity >= Some(desired.storage_bytes)
                     && !claim.facts.replace_requested
             };
             ensure(
@@ -337,7 +341,7 @@ impl World {
             .iter()
             .filter(|claim| !(retains && claim.facts.retired));
         ensure(
-            claims.count() == replicas && self.check.is_none(),
+            claims.count() == replicas && self.check.is_none() && self.restore.is_none(),
             "an object is left over",
         )?;
         ensure(

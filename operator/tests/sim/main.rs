@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! adversary.rs, cases/ --faults--> model/ --observe.rs--> the planner
-//!                                    ^                        |
+//! user.rs -----------remedies-->     ^                        |
 //!                                    +-- apply.rs <-- invariants.rs
 //! ```
 //!
@@ -18,3 +18,4 @@ mod invariants;
 mod model;
 mod observe;
 mod operator;
+mod user;

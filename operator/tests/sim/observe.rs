@@ -1,18 +1,21 @@
 //! Builds the planner's view of the model, as `cluster/observe` builds it from Kubernetes.
 
 use std::mem::take;
+use std::sync::Arc;
 
+use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::effective;
 use ballast_operator::cluster::names::Holder;
 use ballast_operator::cluster::plan::Singleton;
 use ballast_operator::cluster::quorum::min_available;
 use ballast_operator::cluster::view::{
     Authority, Certificates, Check, CheckState, Leaf, PodState, Presence, Response, Supply, View,
 };
-use ballast_operator::store::{Group, MemberReport};
+use ballast_operator::store::{Group, MemberReport, Progress};
 
 use crate::model::group::CLUSTER_ID;
-use crate::model::kubelet::{Node, Pod};
-use crate::model::{World, image};
+use crate::model::kubelet::{MISSING_CLASS, Node, Pod};
+use crate::model::{Inputs, World, image};
 
 /// `is_current` is None for an absent object.
 fn presence(is_current: Option<bool>) -> Presence {
@@ -31,11 +34,11 @@ impl World {
     /// Moves the status into the view. The pass puts it back.
     pub(crate) fn observe(&mut self) -> View {
         let mut view = View::new(self.desired.clone(), take(&mut self.status), self.clock.now);
-        view.inputs.clone_from(&self.inputs.hash);
         view.stable_inputs = self.stable.as_ref().map(|inputs| inputs.hash.clone());
         view.attempts.clone_from(&self.operator.attempts);
         view.defragmentation = self.defragmentation();
         view.backups.all.clone_from(&self.backups);
+        view.backups.restore_pod = self.restore.as_ref().map(|pod| pod.object.clone());
         for claim in &self.claims {
             let mut volume = claim.facts.clone();
             let stranded =
@@ -44,6 +47,13 @@ impl World {
             view.add_volume(volume);
         }
         self.operator.stranded.backdate(&mut view);
+        let class = self.desired.storage.storage_class_name.as_deref();
+        view.class_is_missing = class == Some(MISSING_CLASS) && view.has_run();
+        view.desired = Arc::new(effective::resolve(&view, None));
+        if view.desired.quota_bytes != self.inputs.quota {
+            self.inputs = Inputs::of(PodInputs::of(&view.desired));
+        }
+        view.inputs.clone_from(&self.inputs.hash);
         for (ordinal, pod) in &self.pods {
             let slot = view.slot_mut(*ordinal);
             slot.pod.insert(pod.facts.clone()).needs_check = pod.inputs.image != self.inputs.image;
@@ -61,6 +71,9 @@ impl World {
             alarms: self.raft.alarms.clone(),
         });
         view.set_group(group);
+        for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
+            slot.progress = self.progress(&self.pods[&slot.ordinal]);
+        }
         view.check = self.observe_check(&view);
         view.certificates = self.observe_secrets(&view);
         let service = |which| presence(self.services.contains(&which).then_some(true));
@@ -74,7 +87,16 @@ impl World {
         view
     }
 
-    fn ask(&self, pod: &Pod) -> Response {
+    /// What the member's metrics say.
+    pub(crate) fn progress(&self, pod: &Pod) -> Option<Progress> {
+        pod.process.map(|process| Progress {
+            applied: process.disk.applied,
+            receives_snapshot: false,
+        })
+    }
+
+    /// The member's answer to Status.
+    pub(crate) fn ask(&self, pod: &Pod) -> Response {
         let Some(process) = &pod.process else {
             let has_address = pod.facts.deadline.is_none()
                 && match pod.facts.state {
@@ -96,6 +118,9 @@ impl World {
         {
             return Response::Failed("no connection".into());
         }
+        if !process.answers {
+            return Response::Failed("no answer".into());
+        }
         Response::Report(MemberReport {
             cluster_id: CLUSTER_ID,
             id: process.id,
@@ -108,6 +133,8 @@ impl World {
             quota: pod.inputs.quota,
             release: pod.inputs.release(),
             defragmenting: Some(process.defragments_until.is_some()),
+            disk_full: process.is_full(),
+            disk_free: Some(self.disk_free(pod)),
             certificate: tls.then(|| pod.files.serial.to_string()),
             trust: tls.then(|| pod.files.trust.to_string()),
             ..MemberReport::default()

@@ -189,6 +189,15 @@ impl World {
         self.stable = None;
     }
 
+    /// Puts the saved status back, or saves the present one for that.
+    pub(crate) fn hand_back_status(&mut self) {
+        match self.saved_status.take() {
+            Some(saved) => self.status = *saved,
+            None => self.saved_status = Some(Box::new(self.status.clone())),
+        }
+        self.stable = PodInputs::stable(&self.status).map(Inputs::of);
+    }
+
     /// The progress of the defragmentation that this process started.
     pub(crate) fn defragmentation(&self) -> Option<Defragmentation> {
         let (ordinal, free) = self.operator.defragmenting?;
@@ -204,7 +213,7 @@ impl World {
                     in_use_bytes: Some(in_use),
                 })
             }
-            _ => Defragmentation::Failed("the member stopped".into()),
+            _ => Defragmentation::Failed("the member stopped, or has no room".into()),
         })
     }
 
@@ -236,4 +245,8 @@ fn needs_status(view: &View, decision: &Decision) -> bool {
         || (view.stable_inputs.as_ref() != Some(&view.inputs) && is_rolled_out(view))
         || decision.step.is_maintenance()
         || has_defragmentation_result(view)
+        || view.largest().is_some_and(|report| {
+            let recorded = view.last_status.sizes.as_ref();
+            recorded.is_none_or(|sizes| sizes.db_size_in_use != report.db_size_in_use)
+        })
 }

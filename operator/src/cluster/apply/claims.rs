@@ -59,7 +59,7 @@ impl Applier<'_> {
     }
 
     pub(super) async fn record_progress(&self, ordinal: u32) -> Applied {
-        let applied = required(self.slot(ordinal)?.report())?.applied;
+        let applied = required(self.slot(ordinal)?.progress)?.applied;
         let progress = json!({ marks::PROGRESS: format!("{}/{applied}", self.view.now) });
         self.annotate(self.claim(ordinal)?, progress).await
     }

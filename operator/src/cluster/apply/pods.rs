@@ -11,6 +11,7 @@ use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::build_pod;
 use crate::cluster::build::{limits, marks, store_labels};
 use crate::cluster::plan::{Start, StopCause};
+use crate::cluster::quorum::stops_by_eviction;
 use crate::cluster::view::PodMarks;
 use crate::objects::{Objects, RequestError};
 
@@ -95,6 +96,9 @@ impl Applier<'_> {
                 json!({ marks::INPUTS: self.view.inputs }),
             )
             .await?;
+        }
+        if stops_by_eviction(self.view, ordinal, cause) {
+            return Ok(self.objects.evict(pod).await?);
         }
         self.delete(Some(pod)).await
     }

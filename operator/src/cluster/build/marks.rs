@@ -24,6 +24,9 @@ pub const SIZE: &str = "ballast.dev/volume-size";
 pub const PROGRESS: &str = "ballast.dev/progress";
 /// On the retained claim of a former member.
 pub const RETIRED: &str = "ballast.dev/retired";
+/// On a claim: `VolumeMarks::other_cluster`.
+pub const OTHER_CLUSTER: &str = "ballast.dev/other-cluster";
+const RESTORED_FROM: &str = "ballast.dev/restored-from";
 const CLUSTER_ID: &str = "ballast.dev/cluster-id";
 const MEMBER_ID: &str = "ballast.dev/member-id";
 const LEARNER: &str = "ballast.dev/learner";
@@ -42,6 +45,8 @@ pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
         (INPUTS, marks.inputs.clone()),
         (SIZE, marks.size.map(|bytes| bytes.to_string())),
         (CLASS, marks.class.clone()),
+        (RESTORED_FROM, marks.restored_from.clone()),
+        (OTHER_CLUSTER, marks.other_cluster.map(hex)),
     ])
 }
 
@@ -59,6 +64,8 @@ pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
         inputs: annotations.get(INPUTS).cloned(),
         size: annotations.get(SIZE).and_then(|bytes| bytes.parse().ok()),
         class: annotations.get(CLASS).cloned(),
+        restored_from: annotations.get(RESTORED_FROM).cloned(),
+        other_cluster: hex(OTHER_CLUSTER),
     }
 }
 

@@ -34,12 +34,12 @@ pub(super) async fn observe(
         let backup = objects.get::<DeserializeGuard<StoreBackup>>(name).await?;
         backups.restore_source = backup.and_then(|guard| guard.0.ok()).map(Box::new);
     }
-    if pending_restore(cluster).is_some() {
-        backups.restore_pod = objects
-            .get(&Helper::Restore.pod_name(desired))
-            .await?
-            .map(Box::new);
+    let restore_pod = Helper::Restore.pod_name(desired);
+    backups.restore_pod = match live.pods.get(&restore_pod) {
+        None if pending_restore(cluster).is_some() => objects.get(&restore_pod).await?,
+        listed => listed.cloned(),
     }
+    .map(Box::new);
     let bucket_pod = Helper::Bucket.pod_name(desired);
     backups.bucket_pod = live.pods.get(&bucket_pod).cloned().map(Box::new);
     // A pod of another owner has no labels to be listed by.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Node, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
@@ -50,7 +51,19 @@ pub(super) async fn observe(
             view.prunable_claims.push(name.clone());
         }
     }
+    view.class_is_missing = is_class_missing(objects, view).await == Some(true);
     Ok(())
+}
+
+/// Asks only for a class from which no claim has got a volume yet. None if that cannot be
+/// established, as in an install without cluster-wide permissions.
+async fn is_class_missing(objects: &Objects<'_>, view: &View) -> Option<bool> {
+    let wanted = &view.desired.storage.storage_class_name;
+    let is_proven = view.volumes().any(|v| !v.pending && v.class == *wanted);
+    let name = wanted.as_deref().filter(|_| view.has_run() && !is_proven)?;
+    let classes = Api::<StorageClass>::all(objects.client.clone());
+    let class = request::<StorageClass, _>("read", name, classes.get_opt(name)).await;
+    Some(class.ok()?.is_none())
 }
 
 fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume> {

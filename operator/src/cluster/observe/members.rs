@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{Live, complete};
 use crate::cluster::build::secret::credentials;
-use crate::cluster::names::{CLIENT_PORT, Holder};
+use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::view::{Response, View};
 use crate::objects::{Objects, RequestError};
@@ -60,6 +60,12 @@ pub(super) async fn observe(
     }
     let group = group(store, view, live).await;
     view.set_group(group);
+    for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
+        if let Some(target) = live.targets.get(&slot.ordinal) {
+            let metrics = SocketAddr::new(target.address.ip(), METRICS_PORT);
+            slot.progress = store.progress(metrics).await.ok();
+        }
+    }
     Ok(())
 }
 

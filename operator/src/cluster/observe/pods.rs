@@ -65,6 +65,7 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
         state: state(pod),
         created,
         since: pod_state::ready_transition(pod).unwrap_or(created),
+        started_at: pod_state::started_at(pod, STORE_CONTAINER),
         deadline: pod
             .metadata
             .deletion_timestamp

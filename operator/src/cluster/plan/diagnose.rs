@@ -4,6 +4,7 @@ use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
 use super::{Reason, Step, blocker, grow, repair};
+use crate::cluster::build::marks::OTHER_CLUSTER;
 use crate::cluster::names::ordinal_of;
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::store::{AlarmType, Group};
@@ -70,7 +71,9 @@ fn no_quorum(view: &View) -> Option<Step> {
             let Some(slot) = slot.filter(|slot| slot.usable_volume().is_some()) else {
                 return Some(format!("{} has lost its volume", member.name));
             };
+            // A member that was restarted without a quorum is sound, and silent.
             let is_down = slot.report().is_none()
+                && slot.started_at().is_none()
                 && slot.pod.as_ref().is_some_and(|pod| is_overdue(view, pod));
             is_down.then(|| format!("{} is down", member.name))
         })
@@ -101,15 +104,13 @@ pub(super) fn member(view: &View, slot: &Slot) -> Option<Step> {
 }
 
 fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
-    if let Some(report) = slot
-        .report()
-        .filter(|report| !view.is_our_cluster(report.cluster_id))
-    {
+    if let Some(other) = view.other_cluster(slot) {
         return Some(Reason::WrongCluster.wait(format!(
-            "cluster ID mismatch: {} reports {:x}, expected {:x}, and gets no clients; {}",
+            "cluster ID mismatch: {} reports {other:x}, expected {:x}, and is kept stopped; \
+             put its own data back and run `kubectl annotate pvc {} {OTHER_CLUSTER}-`, or {}",
             view.name(slot),
-            report.cluster_id,
             view.cluster_id()?,
+            slot.volume.as_ref()?.name,
             replace_advice(view, slot)
         )));
     }
@@ -197,12 +198,17 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         (PodState::Ready, Response::Failed(why)) => {
             Reason::StoreUnreachable.wait(format!("{name} is unreachable: {why}"))
         }
-        (_, Response::Report(_)) if slot.is_learner() => return None,
+        _ if slot.is_learner() && (slot.report().is_some() || slot.progress.is_some()) => {
+            return None;
+        }
         (PodState::NotReady, Response::Report(report)) if overdue && report.leader == 0 => {
             down("cannot reach a leader")
         }
         (PodState::NotReady, Response::NotAsked | Response::Failed(_)) if overdue => {
-            down("does not answer")
+            down(match pod.started_at {
+                Some(_) if view.group.is_none() => "runs, and waits for a leader",
+                _ => "does not answer",
+            })
         }
         _ => Reason::PodStarting.wait(format!("waiting for {name} to become ready")),
     })

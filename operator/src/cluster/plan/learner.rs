@@ -24,9 +24,10 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
     }
     if let Some(slot) = learners().find(|slot| !slot.healthy) {
         // Only a running learner is worth asking every second.
-        let reason = match slot.report() {
-            Some(_) => Reason::LearnerCatchingUp,
-            None => Reason::WaitingForMembers,
+        let reason = if slot.is_catching_up() || slot.report().is_some() {
+            Reason::LearnerCatchingUp
+        } else {
+            Reason::WaitingForMembers
         };
         return Err(reason.because(format!(
             "waiting for learner {} to catch up",
@@ -63,8 +64,9 @@ pub(super) fn progress(view: &View, slot: &Slot) -> Option<Step> {
 
 fn has_advanced(slot: &Slot) -> bool {
     let recorded = slot.volume.as_ref().and_then(|volume| volume.progress);
-    slot.report()
-        .is_some_and(|report| report.applied > recorded.map_or(0, |(_, applied)| applied))
+    slot.progress.is_some_and(|progress| {
+        progress.receives_snapshot || progress.applied > recorded.map_or(0, |(_, applied)| applied)
+    })
 }
 
 /// Seconds since the learner's pod was created or its progress was last recorded.

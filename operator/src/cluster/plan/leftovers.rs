@@ -40,7 +40,8 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
         // The data of another cluster is not ours to delete.
         let keep = view.desired.storage.when_scaled == Some(WhenScaled::Retain)
             && !volume.marks.learner
-            || volume.marks.cluster_id != Some(group.cluster_id);
+            || volume.marks.cluster_id != Some(group.cluster_id)
+            || volume.marks.other_cluster.is_some();
         let step = if keep {
             Step::RetainVolume
         } else {

@@ -28,17 +28,24 @@ pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
 }
 
 pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
-    let group = view.group.as_ref()?;
     let volume = slot
         .volume
         .as_ref()
         .filter(|v| v.presence != Presence::Foreign)?;
     let mut marks = volume.marks.clone();
+    if let Some(id) = view.other_cluster(slot) {
+        let is_new = marks.other_cluster.replace(id) != Some(id);
+        return is_new.then_some(Step::MarkVolume(slot.ordinal, marks));
+    }
+    let group = view.group.as_ref()?;
     marks.transport = Some(view.transport);
     if let Some(member) = &slot.member {
         marks.cluster_id = Some(group.cluster_id);
         marks.member_id = Some(member.id);
         marks.learner = member.learner;
+        if let Some(restore) = &view.desired.restore {
+            marks.restored_from = restore.source_name();
+        }
         if let Some(pod) = slot.usable_pod() {
             marks.inputs = Some(pod.inputs.clone());
         }
@@ -52,10 +59,7 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
 
 pub(super) fn pod(view: &View, slot: &Slot) -> Option<Step> {
     let pod = slot.usable_pod()?;
-    let serving = if slot
-        .report()
-        .is_some_and(|report| !view.is_our_cluster(report.cluster_id))
-    {
+    let serving = if view.other_cluster(slot).is_some() {
         false
     } else {
         let recorded = view.last_status.cluster_id.is_some() && slot.marked_id().is_some();

@@ -28,6 +28,7 @@ mod transport;
 mod volumes;
 mod wait;
 
+pub use alarms::{has_headroom, has_too_much_data};
 pub use backups::{active_backup, expired_backups, next_backup};
 pub use bucket::bucket_check;
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
@@ -79,6 +80,7 @@ const PROCEDURES: &[Procedure] = &[
     Single(backups::final_backup),
     Single(alarms::corrupt),
     Single(alarms::no_space),
+    Single(alarms::low_disk_space),
     Disruptive(|view, _| Ok(transport::first_member(view))),
     Disruptive(repair::lost),
     Disruptive(learner::plan),

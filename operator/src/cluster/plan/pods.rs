@@ -4,7 +4,8 @@
 
 use ballast_api::supervision::exit;
 
-use super::{Start, Step, StopCause, backups, certificates, is_outdated, repair};
+use super::{Start, Step, StopCause, backups, certificates, is_outdated, repair, volumes};
+use crate::cluster::quorum;
 use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
 
 /// A pod that has been unhealthy for this long is down, not starting.
@@ -26,6 +27,8 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
             return Some(Step::Wait(wait));
         }
         StopCause::Hibernation
+    } else if is_marked_foreign(view, slot, volume) {
+        StopCause::WrongCluster
     } else if pod.state == PodState::Terminated
         || has_room_again(pod, volume)
         || may_have_stale_flags(view, slot, pod)
@@ -37,6 +40,8 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Option<Step> {
         StopCause::Fenced
     } else if pod.requests.restart || spec_may_fix(view, slot, pod) {
         StopCause::OutOfDate
+    } else if is_due_for_remount(view, slot) {
+        StopCause::DiskFull
     } else {
         return None;
     };
@@ -47,7 +52,8 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     let marks = &volume.marks;
     let wanted = view.desired.replicas > 0 && view.has_member(slot) && !view.is_fenced(slot);
     let marked = view.group.is_none() || marks.member_id.is_some();
-    if !wanted || !marked || !certificates::are_ready(view, slot) {
+    let is_foreign = is_marked_foreign(view, slot, volume);
+    if !wanted || !marked || is_foreign || !certificates::are_ready(view, slot) {
         return None;
     }
     // An eviction must not spread a spec that has not been checked, or that has failed elsewhere.
@@ -67,6 +73,27 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
         start,
         stable,
     })
+}
+
+/// Whether the claim is marked as holding another cluster's data. Its member must not run: clients
+/// reach members by their own names, whatever their labels are.
+fn is_marked_foreign(view: &View, slot: &Slot, volume: &Volume) -> bool {
+    volume.marks.other_cluster.is_some() && volume.marks.other_cluster == view.other_cluster(slot)
+}
+
+/// All members hold the same data, so their disks fill together and none is ready to cover for
+/// another. A full member still serves reads, so it waits for one that is being restarted.
+fn is_due_for_remount(view: &View, slot: &Slot) -> bool {
+    let is_restarting = |other: &Slot| match &other.pod {
+        None => view.has_member(other) && !view.is_fenced(other) && other.usable_volume().is_some(),
+        Some(pod) => match pod.deadline {
+            Some(deadline) => view.now <= deadline,
+            None => pod.started_at.is_none() && view.now - pod.created < DOWN_AFTER_SECS,
+        },
+    };
+    slot.disk_is_full()
+        && volumes::needs_remount(view, slot)
+        && !view.slots.values().any(is_restarting)
 }
 
 /// Whether the volume has grown since the disk ran full. The kubelet might wait five more minutes.
@@ -93,23 +120,14 @@ fn may_have_stale_flags(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
 /// A member that is down gets a changed spec without a check, because the change may be the fix. It
 /// keeps proven inputs while another member has that spec and has not come up with it.
 fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
-    let waits_for_quorum = view.group.is_none() && slot.report().is_some();
     let is_down = pod.state != PodState::NotReady
-        || (view.now - pod.since >= DOWN_AFTER_SECS && !waits_for_quorum);
+        || (view.now - pod.since >= DOWN_AFTER_SECS && !is_waiting(view, slot));
     let is_unproven = || {
         view.stable_inputs
             .as_ref()
             .is_some_and(|stable| *stable != view.inputs && *stable == pod.inputs)
-            && view.slots.values().any(|other| {
-                other.ordinal != slot.ordinal
-                    && other.report().is_none()
-                    && !view.is_fenced(other)
-                    && repair::evidence(view, other).is_none()
-                    && other
-                        .volume
-                        .as_ref()
-                        .is_some_and(|v| v.marks.inputs.as_ref() == Some(&view.inputs))
-            })
+            && (view.slots.values())
+                .any(|other| other.ordinal != slot.ordinal && is_trying_spec(view, other, pod))
     };
     // Under a new image, damage would no longer count as evidence for a repair.
     let awaits_repair =
@@ -119,4 +137,43 @@ fn spec_may_fix(view: &View, slot: &Slot, pod: &MemberPod) -> bool {
         && is_outdated(view, slot)
         && certificates::are_ready(view, slot)
         && !is_unproven()
+}
+
+/// Whether the member is sound, and waits for other members or for room on its disk. If a majority
+/// runs and stays silent, their settings may be what keeps them apart.
+fn is_waiting(view: &View, slot: &Slot) -> bool {
+    if let Some(report) = slot.report() {
+        return view.group.is_none() || report.disk_full;
+    }
+    view.group.is_none()
+        && slot.started_at().is_some()
+        && !quorum::majority_runs_since(view, view.now - DOWN_AFTER_SECS)
+}
+
+/// Whether `other` was given the spec's inputs and has not come up with them, so that they should not
+/// replace those of `pod` yet.
+///
+/// Without a quorum no member can answer, and each may need the others to come up. Then only a crash
+/// that the new inputs may have caused speaks against them.
+fn is_trying_spec(view: &View, other: &Slot, pod: &MemberPod) -> bool {
+    if view.is_fenced(other) || repair::evidence(view, other).is_some() {
+        return false;
+    }
+    if view.group.is_some() {
+        let inputs = other.volume.as_ref().and_then(|v| v.marks.inputs.as_ref());
+        return inputs == Some(&view.inputs) && other.report().is_none();
+    }
+    let Some(trial) = other.usable_pod().filter(|pod| pod.inputs == view.inputs) else {
+        return false;
+    };
+    let is_proven = |pod: &MemberPod| pod.inputs == view.inputs && pod.started_at.is_some();
+    let crashes = match trial.state {
+        PodState::Failing { exit_status, .. } => match exit_status {
+            Some(exit::DISK_FULL | exit::REMOVED) => false,
+            Some(exit::DAMAGED) => trial.image != pod.image,
+            _ => true,
+        },
+        _ => false,
+    };
+    crashes && !view.pods().any(is_proven)
 }

@@ -22,7 +22,13 @@ use crate::pod_state;
 const DELETE_POD: Step = Step::DeleteHelper(Helper::Restore);
 
 pub(super) fn plan(view: &View) -> Option<Step> {
-    let spec = view.desired.restore.as_ref().filter(|_| !view.has_run())?;
+    let Some(spec) = view.desired.restore.as_ref().filter(|_| !view.has_run()) else {
+        // The user has removed `bootstrap` to keep what the volume holds.
+        let pod = view.backups.restore_pod.as_deref();
+        return presence(&view.desired, pod, |_| true)
+            .is_usable()
+            .then_some(DELETE_POD);
+    };
     let slot = view.slots.get(&0);
     if slot.is_some_and(|slot| slot.pod.is_some()) {
         return None;
@@ -32,6 +38,9 @@ pub(super) fn plan(view: &View) -> Option<Step> {
         .filter(|v| v.restored_revision.is_none());
     let source = resolve(view, spec);
     let Some(pod) = view.backups.restore_pod.as_deref() else {
+        if let Some(volume) = empty.filter(|volume| volume.marks.cluster_id.is_some()) {
+            return Some(not_empty(view, &volume.name));
+        }
         return (empty.is_some() && may_create(view)).then_some(match source {
             Ok(source) => Step::RestorePod(Box::new(source)),
             Err(why) => Reason::RestoreSourceNotReady.wait(format!("{why}; see `kubectl get stb`")),
@@ -67,10 +76,7 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, source: Option<&RestoreSource>
         return DELETE_POD;
     }
     if exit_code == Some(EXIT_NOT_EMPTY.into()) {
-        Reason::VolumeNotEmpty.wait(format!(
-            "volume {claim} holds another store and nothing was restored: delete that claim, \
-             restore under another name, or omit bootstrap to use its data"
-        ))
+        not_empty(view, claim)
     } else if let Some(why) = pod_state::failure(pod) {
         Reason::PodFailing.wait(why)
     } else {
@@ -78,6 +84,15 @@ fn track_pod(view: &View, claim: &str, pod: &Pod, source: Option<&RestoreSource>
             .unwrap_or_else(|| "restoring the backup to the data volume".to_owned());
         Reason::Restoring.wait(detail)
     }
+}
+
+fn not_empty(view: &View, claim: &str) -> Step {
+    Reason::VolumeNotEmpty.wait(format!(
+        "volume {claim} holds an earlier store and nothing was restored: to go on with its data, \
+         remove spec.bootstrap with `kubectl edit stc {}`; to get the backup instead, restore under \
+         another name, or delete that store's claims and lose their data",
+        view.desired.name
+    ))
 }
 
 /// The restore source, or a message on why it is unavailable. The caller waits in every case: the

@@ -9,28 +9,22 @@
 
 use super::{
     Next, Reason, Step, StopCause, Wait, backups, certificates, is_defragmenting, leader,
-    preflight, step_or_wait,
+    preflight, step_or_wait, volumes,
 };
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::store::Group;
 
-/// A file system that has not been expanded online after this long needs a new mount.
-const ONLINE_RESIZE_SECS: i64 = 300;
-
 /// Whether the member's pod must be replaced.
 pub fn is_outdated(view: &View, slot: &Slot) -> bool {
-    let Some((pod, volume)) = slot.usable_pod().zip(slot.volume.as_ref()) else {
+    let Some(pod) = slot.usable_pod().filter(|_| slot.volume.is_some()) else {
         return false;
     };
-    let needs_remount = volume
-        .resize_pending_since
-        .is_some_and(|since| pod.created < since && view.now - since >= ONLINE_RESIZE_SECS);
     pod.inputs != view.inputs
         || pod.transport != view.transport
         || pod.requests.restart
         || pod.lacks_pull_secret
-        || needs_remount
+        || volumes::needs_remount(view, slot)
         || (pod.always_founds && view.desired.replicas > 1)
 }
 

@@ -13,6 +13,9 @@ use crate::cluster::view::{Presence, Slot, View, Volume};
 use crate::crd::WhenDeleted;
 use crate::quantity::{self, human};
 
+/// A file system that has not been expanded online after this long needs a new mount.
+const ONLINE_RESIZE_SECS: i64 = 300;
+
 /// Protects the claims of earlier releases, including those that the store no longer uses.
 pub(super) fn protection(view: &View) -> Vec<Step> {
     let claims = view.prunable_claims.iter().cloned();
@@ -38,6 +41,13 @@ pub(super) fn is_unsuitable(view: &View, volume: &Volume) -> bool {
             && marks.class.is_some()
             && *class != marks.class
             && *class != volume.class)
+}
+
+/// Whether the member's file system will grow only when a new pod mounts it.
+pub(super) fn needs_remount(view: &View, slot: &Slot) -> bool {
+    let pending = slot.volume.as_ref().and_then(|v| v.resize_pending_since);
+    (slot.usable_pod().zip(pending))
+        .is_some_and(|(pod, since)| pod.created < since && view.now - since >= ONLINE_RESIZE_SECS)
 }
 
 pub(super) fn growth(view: &View, slot: &Slot) -> Option<Step> {

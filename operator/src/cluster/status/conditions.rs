@@ -7,8 +7,8 @@ use super::backups::backup_ready;
 use crate::clock;
 use crate::cluster::names::Holder;
 use crate::cluster::plan::{
-    Attempt, Decision, Ends, Reason, Step, active_backup, is_defragmenting, is_outdated,
-    is_rolled_out,
+    Attempt, Decision, Ends, Reason, Step, active_backup, has_too_much_data, is_defragmenting,
+    is_outdated, is_rolled_out,
 };
 use crate::cluster::view::{Presence, Transport, View};
 use crate::crd::StoreClusterStatus;
@@ -192,12 +192,18 @@ fn no_space(view: &View) -> ConditionState {
         let message = "the store is not running or is unreachable";
         return ConditionState::new(Status::Unknown, reason::STORE_UNREACHABLE, message);
     };
-    let usage = format!("{} of {}", human(report.db_size), human(report.quota));
+    let of = |used, limit| format!("{} of {}", human(used), human(limit));
+    let usage = of(report.db_size, report.quota);
     if view.has_alarm(AlarmType::Nospace) {
+        let overfull = view.reports().find(|report| has_too_much_data(report));
+        let usage = match overfull.and_then(|r| r.data_bytes.zip(r.data_limit)) {
+            Some((bytes, limit)) => format!("{} used before compression", of(bytes, limit)),
+            None => format!("{usage} used"),
+        };
+        let store = &view.desired.name;
         let message = format!(
-            "the store refuses writes (NOSPACE): {usage} used; \
-             if this lasts, delete keys or raise spec.quota with `kubectl edit stc {}`",
-            view.desired.name
+            "the store refuses writes (NOSPACE): {usage}; if this lasts, raise spec.quota with \
+             `kubectl edit stc {store}`, or see what fills it with `kubectl ballast top {store}`"
         );
         return ConditionState::new(Status::True, reason::ALARM_RAISED, message);
     }

@@ -39,6 +39,10 @@ pub struct VolumeMarks {
     pub size: Option<i64>,
     /// `storage.storageClassName` when the claim was first marked; empty if that was not set.
     pub class: Option<String>,
+    /// The backup from which the store was restored, as `bootstrap.restore` names it.
+    pub restored_from: Option<String>,
+    /// The member on this volume reported this cluster ID, which was not the store's.
+    pub other_cluster: Option<u64>,
 }
 
 /// A data claim.
@@ -123,6 +127,9 @@ pub struct MemberPod {
     pub created: i64,
     /// When the pod last became ready or not ready.
     pub since: i64,
+    /// When the member started, once it has opened its data. It may still answer no call: a member
+    /// is silent from its start until it has caught up with a leader.
+    pub started_at: Option<i64>,
     /// When the grace period of a terminating pod ends.
     pub deadline: Option<i64>,
     pub node: Option<String>,

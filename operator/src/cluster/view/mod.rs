@@ -23,7 +23,7 @@ pub use transport::Transport;
 
 use super::plan::Attempt;
 use super::validate::Desired;
-use crate::crd::{LastDefragmentation, StoreBackup, StoreClusterStatus};
+use crate::crd::{LastDefragmentation, RestoreSpec, StoreBackup, StoreClusterStatus};
 use crate::store::{AlarmType, Group, MemberReport};
 
 /// A member is healthy while it is at most this many entries behind the leader.
@@ -59,6 +59,8 @@ pub struct View {
     pub budget: Presence,
     /// The store's claims, of data or backups, that Argo CD could prune.
     pub prunable_claims: Vec<String>,
+    /// `storage.storageClassName` was changed to a StorageClass that does not exist.
+    pub class_is_missing: bool,
     pub certificates: Certificates,
     pub check: Option<Check>,
     pub backups: Backups,
@@ -98,6 +100,7 @@ impl View {
             client_service: Presence::Absent,
             budget: Presence::Absent,
             prunable_claims: Vec::new(),
+            class_is_missing: false,
             certificates: Certificates::default(),
             check: None,
             backups: Backups::default(),
@@ -175,27 +178,40 @@ impl View {
                     .is_some_and(|(report, member)| {
                         (report.cluster_id, report.id) == (group.cluster_id, member.id)
                             && report.leader != 0
+                            && !report.disk_full
                             && report.applied > 0
                             && report.applied + LAG_ENTRIES_MAX >= newest
                     });
         }
     }
 
-    /// The store's cluster ID, from the status or else from the claims. A restore does not take
-    /// the ID of volumes that an earlier store left.
+    /// The store's cluster ID, from the status or else from the claims. A restore takes the ID of
+    /// volumes that an earlier store left only if that store came from the same backup: the manifest
+    /// then describes this store's past, and the volumes hold newer data than the backup.
     pub fn cluster_id(&self) -> Option<u64> {
         if let Some(recorded) = &self.last_status.cluster_id {
             return u64::from_str_radix(recorded, 16).ok();
         }
+        let source = self.desired.restore.as_ref().map(RestoreSpec::source_name);
+        let is_adopted = |volume: &Volume| {
+            volume.presence.is_usable()
+                && (source.as_ref()).is_none_or(|name| *name == volume.marks.restored_from)
+        };
         self.volumes()
-            .filter(|volume| {
-                !volume.inherited || (self.desired.restore.is_none() && volume.presence.is_usable())
-            })
+            .filter(|volume| !volume.inherited || is_adopted(volume))
             .find_map(|volume| volume.marks.cluster_id)
     }
 
     pub fn is_our_cluster(&self, id: u64) -> bool {
         self.cluster_id().is_none_or(|recorded| recorded == id)
+    }
+
+    /// The ID of another cluster whose data the slot's member has reported, now or before it was
+    /// stopped for that.
+    pub fn other_cluster(&self, slot: &Slot) -> Option<u64> {
+        let reported = slot.report().map(|report| report.cluster_id);
+        let marked = || slot.volume.as_ref()?.marks.other_cluster;
+        (reported.or_else(marked)).filter(|id| !self.is_our_cluster(*id))
     }
 
     /// Whether the status, a claim or a backup shows that the store ran. From then on no member may
@@ -280,7 +296,7 @@ impl View {
         }
         self.slots
             .values()
-            .any(|slot| slot.ordinal > 0 && slot.marked_id().is_some())
+            .any(|slot| slot.ordinal > 0 && self.is_marked(slot))
             || self
                 .last_status
                 .members
@@ -296,8 +312,27 @@ impl View {
             return slot.member.is_some();
         }
         // The first member's claim is marked only after that member has answered.
-        let is_first = || slot.ordinal == 0 && self.slots.values().all(|s| s.marked_id().is_none());
-        self.has_run() && (slot.marked_id().is_some() || is_first())
+        let is_first = || slot.ordinal == 0 && !self.slots.values().any(|s| self.is_marked(s));
+        self.has_run() && (self.is_marked(slot) || (slot.marked_id().is_none() && is_first()))
+    }
+
+    /// Whether the slot's claim is marked as that of a member of this cluster.
+    fn is_marked(&self, slot: &Slot) -> bool {
+        slot.volume.as_ref().is_some_and(|Volume { marks, .. }| {
+            marks.member_id.is_some() && marks.cluster_id.is_none_or(|id| self.is_our_cluster(id))
+        })
+    }
+
+    /// The size of a new claim. Claims may have been expanded beyond the spec, and a quota in percent
+    /// follows the smallest. Only a smaller `storage.size` than they were given asks for less.
+    pub fn new_volume_bytes(&self) -> i64 {
+        let wanted = self.desired.storage_bytes;
+        let size = |volume: &Volume| match volume.marks.size {
+            Some(given) if given > wanted => wanted,
+            _ => volume.requested.max(wanted),
+        };
+        let members = self.voters().filter_map(|slot| slot.volume.as_ref());
+        members.map(size).min().unwrap_or(wanted)
     }
 
     /// The name for a new claim of this ordinal.

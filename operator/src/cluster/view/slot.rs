@@ -3,7 +3,7 @@
 use ballast_api::supervision::exit;
 
 use super::{MemberPod, PodState, Presence, Volume};
-use crate::store::{Group, Member, MemberReport};
+use crate::store::{Group, Member, MemberReport, Progress};
 
 /// The result of asking a member for its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,10 @@ pub struct Slot {
     /// The entry in the member list. Known only with a quorum.
     pub member: Option<Member>,
     pub response: Response,
-    /// The member answers, follows the leader, has nearly all of its log and is not being stopped.
+    /// Read only from a learner that is catching up.
+    pub progress: Option<Progress>,
+    /// The member answers, follows the leader, has nearly all of its log and room for more, and is
+    /// not being stopped.
     pub healthy: bool,
 }
 
@@ -75,6 +78,16 @@ impl Slot {
     pub fn pod_is_ready(&self) -> bool {
         self.usable_pod()
             .is_some_and(|pod| pod.state == PodState::Ready)
+    }
+
+    /// When the member started, if it is running. It may be waiting for a leader in silence.
+    pub fn started_at(&self) -> Option<i64> {
+        self.usable_pod()?.started_at
+    }
+
+    /// Whether the member is a learner that runs and has not caught up.
+    pub fn is_catching_up(&self) -> bool {
+        self.is_learner() && !self.healthy && self.started_at().is_some()
     }
 
     /// The status with which the member's container keeps exiting.

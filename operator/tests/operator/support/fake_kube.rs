@@ -147,6 +147,9 @@ impl FakeKube {
             (Method::GET, Some(name)) => found(state.object(&target.collection, name).cloned()),
             (Method::GET, None) if path == "/version" => success(json!({ "major": "1" })),
             (Method::GET, None) => state.list(&target.collection, &query),
+            (Method::POST, Some(name)) if path.ends_with("/eviction") => {
+                state.delete_if(&target.collection, name, &body["deleteOptions"])
+            }
             (Method::POST, None) => {
                 let name = body["metadata"]["name"]
                     .as_str()
@@ -176,17 +179,7 @@ impl FakeKube {
                 }
                 success(state.create(&target.collection, name, body))
             }
-            (Method::DELETE, Some(name)) => {
-                let Some(live) = state.object(&target.collection, name).cloned() else {
-                    return failure(404, "not found");
-                };
-                let wanted = &body["preconditions"]["uid"];
-                if wanted.is_string() && *wanted != live["metadata"]["uid"] {
-                    return failure(409, "UID precondition failed");
-                }
-                state.delete(&target.collection, name);
-                success(live)
-            }
+            (Method::DELETE, Some(name)) => state.delete_if(&target.collection, name, &body),
             (method, _) => failure(405, &format!("{method} {path} is not served here")),
         }
     }
@@ -297,6 +290,18 @@ impl State {
             return success(object);
         }
         success(self.store(collection, name, object))
+    }
+
+    fn delete_if(&mut self, collection: &str, name: &str, options: &Value) -> Response<Body> {
+        let Some(live) = self.object(collection, name).cloned() else {
+            return failure(404, "not found");
+        };
+        let wanted = &options["preconditions"]["uid"];
+        if wanted.is_string() && *wanted != live["metadata"]["uid"] {
+            return failure(409, "UID precondition failed");
+        }
+        self.delete(collection, name);
+        success(live)
     }
 
     fn delete(&mut self, collection: &str, name: &str) {

@@ -4,13 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use ballast_operator::clock;
 use ballast_operator::cluster::names::{PEER_PORT, url};
 use ballast_operator::store::{
-    Alarm, AlarmType, Change, Group, Member, MemberReport, StoreClient, StoreError, Target,
+    Alarm, AlarmType, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError,
+    Target,
 };
 use ballast_operator::tls::{self, Credentials};
 
@@ -168,6 +170,10 @@ impl StoreClient for FakeStore {
             trust: loaded.map(|files| tls::digest(&files.trust)),
             ..report.of_member(member.id, state.leader)
         })
+    }
+
+    async fn progress(&self, _: SocketAddr) -> Result<Progress, StoreError> {
+        Err(StoreError::Unreachable("connection refused".to_owned()))
     }
 
     async fn group(&self, _: &Target) -> Result<Group, StoreError> {

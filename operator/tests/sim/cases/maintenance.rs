@@ -67,6 +67,8 @@ fn p25_full_disks_are_expanded_without_a_quorum_and_no_member_is_replaced() {
     world.inject(1, Fault::Disk(Defect::Full));
     world.degrade("PodFailing");
     world.inject(2, Fault::Disk(Defect::Full));
+    world.inject(1, Fault::Crash);
+    world.inject(2, Fault::Crash);
     world.degrade("QuorumLost");
     world.edit(json!({ "storage": { "size": "16Gi" } }));
     world.converge();

@@ -2,6 +2,7 @@
 //!
 //! Every invariant is checked throughout, so a scenario asserts only what is particular to it.
 
+mod dead_ends;
 mod maintenance;
 mod members;
 mod updates;

@@ -16,6 +16,12 @@ const FOUNDER_ID: u64 = 1;
 pub(crate) const LOG_END: u64 = 200_000;
 const HEALTH_INTERVAL_SECS: i64 = 5;
 const LEARNERS_MAX: usize = 2;
+/// The live data of a new store.
+pub(crate) const DATA_BYTES: i64 = 200 * MIB;
+/// The room that the log takes on a volume.
+const LOG_BYTES: i64 = 128 * MIB;
+/// What a defragmentation must leave free.
+const RESERVE_BYTES: i64 = 32 * MIB;
 
 #[derive(Clone, Default)]
 pub(crate) struct Raft {
@@ -24,6 +30,8 @@ pub(crate) struct Raft {
     pub leader: u64,
     pub alarms: Vec<Alarm>,
     pub revision: i64,
+    /// Bytes of live data.
+    pub live: i64,
     /// Bytes that a compaction would free.
     pub history: i64,
     /// Clients have been admitted, so there is data to lose.
@@ -47,6 +55,8 @@ pub(crate) struct Process {
     pub learner: bool,
     /// Since when it has been in contact with a leader.
     pub active_since: Option<i64>,
+    /// It has caught up with a leader since its start. Until then its client port is silent.
+    pub answers: bool,
     pub defragments_until: Option<i64>,
     /// A copy of its claim's disk, as of the last tick.
     pub disk: Disk,
@@ -55,9 +65,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Whether it is a voter and part of the quorum.
+    /// Whether it is a voter that acknowledges writes.
     pub(crate) fn is_working(&self) -> bool {
-        !self.learner && self.active_since.is_some()
+        !self.learner && self.active_since.is_some() && !self.is_full()
+    }
+
+    /// A member without room for its log still votes and reads.
+    pub(crate) fn is_full(&self) -> bool {
+        self.disk.defect == Some(Defect::Full)
     }
 }
 
@@ -82,7 +97,19 @@ impl Raft {
     }
 
     pub(crate) fn bytes_in_use(&self) -> i64 {
-        200 * MIB + self.history
+        self.live + self.history
+    }
+
+    pub(crate) fn raise_no_space(&mut self) {
+        for peer in &self.members {
+            let alarm = Alarm {
+                member: peer.entry.id,
+                kind: AlarmType::Nospace,
+            };
+            if !self.alarms.contains(&alarm) {
+                self.alarms.push(alarm);
+            }
+        }
     }
 
     fn member_mut(&mut self, id: u64) -> &mut Peer {
@@ -136,10 +163,7 @@ impl World {
         let id = match self.claims[index].disk.id {
             Some(id) => id,
             None if pod.founds => {
-                self.check_founding();
-                self.raft = Raft::default();
-                self.list(FOUNDER_ID, self.desired.peer_url(ordinal, tls), false);
-                self.claims[index].disk.applied = LOG_END;
+                self.found(index, tls);
                 FOUNDER_ID
             }
             None => self
@@ -152,6 +176,36 @@ impl World {
             id,
             ..Process::default()
         })
+    }
+
+    /// Puts a new cluster of one member on the claim, as a first start or a restore does.
+    pub(super) fn found(&mut self, index: usize, tls: bool) {
+        self.check_founding();
+        self.raft = Raft {
+            live: DATA_BYTES,
+            ..Raft::default()
+        };
+        let Claim { facts, disk, .. } = &mut self.claims[index];
+        (disk.id, disk.applied) = (Some(FOUNDER_ID), LOG_END);
+        let url = self.desired.peer_url(facts.ordinal, tls);
+        self.list(FOUNDER_ID, url, false);
+    }
+
+    /// The bytes available on the volume of a running member.
+    pub(crate) fn disk_free(&self, pod: &Pod) -> i64 {
+        let Claim { facts, disk, .. } = &self.claims[self.claim_index(&pod.facts.claim).unwrap()];
+        let used = self.raft.bytes_in_use() + disk.free + LOG_BYTES;
+        match disk.defect {
+            Some(Defect::Full) => 0,
+            _ => (facts.capacity.unwrap() - used).max(0),
+        }
+    }
+
+    /// Whether the disk has room for the copy that a defragmentation writes.
+    pub(crate) fn can_defragment(&self, pod: &Pod) -> bool {
+        let in_use = self.raft.bytes_in_use();
+        let copy = in_use + (in_use / 4).min(pod.process.unwrap().disk.free);
+        self.disk_free(pod) >= copy + RESERVE_BYTES
     }
 
     fn join(&self, ordinal: u32, tls: bool, pod: &Pod) -> Result<u64, u8> {
@@ -206,6 +260,11 @@ impl World {
             self.raft.has_data |= follows && pod.facts.marks.serving;
             if let Some(process) = &mut pod.process {
                 process.active_since = follows.then_some(process.active_since.unwrap_or(now));
+                process.answers |= follows && process.disk.applied == LOG_END;
+                // Clients write all the time, and any member that is asked checks its own quota.
+                if follows && pod.facts.marks.serving && self.raft.live >= pod.inputs.quota {
+                    self.raft.raise_no_space();
+                }
                 if follows && process.disk.applied < LOG_END && process.disk.defect.is_none() {
                     self.clock.reached(now + 2);
                 }
@@ -237,6 +296,7 @@ impl World {
                 let per_second = match disk.defect {
                     Some(Defect::Stalled) if process.learner => 0,
                     Some(Defect::Slow) if process.learner => 100,
+                    Some(Defect::Full) => 0,
                     _ => LOG_END / 2,
                 };
                 disk.applied = LOG_END.min(disk.applied + per_second * secs as u64);
@@ -330,7 +390,11 @@ impl World {
             .filter(is_healthy)
             .count();
         let works = |id| process(id).is_some_and(Process::is_working);
+        let (working, _) = self.census();
         Err(match change {
+            Change::MoveLeader(id) if !works(id) => "bad leader transferee",
+            Change::MoveLeader(_) => return Ok(()),
+            _ if working * 2 <= voters => "no majority has room for the entry",
             Change::AddLearner { .. } if voters > 1 && healthy <= voters.div_ceil(2) => {
                 "unhealthy cluster"
             }
@@ -345,7 +409,6 @@ impl World {
             Change::Remove(id) if works(id) && healthy - 1 < 1 + (voters - 1) / 2 => {
                 "unhealthy cluster"
             }
-            Change::MoveLeader(id) if !works(id) => "bad leader transferee",
             _ => return Ok(()),
         })
     }

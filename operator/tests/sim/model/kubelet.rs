@@ -13,7 +13,11 @@ use super::group::{LOG_END, Process};
 use super::secrets::Files;
 use super::{Inputs, World, image};
 
+/// No StorageClass has this name.
+pub(crate) const MISSING_CLASS: &str = "missing";
 const GRACE_SECS: i64 = 30;
+/// The exit status of a container that exceeds its memory limit.
+const KILLED: u8 = 137;
 /// How long a pod stays Ready after its member has stopped working.
 const PROBE_SECS: i64 = 9;
 /// The same, if its node has stopped reporting.
@@ -27,13 +31,22 @@ pub(crate) enum Node {
     /// Its member runs and answers the operator, but reaches no peer.
     Partitioned,
     Down,
+    /// Down for good, although Kubernetes still lists it.
+    Lost,
     Deleted,
+}
+
+impl Node {
+    /// Whether its volumes will never be mounted again.
+    pub(crate) fn is_gone(self) -> bool {
+        matches!(self, Self::Lost | Self::Deleted)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Defect {
     Damaged,
-    /// Until the volume is expanded.
+    /// Until the volume is expanded. A running member stays up; none can start.
     Full,
     /// A learner never advances.
     Stalled,
@@ -57,6 +70,8 @@ pub(crate) struct Claim {
     pub node: Node,
     pub disk: Disk,
     pub expands_at: Option<i64>,
+    /// This StoreCluster's restore wrote the disk, and may do so again.
+    pub restored_here: bool,
 }
 
 #[derive(Clone)]
@@ -126,14 +141,19 @@ impl World {
         (pod.process, pod.acts_at) = (None, soon);
     }
 
-    /// Asks the eviction API, which enforces the disruption budget.
-    pub(crate) fn evict(&mut self, ordinal: u32) -> bool {
+    /// Whether the eviction API, which enforces the disruption budget, would delete the pod.
+    pub(crate) fn budget_allows(&self, ordinal: u32) -> bool {
         let counts = |pod: &Pod| pod.facts.marks.serving && pod.is_ready();
         let left = self
             .pods
             .iter()
             .filter(|(n, pod)| **n != ordinal && counts(pod));
-        let allowed = !self.pods[&ordinal].facts.marks.serving || Some(left.count()) >= self.budget;
+        !self.pods[&ordinal].facts.marks.serving || Some(left.count()) >= self.budget
+    }
+
+    /// Evicts the pod as a drain does. Returns whether the budget allowed it.
+    pub(crate) fn evict(&mut self, ordinal: u32) -> bool {
+        let allowed = self.budget_allows(ordinal);
         if allowed {
             self.check_eviction(ordinal);
             self.delete_pod(ordinal);
@@ -176,6 +196,7 @@ impl World {
                 matches!(claim.node, Node::Up | Node::Partitioned)
                     && claim.facts.presence.is_usable()
                     && !(claim.facts.pending && self.nodes_full)
+                    && claim.facts.class.as_deref() != Some(MISSING_CLASS)
             });
             let Some(Claim { facts, .. }) = claim else {
                 pod.facts.state = PodState::Unschedulable("no node fits".into());
@@ -187,9 +208,14 @@ impl World {
             pod.facts.state = PodState::NotReady;
         }
         let index = index.unwrap();
-        match self.claims[index].node {
+        let node = self.claims[index].node;
+        // The last report of a kubelet stays. The operator sees through it if the pod was ready.
+        if !matches!(node, Node::Down | Node::Lost) || pod.facts.state == PodState::Ready {
+            pod.facts.started_at = None;
+        }
+        match node {
             Node::Deleted => return false,
-            Node::Down => {
+            Node::Down | Node::Lost => {
                 pod.unready_at
                     .get_or_insert(self.clock.now + NODE_MONITOR_SECS);
             }
@@ -219,6 +245,7 @@ impl World {
         let started = match (pod.inputs.image.as_str(), disk.defect) {
             (image::MISSING, _) => Err(None),
             (image::CRASHING, _) => Err(Some(101)),
+            _ if pod.inputs.memory < self.memory_needed => Err(Some(KILLED)),
             (image::MISREADING, _) | (_, Some(Defect::Damaged)) => Err(Some(exit::DAMAGED)),
             (_, Some(Defect::Full)) => Err(Some(exit::DISK_FULL)),
             _ => self.start_member(ordinal, pod, index).map_err(Some),
@@ -229,7 +256,7 @@ impl World {
                     "  s-{ordinal} starts as member {}",
                     process.id
                 ));
-                pod.process = Some(process);
+                (pod.process, pod.facts.started_at) = (Some(process), Some(self.clock.now));
                 PodState::NotReady
             }
             Err(exit_status) => PodState::Failing {

@@ -2,6 +2,7 @@
 
 pub(crate) mod group;
 pub(crate) mod kubelet;
+pub(crate) mod restore;
 pub(crate) mod secrets;
 
 use std::collections::BTreeMap;
@@ -14,12 +15,14 @@ use ballast_operator::cluster::plan::{Singleton, Step};
 use ballast_operator::cluster::validate::{Desired, Settings, validate};
 use ballast_operator::crd::conditions::{self, ConditionState, Status};
 use ballast_operator::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
+use ballast_operator::quantity;
 use rand::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::group::Raft;
 use self::kubelet::{CheckPod, Claim, Pod};
+use self::restore::RestorePod;
 use self::secrets::Secrets;
 use crate::operator::Operator;
 
@@ -45,12 +48,20 @@ pub(crate) struct Inputs {
     pub hash: String,
     pub image: String,
     pub quota: i64,
+    /// The memory limit in bytes.
+    pub memory: i64,
 }
 
 impl Inputs {
     pub(crate) fn of(inputs: PodInputs) -> Arc<Self> {
+        let limits = inputs
+            .pod
+            .resources
+            .as_ref()
+            .and_then(|r| r.limits.as_ref());
         Arc::new(Self {
             hash: inputs.hash(),
+            memory: limits.map_or(i64::MAX, |all| quantity::bytes(&all["memory"]).unwrap()),
             image: inputs.image,
             quota: inputs.quota_bytes,
         })
@@ -84,13 +95,17 @@ pub(crate) struct World {
     pub rng: SmallRng,
     spec: Value,
     pub desired: Arc<Desired>,
+    /// What the spec calls for, with the quota that the last pass found safe.
     pub inputs: Arc<Inputs>,
     pub status: StoreClusterStatus,
+    /// An earlier status, as a backup program holds it.
+    pub saved_status: Option<Box<StoreClusterStatus>>,
     /// The parsed `status.stableInputs`.
     pub stable: Option<Arc<Inputs>>,
     pub claims: Vec<Claim>,
     pub pods: BTreeMap<u32, Pod>,
     pub check: Option<CheckPod>,
+    pub restore: Option<RestorePod>,
     pub services: Vec<Singleton>,
     /// `minAvailable` of the disruption budget.
     pub budget: Option<usize>,
@@ -99,6 +114,8 @@ pub(crate) struct World {
     pub backups_fail: bool,
     /// No node has room for another volume.
     pub nodes_full: bool,
+    /// A member with a lower memory limit is killed before it has opened its data.
+    pub memory_needed: i64,
     pub raft: Raft,
     pub operator: Operator,
     /// The steps that were carried out, and when.
@@ -125,16 +142,19 @@ impl World {
             spec,
             desired,
             status: StoreClusterStatus::default(),
+            saved_status: None,
             stable: None,
             claims: Vec::new(),
             pods: BTreeMap::new(),
             check: None,
+            restore: None,
             services: Vec::new(),
             budget: None,
             secrets: Secrets::default(),
             backups: Vec::new(),
             backups_fail: false,
             nodes_full: false,
+            memory_needed: 0,
             raft: Raft::default(),
             operator: Operator::default(),
             steps: Vec::new(),
@@ -168,6 +188,7 @@ impl World {
             now: self.clock.now + secs,
             next_event: None,
         };
+        self.run_restore();
         self.run_pods();
         self.run_volumes();
         self.run_group(secs);
