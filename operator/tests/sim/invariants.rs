@@ -339,7 +339,9 @@ impl World {
         let claims = self
             .claims
             .iter()
-            .filter(|claim| !(retains && claim.facts.retired));
+            .filter(|claim| !(retains && claim.facts.retired))
+            // An unmarked claim of an earlier StoreCluster may hold anything.
+            .filter(|claim| !claim.facts.inherited || claim.facts.marks.member_id.is_some());
         ensure(
             claims.count() == replicas && self.check.is_none() && self.restore.is_none(),
             "an object is left over",

@@ -188,23 +188,29 @@ impl World {
         }
     }
 
+    /// Returns whether a pod with this claim gets a node, and binds the claim if so.
+    pub(super) fn schedule(&mut self, index: usize) -> bool {
+        let Claim { facts, node, .. } = &mut self.claims[index];
+        let fits = matches!(node, Node::Up | Node::Partitioned)
+            && facts.presence.is_usable()
+            && !(facts.pending && self.nodes_full)
+            && facts.class.as_deref() != Some(MISSING_CLASS);
+        if fits {
+            facts.pending = false;
+            facts.capacity.get_or_insert(facts.requested);
+        }
+        fits
+    }
+
     /// Returns whether the pod still exists.
     fn run_stopped_pod(&mut self, ordinal: u32, pod: &mut Pod) -> bool {
         let index = self.claim_index(&pod.facts.claim);
         if pod.facts.node.is_none() {
-            let claim = index.map(|index| &mut self.claims[index]).filter(|claim| {
-                matches!(claim.node, Node::Up | Node::Partitioned)
-                    && claim.facts.presence.is_usable()
-                    && !(claim.facts.pending && self.nodes_full)
-                    && claim.facts.class.as_deref() != Some(MISSING_CLASS)
-            });
-            let Some(Claim { facts, .. }) = claim else {
+            if !index.is_some_and(|index| self.schedule(index)) {
                 pod.facts.state = PodState::Unschedulable("no node fits".into());
                 return pod.facts.deadline.is_none();
-            };
-            facts.pending = false;
-            facts.capacity.get_or_insert(facts.requested);
-            pod.facts.node = Some(format!("of-{}", facts.name));
+            }
+            pod.facts.node = Some(format!("of-{}", pod.facts.claim));
             pod.facts.state = PodState::NotReady;
         }
         let index = index.unwrap();

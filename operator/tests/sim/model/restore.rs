@@ -1,12 +1,12 @@
 //! Models the restore pod, and a StoreCluster that is deleted and applied again.
 
 use ballast_operator::agent::EXIT_NOT_EMPTY;
+use ballast_operator::cluster::plan::{Singleton, Step};
 use ballast_operator::cluster::view::Presence;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::World;
-use super::kubelet::Node;
 
 /// The pod that restores a backup onto a claim.
 #[derive(Clone)]
@@ -29,12 +29,10 @@ impl World {
             return;
         };
         let (index, tls) = (self.claim_index(&pod.claim), pod.tls);
-        let Some(index) = index.filter(|index| self.claims[*index].node == Node::Up) else {
+        let Some(index) = index.filter(|index| self.schedule(*index)) else {
             return;
         };
         let claim = &mut self.claims[index];
-        claim.facts.pending = false;
-        claim.facts.capacity.get_or_insert(claim.facts.requested);
         let exit_code = if claim.disk.id.is_none() || claim.restored_here {
             claim.restored_here = true;
             self.found(index, tls);
@@ -86,5 +84,7 @@ impl World {
 
     pub(crate) fn delete_services(&mut self) {
         (self.services, self.budget) = (Vec::new(), None);
+        // Until its next pass, the operator has not caught up.
+        self.operator.pending.push(Step::Apply(Singleton::Budget));
     }
 }
