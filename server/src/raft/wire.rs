@@ -59,6 +59,13 @@ pub(crate) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, WireError> {
     })
 }
 
+/// Drops a commit position that the leader of `vote` cannot have reached. openraft can pair an old
+/// vote with the commit position of the same member's later leadership. A follower that is still in
+/// the old term would then apply entries that have been overwritten.
+fn committed_under(vote: &Vote, committed: Option<LogId>) -> Option<LogId> {
+    committed.filter(|at| position(at).term <= vote.leader_id.term)
+}
+
 pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
     let entry = |entry| {
         let WalEntry {
@@ -76,7 +83,7 @@ pub(crate) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::Ap
     pb::AppendRequest {
         vote: Some(vote_to_pb(&request.vote)),
         previous: position_to_pb(request.prev_log_id.as_ref()),
-        committed: position_to_pb(request.leader_commit.as_ref()),
+        committed: position_to_pb(committed_under(&request.vote, request.leader_commit).as_ref()),
         entries: request.entries.iter().map(entry).collect(),
         previous_checksum: None,
     }
@@ -96,10 +103,11 @@ pub(crate) fn append_from_pb(
             payload: entry.payload,
         })
     };
+    let vote = vote_from_pb(request.vote)?;
     Ok(AppendEntriesRequest {
-        vote: vote_from_pb(request.vote)?,
+        vote,
         prev_log_id: position_from_pb(request.previous),
-        leader_commit: position_from_pb(request.committed),
+        leader_commit: committed_under(&vote, position_from_pb(request.committed)),
         entries: request
             .entries
             .into_iter()
@@ -190,4 +198,30 @@ pub(crate) fn transfer_from_pb(
         request.to,
         position_from_pb(request.last),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_position_of_a_later_leader_is_neither_sent_nor_accepted() {
+        for (term, is_kept) in [(2, true), (3, true), (4, false)] {
+            let committed = Some(pb::LogPosition { term, index: 7 });
+            let mut request = append_from_pb(pb::AppendRequest {
+                vote: Some(pb::Vote {
+                    term: 3,
+                    voted_for: 1,
+                    committed: true,
+                }),
+                committed,
+                ..Default::default()
+            })
+            .unwrap();
+            assert_eq!(request.leader_commit.is_some(), is_kept, "{term}");
+            request.leader_commit = position_from_pb(committed);
+            let sent = append_to_pb(&request).committed;
+            assert_eq!(sent, committed.filter(|_| is_kept), "{term}");
+        }
+    }
 }
