@@ -10,11 +10,16 @@ use crate::error::StorageError;
 /// Always left free for the log and for concurrent batches.
 const RESERVE_BYTES: u64 = 32 << 20;
 
+/// The bytes that this user may still write to the file system of `path`.
+pub fn available(path: &Path) -> Result<u64, StorageError> {
+    let stat = rustix::fs::statvfs(path)
+        .map_err(|error| StorageError::io("check free space in", path, error.into()))?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
 /// Fails unless the file system of `dir` has `bytes` free in addition to the reserve.
 pub fn check(dir: &Path, bytes: u64) -> Result<(), StorageError> {
-    let stat = rustix::fs::statvfs(dir)
-        .map_err(|error| StorageError::io("check free space in", dir, error.into()))?;
-    let available = stat.f_bavail.saturating_mul(stat.f_frsize);
+    let available = available(dir)?;
     let needed = bytes.saturating_add(RESERVE_BYTES);
     if available < needed {
         return Err(StorageError::NoRoom {

@@ -229,6 +229,16 @@ impl Store {
         self.shared.sizes()
     }
 
+    /// The size of all records and tables before compression, which a snapshot must hold.
+    pub fn data_bytes(&self) -> u64 {
+        self.shared.live_bytes()
+    }
+
+    /// The free space of the database's file system.
+    pub fn disk_free_bytes(&self) -> Result<u64, StorageError> {
+        crate::space::available(&self.shared.options.dir)
+    }
+
     /// The engine of the live database.
     pub fn engine(&self) -> Kind {
         self.shared.database.lock().kind
