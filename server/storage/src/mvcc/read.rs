@@ -25,6 +25,9 @@ use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 
+/// What a key of a result counts towards [`RangeOptions::bytes_max`] besides its content.
+const KEY_OVERHEAD_BYTES: u64 = 64;
+
 /// An immutable view of the key space at one revision. Cheap to clone; hold it only briefly.
 #[derive(Clone, Debug)]
 pub struct View {
@@ -43,7 +46,7 @@ pub struct RangeOptions {
     pub count_only: bool,
     /// Key, create, mod and version from the index, no lease and no value (etcd 3.7).
     pub keys_only: bool,
-    /// If the records exceed this size, fail with `TooLarge` before reading them. 0 means no limit.
+    /// If the result exceeds this size, fail with `TooLarge` before reading it. 0 means no limit.
     pub bytes_max: u64,
 }
 
@@ -165,6 +168,20 @@ impl View {
             }
             keyspace = newest;
         }
+    }
+
+    /// The keys that exist in a span, ascending, from the index alone.
+    pub fn live_keys<'a>(
+        &'a self,
+        span: Span<'a>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a KeyIndex)> {
+        let one = span.single.then(|| self.tree().get(span.start)).flatten();
+        let one = one.filter(|index| !index.head().is_tombstone());
+        let many = (!span.single).then(|| self.tree().live_from(span.start));
+        let many = many.into_iter().flatten();
+        one.map(|index| (span.start, index))
+            .into_iter()
+            .chain(many.take_while(move |(key, _)| span.is_before_end(key)))
     }
 
     /// The put written at exactly this revision, None if compacted away.
@@ -319,6 +336,7 @@ fn revision_of(keyspace: &Keyspace, asked: i64) -> Result<i64, MvccError> {
 }
 
 /// Reads a range of `keyspace`. `local` are records of a transaction that is not published yet.
+// Long because one pass over the index serves the limit, the size and the keys.
 pub(super) fn range(
     keyspace: &Keyspace,
     shared: &Shared,
@@ -347,13 +365,24 @@ pub(super) fn range(
     let mut found = Vec::new();
     let mut kvs = Vec::new();
     let mut all = true;
+    let mut seen = 0;
     let mut bytes = 0;
+    let is_too_large = |bytes| options.bytes_max > 0 && bytes > options.bytes_max;
     for_each(keyspace, &span, at, |key, record| {
-        if found.len() + kvs.len() == limit {
+        if seen == limit {
             all = false;
             return false;
         }
-        if options.keys_only {
+        seen += 1;
+        let content = if options.keys_only {
+            key.len() as u64
+        } else {
+            u64::from(record.bytes)
+        };
+        bytes += KEY_OVERHEAD_BYTES + content;
+        if is_too_large(bytes) {
+            // The scan goes on only to report the size.
+        } else if options.keys_only {
             kvs.push(KeyValue {
                 key: Bytes::copy_from_slice(key),
                 create_revision: record.create,
@@ -363,21 +392,20 @@ pub(super) fn range(
             });
         } else {
             found.push(record.revision());
-            bytes += u64::from(record.bytes);
         }
         true
     });
-    if options.bytes_max > 0 && bytes > options.bytes_max {
+    if is_too_large(bytes) {
         return Err(ReadError::TooLarge { bytes }.into());
     }
-    let seen = (found.len() + kvs.len()) as i64;
     let count = if all {
-        seen
+        seen as i64
     } else {
         count(keyspace, recent, &span, at)
     };
     if !options.keys_only {
         let current = at == keyspace.revision;
+        kvs.reserve_exact(found.len());
         for (record, kv) in found.iter().zip(shared.fetch(local, &found, current)?) {
             match kv {
                 Some(kv) => kvs.push(KeyValue::clone(&kv)),

@@ -185,7 +185,12 @@ impl Changes {
                 created,
                 key,
             });
+            // Within the loop, so that a large delete does not grow the queue.
+            self.evict();
         }
+    }
+
+    fn evict(&mut self) {
         while self.queue.len() > CHANGES_MAX || self.bytes > CHANGES_BYTES_MAX {
             let Some(gone) = self.queue.pop_front() else {
                 return;

@@ -174,6 +174,8 @@ impl<'a> WriteTxn<'a> {
             .take_while(|key| span.is_before_end(key))
             .map(Bytes::copy_from_slice)
             .collect();
+        self.records.reserve(keys.len());
+        self.events.reserve(keys.len());
         Ok(keys.into_iter().map(|key| self.delete(key)).collect())
     }
 
