@@ -115,6 +115,7 @@ pub struct Config {
     pub value_cache_bytes: u64,
     pub storage_engine: Kind,
     pub response_memory_bytes: u64,
+    pub write_memory_bytes: u64,
     pub auto_compaction: AutoCompaction,
 
     pub txn_ops_max: usize,

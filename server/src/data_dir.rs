@@ -110,6 +110,11 @@ impl DataDir {
         })
     }
 
+    /// The file that `context/data_limit.rs` keeps.
+    pub fn quota_baseline(&self) -> PathBuf {
+        self.db.with_file_name("quota-baseline")
+    }
+
     /// Creates an empty file where etcd has its database. Some start scripts remove a member from
     /// its cluster if that file is missing.
     pub fn create_snap_db_placeholder(&self) -> Result<(), DataDirError> {

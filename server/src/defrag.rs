@@ -261,6 +261,13 @@ impl Defragmenter {
         }
     }
 
+    /// Waits while a running compaction may still bring the uncompressed data below `bytes`.
+    pub async fn wait_for_less_data(&self, bytes: u64) {
+        while self.is_freeing() && self.store.data_bytes() >= bytes {
+            tokio::time::sleep(COMPACTION_POLL).await;
+        }
+    }
+
     /// True when a running compaction is worth waiting for: its records count as live until they
     /// are deleted. A compaction that a snapshot holds back may take too long.
     fn is_freeing(&self) -> bool {

@@ -6,8 +6,10 @@
 //!
 //! etcd: server/lease.
 
+mod keys;
 pub mod lessor;
 
+pub use keys::LeaseKeys;
 pub use lessor::{Lessor, Renewal};
 
 /// Why a lease is not granted.

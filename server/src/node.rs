@@ -82,7 +82,7 @@ pub struct Node {
     peering: Group,
     spans: Option<Exporter>,
     /// Holds the lock on the data directory.
-    _data_dir: DataDir,
+    data_dir: DataDir,
 }
 
 impl Node {
@@ -113,6 +113,7 @@ impl Node {
         let raft = start_raft(&replica, &config, &identity, &security.peer, &data_dir).await?;
         let limits = Limits {
             response_memory_bytes: config.response_memory_bytes,
+            write_memory_bytes: config.write_memory_bytes,
             txn_ops_max: config.txn_ops_max,
             request_bytes_max: config.request_bytes_max,
             quota_bytes: config.quota_bytes,
@@ -143,7 +144,7 @@ impl Node {
             serving: Group::default(),
             peering: Group::default(),
             spans,
-            _data_dir: data_dir,
+            data_dir,
         };
         node.start_loops(&config);
         // Peers must reach this member before there can be a leader.
@@ -155,6 +156,7 @@ impl Node {
             published = node.publish(&config) => published?,
             end = node.failed() => return Err(StartError::Ended(end)),
         }
+        node.load_data_limit();
         node.serve(clients, &connection_limit, &security, &config, &http);
         tracing::info!(
             etcd_version = API_VERSION,
@@ -168,6 +170,14 @@ impl Node {
     /// Resolves when the member cannot go on, and says why.
     pub async fn failed(&self) -> End {
         self.context.raft.failed().await
+    }
+
+    fn load_data_limit(&self) {
+        let context = &self.context;
+        if let Some(quota) = context.limits.quota_bytes {
+            let (path, held) = (self.data_dir.quota_baseline(), context.store.data_bytes());
+            context.data_limit.load(&path, quota, held);
+        }
     }
 
     fn start_loops(&self, config: &Config) {

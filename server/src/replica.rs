@@ -8,6 +8,7 @@ use ballast_storage::mvcc::Store;
 use ballast_storage::schema::{Table, meta};
 use prost::Message;
 
+use crate::apply::waiters::Waiters;
 use crate::apply::{Alarms, Applier};
 use crate::auth::{Accounts, AuthStore};
 use crate::bootstrap::Identity;
@@ -48,6 +49,7 @@ pub struct Replica {
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
     pub insight: Arc<Insight>,
+    pub waiters: Arc<Waiters>,
 }
 
 impl Replica {
@@ -92,6 +94,7 @@ impl Replica {
         Ok(Self {
             hub: Hub::new(Arc::clone(&store), watch_metrics),
             insight: Arc::default(),
+            waiters: Arc::default(),
             lessor: Arc::new(lessor),
             alarms: Arc::new(alarms),
             auth: Arc::new(AuthStore::new(accounts)),
@@ -110,6 +113,7 @@ impl Replica {
             cluster: Arc::clone(&self.cluster),
             hub: Arc::clone(&self.hub),
             insight: Arc::clone(&self.insight),
+            waiters: Arc::clone(&self.waiters),
         }
     }
 }

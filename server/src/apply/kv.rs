@@ -6,7 +6,8 @@ use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
 use ballast_storage::mvcc::{RangeOptions, View, WriteTxn};
 
-use super::range::Ranged;
+use super::range::{Ranged, current_bytes};
+use super::waiters::Reads;
 use super::{ApplyError, Failure};
 use crate::lease::Lessor;
 
@@ -30,16 +31,21 @@ pub(super) fn put(
     txn: &mut WriteTxn<'_>,
     lessor: &Lessor,
     request: &pb::PutRequest,
+    reads: &mut Reads<'_>,
 ) -> Result<pb::PutResponse, Failure> {
-    let before = if request.prev_kv || request.ignore_value || request.ignore_lease {
+    let keeps = request.ignore_value || request.ignore_lease;
+    if request.prev_kv || keeps {
         crate::metrics::RANGES.inc();
+    }
+    let prev_kv = request.prev_kv && reads.admit(|| current_bytes(txn, &request.key, &[]))?;
+    let before = if prev_kv || keeps {
         current(txn, &request.key)?
     } else {
         None
     };
     let mut value = request.value.clone();
     let mut lease = request.lease;
-    if request.ignore_value || request.ignore_lease {
+    if keeps {
         let before = before.as_ref().ok_or(ApplyError::KeyNotFound)?;
         if request.ignore_value {
             value = before.value.clone();
@@ -54,7 +60,7 @@ pub(super) fn put(
     crate::metrics::PUT_BYTES.add((request.key.len() + request.value.len()) as i64);
     Ok(pb::PutResponse {
         header: Some(super::header_at(txn.revision())),
-        prev_kv: before.filter(|_| request.prev_kv),
+        prev_kv: before.filter(|_| prev_kv),
     })
 }
 
@@ -62,14 +68,16 @@ pub(super) fn delete_range(
     txn: &mut WriteTxn<'_>,
     lessor: &Lessor,
     request: &pb::DeleteRangeRequest,
+    reads: &mut Reads<'_>,
 ) -> Result<pb::DeleteRangeResponse, Failure> {
-    let prev_kvs = if request.prev_kv {
+    let mut prev_kvs = Vec::new();
+    if request.prev_kv {
         crate::metrics::RANGES.inc();
-        txn.range(&request.key, &request.range_end, &RangeOptions::default())?
-            .kvs
-    } else {
-        Vec::new()
-    };
+        let (key, end) = (&request.key, &request.range_end);
+        if reads.admit(|| current_bytes(txn, key, end))? {
+            prev_kvs = txn.range(key, end, &RangeOptions::default())?.kvs;
+        }
+    }
     let touched = txn.delete_range(&request.key, &request.range_end)?;
     for one in &touched {
         lessor.move_key(&one.key, one.old_lease, 0);

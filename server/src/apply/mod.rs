@@ -3,16 +3,19 @@
 //! Promises: apply is deterministic, and reads no clock, randomness, configuration or network. Each
 //! entry is one store transaction, committed even if the command is refused, so that the applied
 //! position advances. Its events then go to the watch hub, and only then is the client answered.
+//! What a response reads from the store never affects the state (`waiters.rs`).
 //!
 //! etcd: server/etcdserver/apply.
 
 pub mod alarm;
 mod cluster;
+pub mod demand;
 mod kv;
 mod lease;
 pub mod quota;
 pub mod range;
 pub mod txn;
+pub mod waiters;
 
 use std::sync::Arc;
 
@@ -30,6 +33,7 @@ use crate::insight::Insight;
 use crate::lease::{GrantError, Lessor};
 use crate::watch::Hub;
 pub use alarm::Alarms;
+use waiters::{Reads, Waiters};
 
 /// Called by the Raft layer for each committed entry, in log order, from one thread at a time.
 pub trait Apply: Send + Sync + std::fmt::Debug {
@@ -53,7 +57,8 @@ pub struct GroupMember {
     pub is_learner: bool,
 }
 
-/// The answer to one command, equal on all replicas.
+/// The answer to one command. It holds keys and values only on the member where a caller waits, and
+/// is otherwise equal on all replicas.
 #[derive(Debug, Clone)]
 pub struct Applied {
     /// The store's revision after the command, for the response header.
@@ -119,8 +124,6 @@ pub enum ApplyError {
     /// An auth command does not fit the users and roles that exist.
     #[error(transparent)]
     Auth(Error),
-    #[error("unknown command {0}")]
-    Unknown(String),
 }
 
 impl From<GrantError> for ApplyError {
@@ -167,6 +170,7 @@ pub struct Applier {
     pub cluster: Arc<Cluster>,
     pub hub: Arc<Hub>,
     pub insight: Arc<Insight>,
+    pub waiters: Arc<Waiters>,
 }
 
 impl Apply for Applier {
@@ -179,7 +183,7 @@ impl Apply for Applier {
             Err(Failure::Refused(refusal)) => Err(refusal),
             Err(Failure::Fatal(error)) => crate::fatal::stop_on_damage(&error),
             Err(Failure::TooLarge { .. }) => {
-                unreachable!("apply reads without a size limit")
+                unreachable!("apply measures a read before it makes it")
             }
         };
         let committed = self.publish(txn);
@@ -236,18 +240,20 @@ impl Applier {
             .auth
             .check_entry(request.header.as_ref(), kind, &self.lessor);
         allowed.map_err(ApplyError::Denied)?;
+        let reads = &mut Reads::of(&self.waiters, request);
         Ok(match kind {
             Kind::Put(put) => {
                 if put.lease != 0 || put.ignore_value || put.ignore_lease {
                     kv::check_put(&self.store.view(), &self.lessor, put)?;
                 }
-                Answer::Put(kv::put(txn, &self.lessor, put)?)
+                Answer::Put(kv::put(txn, &self.lessor, put, reads)?)
             }
             Kind::Txn(request) => {
-                Answer::Txn(txn::apply(&self.store.view(), txn, &self.lessor, request)?)
+                let view = self.store.view();
+                Answer::Txn(txn::apply(&view, txn, &self.lessor, request, reads)?)
             }
             Kind::DeleteRange(delete) => {
-                Answer::DeleteRange(kv::delete_range(txn, &self.lessor, delete)?)
+                Answer::DeleteRange(kv::delete_range(txn, &self.lessor, delete, reads)?)
             }
             Kind::Compaction(request) => {
                 Answer::Compaction(txn.compact(request.revision).map_err(ApplyError::from)?)

@@ -60,12 +60,8 @@ pub fn range_within(
     bytes_max: u64,
 ) -> Result<pb::RangeResponse, ReadError> {
     let options = RangeOptions {
-        revision: request.revision,
-        limit: store_limit(request),
-        count_only: request.count_only,
-        // The index holds no values to sort by.
-        keys_only: request.keys_only && request.sort_target != SortTarget::Value as i32,
         bytes_max,
+        ..options(request)
     };
     let mut result = source.range_raw(&request.key, &request.range_end, &options)?;
     filter(&mut result.kvs, request);
@@ -89,6 +85,48 @@ pub fn range_within(
         more,
         count: result.count,
     })
+}
+
+/// The size of what [`range`] would read, from the index alone.
+pub(super) fn bytes(source: &impl Ranged, request: &pb::RangeRequest) -> Result<u64, ReadError> {
+    if request.count_only {
+        return Ok(0);
+    }
+    measure(source, &request.key, &request.range_end, options(request))
+}
+
+/// Like [`bytes`], for the current keys and values of a range.
+pub(super) fn current_bytes(
+    source: &impl Ranged,
+    key: &[u8],
+    end: &[u8],
+) -> Result<u64, ReadError> {
+    measure(source, key, end, RangeOptions::default())
+}
+
+/// A read with a limit of one byte fails and reports its size, unless it finds nothing.
+fn measure(
+    source: &impl Ranged,
+    key: &[u8],
+    end: &[u8],
+    mut options: RangeOptions,
+) -> Result<u64, ReadError> {
+    options.bytes_max = 1;
+    match source.range_raw(key, end, &options) {
+        Err(ReadError::TooLarge { bytes }) => Ok(bytes),
+        found => found.map(|_| 0),
+    }
+}
+
+fn options(request: &pb::RangeRequest) -> RangeOptions {
+    RangeOptions {
+        revision: request.revision,
+        limit: store_limit(request),
+        count_only: request.count_only,
+        // The index holds no values to sort by.
+        keys_only: request.keys_only && request.sort_target != SortTarget::Value as i32,
+        bytes_max: 0,
+    }
 }
 
 /// True when the request wants keys in the store's own order, ascending.

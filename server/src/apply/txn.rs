@@ -17,15 +17,29 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
 
+use super::waiters::Reads;
 use super::{ApplyError, Failure, kv, range};
 use crate::lease::Lessor;
 
-/// True when both branches hold only ranges, so that the transaction needs no log entry.
+/// True when the transaction holds only ranges at every depth, so that it needs no log entry.
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
-    ops(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
+    ops(request).all(|op| match &op.request {
+        Some(Request::RequestRange(_)) => true,
+        Some(Request::RequestTxn(txn)) => is_read_only(txn),
+        _ => false,
+    })
 }
 
-/// True when every operation is a serializable range.
+/// The number of compares and operations at every depth.
+pub fn operations(request: &pb::TxnRequest) -> usize {
+    let inner = ops(request).map(|op| match &op.request {
+        Some(Request::RequestTxn(txn)) => 1 + operations(txn),
+        _ => 1,
+    });
+    request.compare.len() + inner.sum::<usize>()
+}
+
+/// True when every operation is a serializable range. As in etcd, a nested transaction is not.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     ops(request)
         .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
@@ -35,65 +49,58 @@ fn ops(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RequestOp> {
     request.success.iter().chain(&request.failure)
 }
 
-/// Answers a read-only transaction from one view. Fails with `TooLarge` if its ranges together
-/// exceed `bytes_max` (0: no limit).
-pub fn read(
-    view: &View,
-    request: &pb::TxnRequest,
-    bytes_max: u64,
-) -> Result<pb::TxnResponse, Failure> {
-    let path = choose(view, request)?;
-    let mut responses = Vec::new();
-    let mut bytes = 0;
-    for op in path.ops(request) {
-        let Some(Request::RequestRange(range)) = &op.request else {
-            return Err(ApplyError::Unknown("write in a read-only txn".to_owned()).into());
-        };
-        check_range(view, range)?;
-        // Each range gets the remaining bytes, but at least one, because 0 means no limit.
-        let left = bytes_max
-            .saturating_sub(bytes)
-            .max(u64::from(bytes_max > 0));
-        let response = match range::range_within(view, range, left) {
-            Ok(response) => response,
-            Err(ReadError::TooLarge { .. }) => return Err(whole_size(view, request, &path)),
-            Err(error) => return Err(error.into()),
-        };
-        bytes += response.kvs.iter().map(record_bytes).sum::<u64>();
-        responses.push(response);
+/// A read-only transaction whose compares and checks have passed on one view.
+#[derive(Debug)]
+pub struct Read<'a> {
+    view: &'a View,
+    request: &'a pb::TxnRequest,
+    path: Path,
+    ranges: Vec<&'a pb::RangeRequest>,
+}
+
+impl<'a> Read<'a> {
+    pub fn new(view: &'a View, request: &'a pb::TxnRequest) -> Result<Self, Failure> {
+        let path = choose(view, request)?;
+        let mut ranges = Vec::new();
+        path.collect_ranges(request, &mut ranges);
+        for range in &ranges {
+            check_range(view, range)?;
+        }
+        Ok(Self {
+            view,
+            request,
+            path,
+            ranges,
+        })
     }
-    // etcd's metrics count each compare as a range.
-    let ranges = request.compare.len() + responses.len();
-    count(ranges, ranges);
-    Ok(pb::TxnResponse {
-        header: Some(super::header_at(view.revision())),
-        succeeded: path.succeeded,
-        responses: responses
-            .into_iter()
-            .map(|range| pb::ResponseOp {
-                response: Some(Response::ResponseRange(range)),
-            })
-            .collect(),
-    })
-}
 
-fn record_bytes(kv: &KeyValue) -> u64 {
-    (kv.key.len() + kv.value.len()) as u64
-}
-
-/// Sums the sizes of the ranges. A read with a limit of one byte fails and reports its size.
-fn whole_size(view: &View, request: &pb::TxnRequest, path: &Path) -> Failure {
-    let mut total = 0;
-    for op in path.ops(request) {
-        if let Some(Request::RequestRange(range)) = &op.request {
-            match range::range_within(view, range, 1) {
-                Err(ReadError::TooLarge { bytes }) => total += bytes,
-                Ok(_) => {}
-                Err(error) => return error.into(),
+    /// The size of the response. None if the ranges other than the largest exceed `others_max`.
+    pub fn bytes(&self, others_max: u64) -> Result<Option<u64>, Failure> {
+        let (mut total, mut largest) = (0, 0);
+        for range in &self.ranges {
+            let bytes = range::bytes(self.view, range)?;
+            total += bytes;
+            largest = bytes.max(largest);
+            if total - largest > others_max {
+                return Ok(None);
             }
         }
+        Ok(Some(total))
     }
-    Failure::TooLarge { bytes: total }
+
+    pub fn response(&self) -> Result<pb::TxnResponse, Failure> {
+        let mut response = respond(self.request, &self.path, &mut |request| {
+            let Request::RequestRange(range) = request else {
+                unreachable!("the transaction is read-only");
+            };
+            Ok(Response::ResponseRange(range::range(self.view, range)?))
+        })?;
+        response.header = Some(super::header_at(self.view.revision()));
+        // etcd's metrics count each compare as a range.
+        let ranges = self.request.compare.len() + self.ranges.len();
+        count(ranges, ranges);
+        Ok(response)
+    }
 }
 
 /// Applies a transaction; `view` is the state before it.
@@ -102,10 +109,15 @@ pub fn apply(
     txn: &mut WriteTxn<'_>,
     lessor: &Lessor,
     request: &pb::TxnRequest,
+    reads: &mut Reads<'_>,
 ) -> Result<pb::TxnResponse, Failure> {
+    // Release 0.2.0 proposes nested reads. They change nothing, and no caller waits for them here.
+    if is_read_only(request) {
+        return Ok(pb::TxnResponse::default());
+    }
     let path = choose(view, request)?;
     check(view, lessor, request, &path, &mut Vec::new())?;
-    let mut response = execute(txn, lessor, request, &path)?;
+    let mut response = respond(request, &path, &mut |op| execute(txn, lessor, op, reads))?;
     response.header = Some(super::header_at(txn.revision()));
     let ranges = path
         .ops(request)
@@ -127,6 +139,7 @@ fn count(ranges: usize, ops: usize) {
 }
 
 /// The branch taken, and those of the transactions nested in it, in order.
+#[derive(Debug)]
 struct Path {
     succeeded: bool,
     nested: Vec<Path>,
@@ -138,6 +151,20 @@ impl Path {
             &request.success
         } else {
             &request.failure
+        }
+    }
+
+    fn collect_ranges<'a>(&self, request: &'a pb::TxnRequest, out: &mut Vec<&'a pb::RangeRequest>) {
+        let mut nested = self.nested.iter();
+        for op in self.ops(request) {
+            match &op.request {
+                Some(Request::RequestRange(range)) => out.push(range),
+                Some(Request::RequestTxn(txn)) => {
+                    let path = nested.next().expect("choose made one path per nested txn");
+                    path.collect_ranges(txn, out);
+                }
+                _ => {}
+            }
         }
     }
 }
@@ -203,29 +230,21 @@ fn check_range(view: &View, request: &pb::RangeRequest) -> Result<(), Failure> {
     Ok(())
 }
 
-fn execute(
-    txn: &mut WriteTxn<'_>,
-    lessor: &Lessor,
+/// Builds the response along `path`. `run` is called for every operation but nested transactions.
+fn respond(
     request: &pb::TxnRequest,
     path: &Path,
+    run: &mut impl FnMut(&Request) -> Result<Response, Failure>,
 ) -> Result<pb::TxnResponse, Failure> {
     let mut nested = path.nested.iter();
     let mut responses = Vec::with_capacity(path.ops(request).len());
     for op in path.ops(request) {
         let response = match &op.request {
-            Some(Request::RequestRange(range)) => {
-                Some(Response::ResponseRange(range::range(txn, range)?))
-            }
-            Some(Request::RequestPut(put)) => {
-                Some(Response::ResponsePut(kv::put(txn, lessor, put)?))
-            }
-            Some(Request::RequestDeleteRange(delete)) => Some(Response::ResponseDeleteRange(
-                kv::delete_range(txn, lessor, delete)?,
-            )),
             Some(Request::RequestTxn(inner)) => {
                 let path = nested.next().expect("choose made one path per nested txn");
-                Some(Response::ResponseTxn(execute(txn, lessor, inner, path)?))
+                Some(Response::ResponseTxn(respond(inner, path, run)?))
             }
+            Some(request) => Some(run(request)?),
             None => None,
         };
         responses.push(pb::ResponseOp { response });
@@ -237,6 +256,25 @@ fn execute(
     })
 }
 
+fn execute(
+    txn: &mut WriteTxn<'_>,
+    lessor: &Lessor,
+    request: &Request,
+    reads: &mut Reads<'_>,
+) -> Result<Response, Failure> {
+    Ok(match request {
+        Request::RequestRange(range) if reads.admit(|| range::bytes(txn, range))? => {
+            Response::ResponseRange(range::range(txn, range)?)
+        }
+        Request::RequestRange(_) => Response::ResponseRange(pb::RangeResponse::default()),
+        Request::RequestPut(put) => Response::ResponsePut(kv::put(txn, lessor, put, reads)?),
+        Request::RequestDeleteRange(delete) => {
+            Response::ResponseDeleteRange(kv::delete_range(txn, lessor, delete, reads)?)
+        }
+        Request::RequestTxn(_) => unreachable!("respond descends into it"),
+    })
+}
+
 /// A compare over a range holds when it holds for every key. An empty range counts as one key with
 /// zero in every field, except that a value compare is then false: an absent value must not pass
 /// for an empty one.
@@ -244,20 +282,27 @@ fn execute(
 /// A value that cannot be read is an error, never "false": this replica alone would take the other
 /// branch.
 fn holds(view: &View, compare: &pb::Compare) -> Result<bool, ReadError> {
-    let options = RangeOptions {
-        // The index has every field except the value and the lease.
-        keys_only: !matches!(
-            CompareTarget::try_from(compare.target),
-            Ok(CompareTarget::Value | CompareTarget::Lease)
-        ),
-        ..RangeOptions::default()
-    };
-    let result = view.range(&compare.key, &compare.range_end, &options)?;
-    if result.kvs.is_empty() {
-        return Ok(compare.target != CompareTarget::Value as i32
-            && holds_for(compare, &KeyValue::default()));
+    let needs_value = compare.target == CompareTarget::Value as i32;
+    let mut is_empty = true;
+    // One key at a time, so that the size of the range does not matter for memory.
+    for (key, index) in view.live_keys(Span::new(&compare.key, &compare.range_end)) {
+        is_empty = false;
+        let kv = if needs_value {
+            view.range(key, &[], &RangeOptions::default())?.kvs.pop()
+        } else {
+            Some(KeyValue {
+                create_revision: index.head().create,
+                mod_revision: index.head().main,
+                version: index.head().version,
+                lease: index.lease(),
+                ..KeyValue::default()
+            })
+        };
+        if !kv.is_some_and(|kv| holds_for(compare, &kv)) {
+            return Ok(false);
+        }
     }
-    Ok(result.kvs.iter().all(|kv| holds_for(compare, kv)))
+    Ok(!is_empty || (!needs_value && holds_for(compare, &KeyValue::default())))
 }
 
 fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
@@ -309,6 +354,7 @@ mod tests {
     use sha2::{Digest, Sha256};
 
     use super::*;
+    use crate::apply::waiters::Waiters;
     use crate::clock::Clock;
 
     fn compare(target: CompareTarget, result: CompareResult, operand: TargetUnion) -> pb::Compare {
@@ -356,16 +402,24 @@ mod tests {
             }
         }
         let operand = TargetUnion::Value(value.into());
-        let request = pb::TxnRequest {
+        let mut request = pb::TxnRequest {
             compare: vec![compare(CompareTarget::Value, CompareResult::Equal, operand)],
             ..Default::default()
         };
-        let lessor = Lessor::new(Clock::default(), None);
-        let mut txn = store.begin(LogPosition { term: 1, index: 2 });
-        let applied = apply(&store.view(), &mut txn, &lessor, &request);
-        assert!(matches!(applied, Err(Failure::Fatal(_))), "{applied:?}");
-        let answer = read(&store.view(), &request, 0);
+        let view = store.view();
+        let answer = Read::new(&view, &request);
         assert!(matches!(answer, Err(Failure::Fatal(_))), "{answer:?}");
+
+        let (lessor, waiters) = (Lessor::new(Clock::default(), None), Waiters::default());
+        let mut txn = store.begin(LogPosition { term: 1, index: 2 });
+        let reads = &mut Reads::of(&waiters, &pb::InternalRaftRequest::default());
+        // An entry that only reads is not evaluated, and so does not meet the damage.
+        apply(&view, &mut txn, &lessor, &request, reads).unwrap();
+        request.success.push(pb::RequestOp {
+            request: Some(Request::RequestPut(pb::PutRequest::default())),
+        });
+        let applied = apply(&view, &mut txn, &lessor, &request, reads);
+        assert!(matches!(applied, Err(Failure::Fatal(_))), "{applied:?}");
     }
 
     #[test]

@@ -174,6 +174,7 @@ flags! {
     SNAP_DB_PLACEHOLDER = flag("snap-db-placeholder", "false", Bool, Used);
     VALUE_CACHE_BYTES = flag("value-cache-bytes", AUTO, AutoUint, Used);
     RESPONSE_MEMORY_BYTES = flag("response-memory-bytes", AUTO, AutoUint, Used);
+    WRITE_MEMORY_BYTES = flag("write-memory-bytes", AUTO, AutoUint, Used);
     CONNECTION_MEMORY_BYTES = flag("connection-memory-bytes", AUTO, AutoUint, Used);
     MAX_CLIENT_CONNECTIONS = flag("max-client-connections", AUTO, AutoUint, Used);
     REQUEST_RECEIVE_TIMEOUT = flag("request-receive-timeout", "30s", Duration, Used);

@@ -1,9 +1,11 @@
 //! Finds the process's memory limit and derives the `auto` cache and response sizes from it.
 //!
-//! The limit is the smallest of the machine's memory and the limits of the process's cgroup and its
-//! ancestors (cgroup v2 or v1).
+//! The limit is the smallest of the machine's memory, the limits of the process's cgroup and its
+//! ancestors (cgroup v2 or v1), and `ulimit -d` and `-v`.
 
 use std::path::{Path, PathBuf};
+
+use rustix::process::{Resource, getrlimit};
 
 const MIB: u64 = 1024 * 1024;
 /// Assumed when no limit can be read.
@@ -22,6 +24,11 @@ pub fn response_budget_default(limit: u64) -> u64 {
     (limit / 4).clamp(64 * MIB, 4096 * MIB)
 }
 
+/// The default of `--write-memory-bytes`. A member holds one such write at a time.
+pub fn write_default(limit: u64) -> u64 {
+    (limit / 3).max(64 * MIB)
+}
+
 /// The default of `--connection-memory-bytes`. The floor is high, because exceeding it disconnects.
 pub fn connection_budget_default(limit: u64) -> u64 {
     (limit / 4).clamp(256 * MIB, 4096 * MIB)
@@ -34,7 +41,9 @@ pub fn connections_default(limit: u64) -> u64 {
 
 /// Bytes that this process may use.
 pub fn limit() -> u64 {
-    limit_below(Path::new("/"))
+    let ulimits = [Resource::Data, Resource::As].into_iter();
+    let ulimits = ulimits.filter_map(|resource| getrlimit(resource).current);
+    ulimits.fold(limit_below(Path::new("/")), u64::min)
 }
 
 fn limit_below(root: &Path) -> u64 {

@@ -97,6 +97,7 @@ fn read_fields(values: &Values, warnings: &mut Vec<String>) -> Result<Config, St
             flags::RESPONSE_MEMORY_BYTES,
             response_budget_default,
         ),
+        write_memory_bytes: write_memory_bytes(values),
         auto_compaction: auto_compaction(values, warnings)?,
         txn_ops_max: values.u64(flags::MAX_TXN_OPS) as usize,
         request_bytes_max: request_bytes_max(values, warnings),
@@ -259,6 +260,13 @@ fn bootstrap_defrag_bytes(values: &Values) -> Option<u64> {
 /// The flag's value, or for "auto" a share of the memory limit.
 fn memory_size(values: &Values, flag: &Flag, share: fn(u64) -> u64) -> u64 {
     values.bytes(flag).unwrap_or_else(|| share(memory::limit()))
+}
+
+fn write_memory_bytes(values: &Values) -> u64 {
+    match memory_size(values, flags::WRITE_MEMORY_BYTES, memory::write_default) {
+        0 => u64::MAX,
+        bytes => bytes,
+    }
 }
 
 fn client_limits(values: &Values) -> ClientLimits {

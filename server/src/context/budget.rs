@@ -2,10 +2,10 @@
 //!
 //!     large range --> take(bytes) --> read, encode --> send in chunks --> release
 //!
-//! Promises: the values and encoded bytes of all large reads fit the budget. A read that exceeds
-//! the whole budget runs alone. A client that stops reading loses its response after a minute, so
-//! it cannot block others for ever.
-//! Not here: small responses, streams (each holds one part), and the responses of writes.
+//! Promises: the values and encoded bytes of all large responses fit the budget. A range that
+//! exceeds the whole budget runs alone. A client that stops reading loses its response after a
+//! minute, so it cannot block others for ever.
+//! Not here: small responses, and streams (each holds one part).
 //!
 //! etcd has no such bound.
 
@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::apply::waiters::Room;
 use crate::clock::Clock;
 
 /// A response up to this size takes no permit.
@@ -62,16 +63,86 @@ impl Budget {
         (u64::from(self.units_max) - self.units.available_permits() as u64) * UNIT_BYTES
     }
 
+    /// The largest response that fits.
+    pub fn response_bytes_max(&self) -> u64 {
+        (u64::from(self.units_max) * UNIT_BYTES / COPIES).max(SMALL_RESPONSE_BYTES)
+    }
+
     /// Waits until the budget has room for a response of this size.
     pub async fn take(&self, response_bytes: u64) -> Result<Share, Status> {
-        let units = response_bytes.saturating_mul(COPIES) / UNIT_BYTES;
-        let units = u32::try_from(units).unwrap_or(u32::MAX);
+        Ok(Share(Arc::new(self.acquire(response_bytes).await?)))
+    }
+
+    /// Like [`Self::take`], for the response to a write, whose size is only an estimate.
+    pub async fn reserve(&self, estimate: u64) -> Result<Reservation, Status> {
+        let mut state = Reserved::default();
+        if estimate > SMALL_RESPONSE_BYTES {
+            state.permit = Some(self.acquire(estimate).await?);
+        }
+        Ok(Reservation {
+            budget: self.clone(),
+            state: Mutex::new(state),
+        })
+    }
+
+    async fn acquire(&self, response_bytes: u64) -> Result<OwnedSemaphorePermit, Status> {
         // A response larger than the budget takes all of it.
-        let waiting = Arc::clone(&self.units).acquire_many_owned(units.clamp(1, self.units_max));
+        let units = units_of(response_bytes).clamp(1, self.units_max);
+        let waiting = Arc::clone(&self.units).acquire_many_owned(units);
         match tokio::time::timeout(self.wait_max, waiting).await {
-            Ok(Ok(permit)) => Ok(Share(Arc::new(permit))),
+            Ok(Ok(permit)) => Ok(permit),
             _ => Err(Error::RequestTooManyRequests.into()),
         }
+    }
+}
+
+fn units_of(response_bytes: u64) -> u32 {
+    u32::try_from(response_bytes.saturating_mul(COPIES) / UNIT_BYTES).unwrap_or(u32::MAX)
+}
+
+/// The room for the response to a write. Apply cannot wait, so the response may outgrow its
+/// estimate only by the size of a small response and by what is free in the budget.
+#[derive(Debug)]
+pub struct Reservation {
+    budget: Budget,
+    state: Mutex<Reserved>,
+}
+
+#[derive(Debug, Default)]
+struct Reserved {
+    permit: Option<OwnedSemaphorePermit>,
+    used_bytes: u64,
+    is_exceeded: bool,
+}
+
+impl Reservation {
+    pub fn is_exceeded(&self) -> bool {
+        self.state.lock().is_exceeded
+    }
+
+    /// Passes the room on to the finished response.
+    pub fn share(&self) -> Option<Share> {
+        let permit = self.state.lock().permit.take()?;
+        Some(Share(Arc::new(permit)))
+    }
+}
+
+impl Room for Reservation {
+    fn extend(&self, bytes: u64) -> bool {
+        let mut state = self.state.lock();
+        state.used_bytes += bytes;
+        let needed = units_of(state.used_bytes.saturating_sub(SMALL_RESPONSE_BYTES));
+        let held = state.permit.as_ref();
+        let missing = needed.saturating_sub(held.map_or(0, |it| it.num_permits() as u32));
+        if missing > 0 {
+            let more = Arc::clone(&self.budget.units).try_acquire_many_owned(missing);
+            match (more, &mut state.permit) {
+                (Ok(more), Some(permit)) => permit.merge(more),
+                (Ok(more), None) => state.permit = Some(more),
+                (Err(_), _) => state.is_exceeded = true,
+            }
+        }
+        !state.is_exceeded
     }
 }
 

@@ -23,6 +23,8 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Memory that large responses may hold together.
     pub response_memory_bytes: u64,
+    /// Memory that one log entry may hold on every member.
+    pub write_memory_bytes: u64,
     /// None when the quota is switched off.
     pub quota_bytes: Option<u64>,
     /// The quota that Status reports. A negative flag value is reported unchanged.

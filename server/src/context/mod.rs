@@ -1,8 +1,10 @@
 //! Defines `Context`, through which services and jobs propose, read and reach the member's state.
 
+mod admit;
 mod authorize;
 pub mod budget;
 pub mod call;
+mod data_limit;
 pub mod fair_share;
 pub mod header;
 mod limits;
@@ -18,6 +20,7 @@ use ballast_storage::mvcc::Store;
 use tonic::Status;
 
 use crate::apply::Alarms;
+use crate::apply::waiters::Waiters;
 use crate::auth::AuthStore;
 use crate::clock::Clock;
 use crate::cluster::Cluster;
@@ -34,6 +37,7 @@ use crate::replica::Replica;
 use crate::tls::Tls;
 use crate::watch::Hub;
 pub use authorize::AuthSettings;
+pub use data_limit::DataLimit;
 pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
 pub use request_ids::RequestIds;
 
@@ -54,6 +58,8 @@ pub struct Context {
     pub limits: Limits,
     pub rules: MemberRules,
     pub budget: Budget,
+    waiters: Arc<Waiters>,
+    pub data_limit: DataLimit,
     pub watch: WatchConfig,
     pub large_ranges: LargeRangeLimit,
     pub defragmenter: Arc<Defragmenter>,
@@ -81,7 +87,10 @@ impl Context {
             cluster,
             hub,
             insight,
+            waiters,
         } = replica;
+        let budget = Budget::new(limits.response_memory_bytes);
+        hub.limit_prev_kvs(budget.response_bytes_max());
         if let Tokens::Simple(ttl) = auth_settings.tokens {
             auth.set_token_ttl(ttl);
         }
@@ -90,7 +99,9 @@ impl Context {
         Arc::new(Self {
             headers: Headers::new(&raft, &cluster),
             ids: Arc::new(RequestIds::new(cluster.member_id)),
-            budget: Budget::new(limits.response_memory_bytes),
+            budget,
+            waiters,
+            data_limit: DataLimit::default(),
             large_ranges: LargeRangeLimit::default(),
             full_scans: FullScanLimit::default(),
             fair_shares: limits

@@ -7,9 +7,12 @@ use std::sync::Arc;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::Compaction;
+use futures::TryFutureExt;
 use prost::Message;
 use tonic::Status;
 
+use crate::apply::demand::{Part, Reach};
+use crate::apply::waiters::Wanted;
 use crate::apply::{Answer, Applied, ApplyError};
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
@@ -17,7 +20,8 @@ use crate::clock::Clock;
 use crate::command::Kind;
 use crate::context::call::{self, Stats};
 use crate::context::fair_share::{Admission, Work};
-use crate::context::{Context, status};
+use crate::context::read::Answered;
+use crate::context::{Context, admit, status};
 use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
 use crate::{loggable, spans};
@@ -126,7 +130,7 @@ impl Drop for PendingProposal {
 
 impl Context {
     /// Replicates a request of the server's own, without a check of permissions. Returns its
-    /// response once this member has applied it.
+    /// response, without ranges or `prev_kv`, once this member has applied it.
     pub async fn propose<P: Proposal>(&self, request: P) -> Result<P::Response, Status> {
         self.propose_once(Principal::SERVER, request).await
     }
@@ -144,12 +148,23 @@ impl Context {
     /// Replicates the request of a caller that `authorize` has admitted as `user`. If a change of
     /// users or roles overtakes it, apply refuses it; it is then authorized and proposed again,
     /// until the request timeout.
-    pub async fn propose_as<P: Proposal>(
+    pub fn propose_as<P: Proposal>(
         &self,
         caller: &Caller,
         user: Principal,
         request: P,
-    ) -> Result<P::Response, Status> {
+    ) -> impl Future<Output = Result<P::Response, Status>> {
+        self.propose_within_budget(caller, user, request)
+            .map_ok(|(response, _)| response)
+    }
+
+    /// Like [`Self::propose_as`], for a request whose response can be large.
+    pub async fn propose_within_budget<P: Proposal>(
+        &self,
+        caller: &Caller,
+        user: Principal,
+        request: P,
+    ) -> Answered<P::Response> {
         let mut command = self.command(user, request.into_command())?;
         let mut first_refused = None;
         loop {
@@ -160,14 +175,33 @@ impl Context {
             {
                 admission = self.wait_for_share(caller, name, work).await?;
             }
+            let (mut wanted, mut reservation) = (None, None);
+            if let Some(write) = Part::of(Kind::of(&command)) {
+                self.check_leases(write)?;
+                match write.reach() {
+                    Reach::NoValue => {}
+                    Reach::OneValue => wanted = Some(Wanted::OneValue),
+                    Reach::Many => {
+                        // Boxed, so that the other writes do not carry this future.
+                        let room = Box::pin(self.admit_write(write)).await?;
+                        wanted = Some(Wanted::Within(room.clone()));
+                        reservation = Some(room);
+                    }
+                }
+            }
+            let _waiter = wanted.map(|wanted| self.waiters.add(&command, wanted));
             self.insight.proposed(caller, name, &command);
             let applied = self.replicate(&command, admission).await?;
+            if reservation.as_ref().is_some_and(|it| it.is_exceeded()) {
+                return Err(admit::response_dropped(applied.revision));
+            }
             if !matches!(applied.result, Err(ApplyError::Denied(_))) {
-                return self.respond::<P>(applied);
+                let share = reservation.and_then(|it| it.share());
+                return Ok((self.respond::<P>(applied)?, share));
             }
             let now = Clock::default().now();
             if now - *first_refused.get_or_insert(now) > self.limits.request_timeout {
-                return self.respond::<P>(applied);
+                return Ok((self.respond::<P>(applied)?, None));
             }
             let user = self.authorize(caller, Need::of(Kind::of(&command))).await?;
             command = self.command(user, (*command).clone())?;

@@ -9,12 +9,14 @@ use ballast_storage::ReadError;
 use prost::Message;
 use tonic::Status;
 
-use crate::apply::{self, Failure};
+use crate::apply;
+use crate::apply::demand::{Part, Reach};
+use crate::apply::txn::Read;
 use crate::clock::Clock;
 use crate::command::Op;
 use crate::context::budget::{SMALL_RESPONSE_BYTES, Share};
 use crate::context::call::{self, Stats};
-use crate::context::{Context, status};
+use crate::context::{Context, admit, status};
 use crate::metrics::{self, RANGES, timed};
 use crate::{loggable, spans};
 
@@ -113,26 +115,48 @@ impl Context {
                 .await
                 .map_err(status::from_propose)?;
         }
-        let read = |bytes_max| {
-            let view = self.store.view();
-            let mut response = apply::txn::read(&view, request, bytes_max)?;
-            response.header = Some(self.headers.at(view.revision()));
-            Ok(response)
-        };
-        let permit = if has_large_range(request) {
-            Some(self.large_ranges.acquire().await?)
-        } else {
-            None
-        };
-        let mut answer = tokio::task::block_in_place(|| read(SMALL_RESPONSE_BYTES));
-        drop(permit);
-        let mut share = None;
-        if let Err(Failure::TooLarge { bytes }) = answer {
-            share = Some(self.budget.take(bytes).await?);
-            let _permit = self.large_ranges.acquire().await?;
-            answer = tokio::task::block_in_place(|| read(0));
+        let is_large = Part::Txn(request).reach() == Reach::Many
+            && Part::Txn(request).reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES;
+        let (mut share, mut bytes_max) = (None, SMALL_RESPONSE_BYTES);
+        loop {
+            let mut permit = None;
+            if is_large || share.is_some() {
+                permit = Some(self.large_ranges.acquire().await?);
+            }
+            match tokio::task::block_in_place(|| self.try_read_txn(request, is_large, bytes_max))? {
+                Ok(response) => return Ok((response, share)),
+                Err(bytes) => {
+                    drop((permit, share.take()));
+                    share = Some(self.budget.take(bytes).await?);
+                    // The keys may change during the wait.
+                    bytes_max = bytes + bytes / 4;
+                }
+            }
         }
-        Ok((answer.map_err(status::from_failure)?, share))
+    }
+
+    /// Returns the response, or its size if that exceeds `bytes_max`.
+    fn try_read_txn(
+        &self,
+        request: &pb::TxnRequest,
+        is_large: bool,
+        bytes_max: u64,
+    ) -> Result<Result<pb::TxnResponse, u64>, Status> {
+        let view = self.store.view();
+        if is_large {
+            admit::check_work(&view, Part::Txn(request))?;
+        }
+        let read = Read::new(&view, request).map_err(status::from_failure)?;
+        // One range may exceed the budget, as it may outside a transaction.
+        let limit = self.budget.response_bytes_max();
+        let bytes = read.bytes(limit).map_err(status::from_failure)?;
+        let bytes = bytes.ok_or_else(|| admit::response_too_large(limit))?;
+        if bytes > bytes_max {
+            return Ok(Err(bytes));
+        }
+        let mut response = read.response().map_err(status::from_failure)?;
+        response.header = Some(self.headers.at(view.revision()));
+        Ok(Ok(response))
     }
 
     /// Records a read's duration. `describe` is called only if the read was slow enough to be
@@ -175,11 +199,4 @@ fn is_large(request: &pb::RangeRequest) -> bool {
     !request.range_end.is_empty()
         && !request.count_only
         && (request.limit <= 0 || request.limit > INLINE_KEYS_MAX)
-}
-
-fn has_large_range(request: &pb::TxnRequest) -> bool {
-    let mut ops = request.success.iter().chain(&request.failure);
-    ops.any(|op| {
-        matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if is_large(range))
-    })
 }

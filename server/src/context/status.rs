@@ -43,7 +43,6 @@ pub fn from_apply(error: &ApplyError) -> Status {
         ApplyError::NoSpace => Error::NoSpace.into(),
         ApplyError::Corrupt => Error::Corrupt.into(),
         ApplyError::Denied(error) | ApplyError::Auth(error) => (*error).into(),
-        ApplyError::Unknown(command) => Status::unknown(format!("unknown command {command}")),
     }
 }
 

@@ -21,6 +21,8 @@ struct State {
     quota: Gauge,
     size: Gauge,
     size_in_use: Gauge,
+    data: Gauge,
+    data_limit: Gauge,
     revision: Gauge,
     compact_revision: Gauge,
     keys: Gauge,
@@ -72,6 +74,14 @@ impl State {
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
                 "Total size of the underlying database logically in use in bytes.",
             ),
+            data: gauge(
+                "ballast_data_bytes",
+                "Size of all records before compression, which a snapshot must hold.",
+            ),
+            data_limit: gauge(
+                "ballast_data_limit_bytes",
+                "The value of ballast_data_bytes that raises NOSPACE. 0 if there is none.",
+            ),
             revision: gauge(
                 "etcd_debugging_mvcc_current_revision",
                 "The current revision of store.",
@@ -99,6 +109,9 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
     STATE.quota.set(context.limits.quota_reported as f64);
     STATE.size.set(sizes.allocated as f64);
     STATE.size_in_use.set(sizes.in_use as f64);
+    STATE.data.set(context.store.data_bytes() as f64);
+    let data_limit = context.data_limit.bytes().unwrap_or(0);
+    STATE.data_limit.set(data_limit as f64);
     STATE.revision.set(view.revision() as f64);
     STATE.compact_revision.set(view.compact_revision() as f64);
     let all = RangeOptions {

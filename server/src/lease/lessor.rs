@@ -14,7 +14,7 @@
 //! etcd: server/lease/lessor.go.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap};
 use std::time::{Duration, Instant};
 
 use ballast_api::{etcdserverpb as pb, leasepb};
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::GrantError;
+use super::{GrantError, LeaseKeys};
 use crate::clock::Clock;
 
 /// etcd's limit, about 285 years.
@@ -49,7 +49,7 @@ struct Lease {
     /// The term in which this member proposed the revocation. The proposal may commit at any time
     /// during that term, so the lease must not be renewed.
     revoke_term: Option<u64>,
-    keys: BTreeSet<Bytes>,
+    keys: LeaseKeys,
 }
 
 impl Lease {
@@ -61,7 +61,7 @@ impl Lease {
             checkpoint_at: None,
             checkpoint_in_flight: false,
             revoke_term: None,
-            keys: BTreeSet::new(),
+            keys: LeaseKeys::default(),
         }
     }
 
@@ -223,7 +223,7 @@ impl Lessor {
     }
 
     /// Calls `read` with a lease's keys, under the lock. `None` if the lease does not exist.
-    pub fn with_keys<T>(&self, id: i64, read: impl FnOnce(&BTreeSet<Bytes>) -> T) -> Option<T> {
+    pub fn with_keys<T>(&self, id: i64, read: impl FnOnce(&LeaseKeys) -> T) -> Option<T> {
         Some(read(&self.leases.lock().by_id.get(&id)?.keys))
     }
 

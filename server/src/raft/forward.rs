@@ -78,13 +78,13 @@ impl ForwardedProposals {
     }
 
     /// Hands the result of an applied request to its caller, if this member forwarded it.
-    pub(crate) fn applied(&self, request: &InternalRaftRequest, applied: &Applied) {
+    pub(crate) fn applied(&self, request: &InternalRaftRequest, applied: Applied) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }
         if let Some(waiter) = self.take(request_id(request)) {
             // The caller may have timed out.
-            let _ = waiter.send(Outcome::Applied(applied.clone()));
+            let _ = waiter.send(Outcome::Applied(applied));
         }
     }
 

@@ -12,6 +12,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ballast_api::etcdserverpb::RequestOp;
 use ballast_storage::mvcc::Store;
 use ballast_storage::wal::{Done, Wal};
 use ballast_storage::{LogPosition, StorageError};
@@ -20,6 +21,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::apply::txn;
 use crate::raft::entry::{
     Entry, LogId, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote, log_id,
     position,
@@ -94,6 +96,15 @@ impl EntryCache {
         }
         Some(found)
     }
+}
+
+/// The memory of a transaction's operations, which is many times their encoded size.
+fn operations_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(command) => command.0.txn.as_ref().map_or(0, txn::operations),
+        _ => 0,
+    }
+    .saturating_mul(size_of::<RequestOp>())
 }
 
 /// Counts the WAL writes that were submitted and those that have completed.
@@ -292,7 +303,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut recent = self.recent.lock();
             for entry in entries {
                 let bytes = encode_entry(&entry);
-                recent.push(entry, bytes.payload.len());
+                let decoded = operations_bytes(&entry);
+                recent.push(entry, bytes.payload.len() + decoded);
                 encoded.push(bytes);
             }
         }

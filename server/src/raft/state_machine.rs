@@ -205,9 +205,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 *applied = at.index;
                 false
             });
-            match (responder, request, &reply.0) {
-                (Some(responder), ..) => responder.send(reply),
-                (None, Some(request), Some(applied)) => self.forwarded.applied(&request, applied),
+            match (responder, request, reply) {
+                (Some(responder), _, reply) => responder.send(reply),
+                (None, Some(request), Reply(Some(applied))) => {
+                    self.forwarded.applied(&request, applied);
+                }
                 _ => {}
             }
             unsettled += 1;

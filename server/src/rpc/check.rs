@@ -12,6 +12,11 @@ use pb::request_op::Request;
 use tonic::Status;
 
 use crate::apply::range::{has_revision_filters, is_default_order};
+use crate::apply::txn::operations;
+
+/// A transaction may hold this many times `--max-txn-ops` at all depths together. Every member
+/// decodes them, and a small operation then takes over twenty times its encoded size.
+const NESTED_OPS_FACTOR: usize = 128;
 
 pub fn range(request: &pb::RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
@@ -63,6 +68,9 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Error> {
 /// Validates every operation at every depth. Each level of nesting uses up part of `ops_max`.
 pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
     txn_ops(request, ops_max)?;
+    if operations(request) > ops_max.saturating_mul(NESTED_OPS_FACTOR) {
+        return Err(Error::TooManyOps);
+    }
     // Look for overlaps only now that the number of operations is known to be bounded.
     overlaps(&request.success)?;
     overlaps(&request.failure)?;

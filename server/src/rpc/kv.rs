@@ -51,7 +51,7 @@ impl KvService {
                     |it| async move { self.put(&caller, it).await },
                 )
             }
-            "/etcdserverpb.KV/DeleteRange" => unary(call.into_body(), |it| async move {
+            "/etcdserverpb.KV/DeleteRange" => unary_read(call.into_body(), |it| async move {
                 self.delete_range(&caller, it).await
             }),
             "/etcdserverpb.KV/Compact" => unary(call.into_body(), |it| async move {
@@ -145,10 +145,10 @@ impl KvService {
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
-    ) -> Result<pb::DeleteRangeResponse, Status> {
+    ) -> Answered<pb::DeleteRangeResponse> {
         check::delete_range(&request)?;
         let user = self.0.authorize(caller, Need::Delete(&request)).await?;
-        self.0.propose_as(caller, user, request).await
+        self.0.propose_within_budget(caller, user, request).await
     }
 
     pub(super) async fn txn(
@@ -167,7 +167,7 @@ impl KvService {
         let cost = cost::txn_cost(&request);
         let user = self.admit(caller, need, cost, valid).await?;
         detach_txn(&mut request);
-        Ok((self.0.propose_as(caller, user, request).await?, None))
+        self.0.propose_within_budget(caller, user, request).await
     }
 
     async fn compact(

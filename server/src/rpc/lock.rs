@@ -44,7 +44,7 @@ impl Lock for LockService {
         let (caller, request) = Caller::split(request);
         let kv = KvService(Arc::clone(&self.0));
         let deleted = kv.delete_range(&caller, delete(request.key)).await;
-        let header = deleted.map_err(etcd_code)?.header;
+        let header = deleted.map_err(etcd_code)?.0.header;
         Ok(Response::new(pb::UnlockResponse { header }))
     }
 }

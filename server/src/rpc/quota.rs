@@ -1,5 +1,7 @@
 //! Rejects requests that would exceed this member's space quota, and raises the NOSPACE alarm.
 //!
+//! The quota bounds the database file, and the data before compression (`context/data_limit.rs`).
+//!
 //! The alarm applies to the whole cluster, so the member first tries to reclaim space. The request
 //! waits for that, up to the request timeout, and is then checked again. It has not been proposed
 //! yet, so the client may safely retry after a timeout.
@@ -20,13 +22,20 @@ pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {
         return Ok(());
     }
     let allocated = || context.store.sizes().allocated;
-    let has_room = || allocated() + cost < quota;
+    let data_limit = context.data_limit.bytes().unwrap_or(u64::MAX);
+    let data_fits = || context.store.data_bytes() + cost < data_limit;
+    let has_room = || allocated() + cost < quota && data_fits();
     if has_room() {
         context.defragmenter.wake_if_near_quota(allocated(), quota);
         return Ok(());
     }
     if !context.alarms.no_space() {
-        let making = context.defragmenter.make_room(quota, cost);
+        let making = async {
+            let defragmenter = &context.defragmenter;
+            let data_max = data_limit.saturating_sub(cost);
+            defragmenter.wait_for_less_data(data_max).await;
+            defragmenter.make_room(quota, cost).await;
+        };
         tokio::time::timeout(context.limits.request_timeout, making)
             .await
             .map_err(|_| Error::Timeout)?;
@@ -46,6 +55,11 @@ pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {
             ..Default::default()
         };
         match context.raft.propose(request).await {
+            Ok(_) if allocated() + cost < quota && !data_fits() => tracing::warn!(
+                data_bytes = context.store.data_bytes(),
+                limit_bytes = data_limit,
+                "uncompressed data exceeds its limit, raised NOSPACE alarm; compact or raise the quota, then disarm it"
+            ),
             Ok(_) => tracing::warn!(
                 quota_bytes = quota,
                 "database space exceeded, raised NOSPACE alarm; compact, defragment, then disarm it"

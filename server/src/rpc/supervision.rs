@@ -17,6 +17,13 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     set(status::DEFRAGMENTING, &defragmenting.to_string());
     let disk_full = context.raft.disk_fault() == Some(DiskFault::LogFull);
     set(status::DISK_FULL, &disk_full.to_string());
+    if let Ok(bytes) = context.store.disk_free_bytes() {
+        set(status::DISK_FREE, &bytes.to_string());
+    }
+    set(status::DATA_BYTES, &context.store.data_bytes().to_string());
+    if let Some(bytes) = context.data_limit.bytes() {
+        set(status::DATA_LIMIT_BYTES, &bytes.to_string());
+    }
     if let Some(tls) = &context.client_tls
         && let Some(digests) = tls.digests().await
     {

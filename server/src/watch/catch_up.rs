@@ -187,7 +187,7 @@ impl Hub {
         let view = self.store.view();
         let mut entries = 0;
         for (ci, commit) in history.commits.iter().enumerate() {
-            entries += match_commit(&set, &mut group, commit, ci, &view);
+            entries += match_commit(&set, &mut group, commit, ci, &view, self.prev_bytes_max());
             if entries > ROUND_ENTRIES_MAX {
                 return (group, commit.revision);
             }
@@ -212,7 +212,14 @@ impl Hub {
             let set = local_set(&group);
             let view = self.store.view();
             for commit in rest.into_iter().flatten() {
-                match_commit(&set, &mut group, &commit, commits.len(), &view);
+                match_commit(
+                    &set,
+                    &mut group,
+                    &commit,
+                    commits.len(),
+                    &view,
+                    self.prev_bytes_max(),
+                );
                 read_to = commit.revision;
                 commits.push(commit);
             }
@@ -306,6 +313,7 @@ fn match_commit(
     commit: &Commit,
     ci: usize,
     view: &View,
+    prev_bytes_max: u64,
 ) -> usize {
     let mut found = 0;
     for (ei, event) in commit.events.iter().enumerate() {
@@ -318,7 +326,7 @@ fn match_commit(
             }
         });
         if prev_wanted {
-            commit.prepare_prev(ei, view);
+            commit.prepare_prev(ei, view, prev_bytes_max);
         }
     }
     found

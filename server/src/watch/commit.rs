@@ -5,6 +5,7 @@
 //!
 //! Not here: the response around them (`frame.rs`).
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ballast_api::mvccpb::KeyValue;
@@ -31,6 +32,8 @@ pub(crate) struct Commit {
     encoded: OnceLock<Box<[Encoded]>>,
     /// Estimated memory that this commit keeps alive.
     pub(crate) bytes: usize,
+    /// The size of the previous values loaded so far.
+    prev_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +53,7 @@ impl Commit {
             events,
             encoded: OnceLock::new(),
             bytes,
+            prev_bytes: AtomicU64::new(0),
         }
     }
 
@@ -93,8 +97,9 @@ impl Commit {
             .unwrap_or_else(|| self.plain(event))
     }
 
-    /// Loads the event's `prev_kv`, once for all watchers. May block on a disk read.
-    pub(crate) fn prepare_prev(&self, event: usize, view: &View) {
+    /// Loads the event's `prev_kv`, once for all watchers. May block on a disk read. Once the
+    /// revision's previous values have reached `bytes_max`, its other events go without them.
+    pub(crate) fn prepare_prev(&self, event: usize, view: &View, bytes_max: u64) {
         let Some(prev) = self.events[event].prev else {
             return;
         };
@@ -105,14 +110,16 @@ impl Commit {
             return;
         }
         let slot = self.slot(event);
-        if slot.with_prev.get().is_some() {
+        if slot.with_prev.get().is_some() || self.prev_bytes.load(Ordering::Relaxed) >= bytes_max {
             return;
         }
         match view.record(prev) {
             Ok(Some(record)) => {
                 let bytes = encode(&self.events[event], Some(&record));
                 // The dispatcher and catch-up may race here. Both produce the same bytes.
-                let _ = slot.with_prev.set(bytes);
+                if slot.with_prev.set(bytes).is_ok() {
+                    self.count_prev(record.encoded_len() as u64, bytes_max);
+                }
             }
             // Compacted in the meantime. etcd also sends the event without `prev_kv`.
             Ok(None) => {}
@@ -120,6 +127,16 @@ impl Commit {
                 tracing::error!(%error, ?prev, "failed to read prev_kv of a watch event");
                 crate::fatal::stop_on_storage_error(&error);
             }
+        }
+    }
+
+    fn count_prev(&self, bytes: u64, bytes_max: u64) {
+        let total = self.prev_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if total >= bytes_max && self.events.len() > 1 {
+            tracing::warn!(
+                revision = self.revision,
+                "previous values of one revision exceed half of --response-memory-bytes; its other watch events have no prev_kv"
+            );
         }
     }
 }

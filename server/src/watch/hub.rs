@@ -22,7 +22,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use ballast_storage::mvcc::{Committed, EventKind, Store};
 use ballast_storage::{MvccError, ReadError};
@@ -68,6 +68,7 @@ pub struct Hub {
     /// Streams with a progress notification that waits for `dispatched` to advance.
     progress_waiters: Mutex<Vec<Arc<Mailbox>>>,
     read_progress: ReadProgress,
+    prev_bytes_max: AtomicU64,
     pub(super) catch_up: Signal,
     pub(super) stopping: AtomicBool,
     pub(super) metrics: WatchMetrics,
@@ -195,6 +196,7 @@ impl Hub {
             dispatched: AtomicI64::new(revision),
             progress_waiters: Mutex::default(),
             read_progress: ReadProgress::default(),
+            prev_bytes_max: AtomicU64::new(u64::MAX),
             catch_up: Signal::default(),
             stopping: AtomicBool::new(false),
             metrics,
@@ -202,6 +204,15 @@ impl Hub {
         spawn("watch-dispatch", &hub, Self::dispatch_until_closed);
         spawn("watch-catch-up", &hub, Self::catch_up_until_closed);
         hub
+    }
+
+    /// Limits the previous values that the events of one revision carry.
+    pub fn limit_prev_kvs(&self, bytes_max: u64) {
+        self.prev_bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    pub(super) fn prev_bytes_max(&self) -> u64 {
+        self.prev_bytes_max.load(Ordering::Relaxed)
     }
 
     /// Queues a commit whose view is published. Apply calls this in revision order, before it
@@ -325,7 +336,7 @@ impl Hub {
         if !matched.prevs.is_empty() {
             let view = self.store.view();
             for (commit, event) in matched.prevs {
-                commits[commit].prepare_prev(event, &view);
+                commits[commit].prepare_prev(event, &view, self.prev_bytes_max());
             }
         }
         for (mailbox, events) in matched.deliveries {

@@ -152,6 +152,10 @@ impl Member {
         eventually("a write", || async { self.put(key, value).await.ok() }).await;
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.as_ref().unwrap().id()
+    }
+
     pub(crate) fn kill(&mut self) {
         self.process.as_mut().unwrap().kill().unwrap();
     }

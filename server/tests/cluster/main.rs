@@ -13,6 +13,7 @@ mod fair_share;
 mod forced;
 mod harness;
 mod inbound;
+mod large_requests;
 mod lost_disk;
 mod membership;
 mod no_majority;

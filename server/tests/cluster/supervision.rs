@@ -178,6 +178,20 @@ async fn status_reports_the_release_and_a_running_defragmentation() {
 }
 
 #[tokio::test]
+async fn status_reports_the_free_space_of_the_disk() {
+    let cluster = Cluster::start(1, &[]).await;
+    let member = &cluster.members[0];
+    // Other programs write to the same disk.
+    eventually("the figure of the file system", || async {
+        let reported = metadata(member, status::DISK_FREE).await.unwrap();
+        let stat = rustix::fs::statvfs(member.data_dir()).unwrap();
+        let difference = (stat.f_bavail * stat.f_frsize).abs_diff(reported.parse().unwrap());
+        (difference < 1 << 20).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_learner_is_live_but_not_ready_until_it_is_promoted() {
     let mut cluster = Cluster::start(1, &[]).await;
     let learner = cluster.add_member();

@@ -297,6 +297,7 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
     let second = Duration::from_secs(1);
     let limits = Limits {
         response_memory_bytes: 16 << 20,
+        write_memory_bytes: 16 << 20,
         txn_ops_max: 128,
         request_bytes_max: 1 << 20,
         quota_bytes: None,

@@ -1,6 +1,7 @@
 //! The backend quota and the NOSPACE alarm.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_api::supervision::status;
 use ballast_testkit::client::refused;
 use pb::request_op::Request;
 use tonic::Code;
@@ -153,4 +154,73 @@ async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
         (status, body.as_str()),
         (200, r#"{"health":"true","reason":""}"#)
     );
+}
+
+const QUOTA_OF_1_MIB: &str = "--quota-backend-bytes=1048576";
+
+/// Writes values of 1/4 MiB that compress well, until one is refused. Returns how many were taken.
+async fn write_compressible(server: &Server, count_max: usize) -> usize {
+    let mut kv = server.kv().await;
+    let value = "compresses well.".repeat(16 << 10);
+    for written in 0..count_max {
+        if let Err(status) = kv.put(put("log", value.clone())).await {
+            assert_eq!(status.message(), NO_SPACE);
+            return written;
+        }
+    }
+    count_max
+}
+
+/// The uncompressed data and its limit in MiB, on which Status and the metrics must agree.
+async fn data_and_limit_mib(server: &Server) -> [u64; 2] {
+    let response = server
+        .maintenance()
+        .await
+        .status(pb::StatusRequest {})
+        .await;
+    let metadata = response.unwrap().metadata().clone();
+    let (_, metrics) = http_get(server, "/metrics").await;
+    [status::DATA_BYTES, status::DATA_LIMIT_BYTES].map(|name| {
+        let bytes = metadata.get(name).unwrap().to_str().unwrap();
+        let line = format!("\n{} {bytes}\n", name.replace('-', "_"));
+        assert!(metrics.contains(&line), "{line}");
+        bytes.parse::<u64>().unwrap() >> 20
+    })
+}
+
+#[tokio::test]
+async fn data_that_compresses_well_is_bounded_at_ten_times_the_quota() {
+    let mut server = Server::start_with(&[QUOTA_OF_1_MIB]);
+    server.wait_for_cluster_version().await;
+    assert_eq!(write_compressible(&server, 60).await, 39);
+    assert_eq!(data_and_limit_mib(&server).await, [9, 10]);
+
+    // Neither a restart nor disarming the alarm moves the limit.
+    server.restart();
+    disarm_the_only_alarm(&server).await;
+    assert_eq!(write_compressible(&server, 1).await, 0);
+
+    compact_and_defragment(&server).await;
+    disarm_the_only_alarm(&server).await;
+    assert_eq!(write_compressible(&server, 4).await, 4);
+}
+
+#[tokio::test]
+async fn a_store_that_grew_without_the_bound_takes_writes_and_is_bounded_from_then_on() {
+    let mut server = Server::start_with(&["--quota-backend-bytes=-1"]);
+    server.wait_for_cluster_version().await;
+    assert_eq!(write_compressible(&server, 48).await, 48);
+    server.restart_with(&[QUOTA_OF_1_MIB]);
+    assert_eq!(write_compressible(&server, 32).await, 32);
+    assert_eq!(data_and_limit_mib(&server).await, [20, 22]);
+    server.restart();
+    assert_eq!(write_compressible(&server, 20).await, 7);
+
+    // Release 0.2.0 leaves no baseline.
+    disarm_the_only_alarm(&server).await;
+    server.stop();
+    std::fs::remove_file(server.data_dir().join("member/quota-baseline")).unwrap();
+    server.start_again();
+    assert_eq!(data_and_limit_mib(&server).await, [21, 31]);
+    assert_eq!(write_compressible(&server, 4).await, 4);
 }

@@ -1,5 +1,7 @@
 //! Transactions: compares, atomicity, nesting and limits.
 
+mod large_requests;
+
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};

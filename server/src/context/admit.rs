@@ -1,0 +1,98 @@
+//! Refuses a request that would exhaust the members' memory or keep them busy for long.
+//!
+//! Promises: a refused write was not proposed. The estimates come from this member's newest view,
+//! so writes that are applied in the meantime can add to them.
+//!
+//! Not here: the estimates (`apply/demand.rs`), the space quota (`rpc/quota.rs`).
+//!
+//! etcd has no such limits.
+
+use std::sync::Arc;
+
+use ballast_storage::mvcc::View;
+use tonic::Status;
+
+use super::Context;
+use super::budget::{Reservation, SMALL_RESPONSE_BYTES};
+use crate::apply::demand::{Part, deletion_bytes};
+
+/// The work that a transaction may take beyond reading the whole store once: a few seconds.
+const REPEATED_WORK_BYTES_MAX: u64 = 1 << 30;
+
+impl Context {
+    /// Admits a write that reaches many keys, and waits for room for its response.
+    pub(super) async fn admit_write(&self, write: Part<'_>) -> Result<Arc<Reservation>, Status> {
+        let mut response_bytes = 0;
+        if write.reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES {
+            let _permit = self.large_ranges.acquire().await?;
+            response_bytes = tokio::task::block_in_place(|| self.check_large_write(write))?;
+        }
+        Ok(Arc::new(self.budget.reserve(response_bytes).await?))
+    }
+
+    /// Returns the size of the response.
+    fn check_large_write(&self, write: Part<'_>) -> Result<u64, Status> {
+        let view = self.store.view();
+        check_work(&view, write)?;
+        let limit = self.limits.write_memory_bytes;
+        if write.written_bytes(&view, limit) > limit {
+            return Err(Status::resource_exhausted(format!(
+                "ballast: this request would take over {limit} bytes of memory on every member (--write-memory-bytes); delete or rewrite fewer keys at a time"
+            )));
+        }
+        let limit = self.budget.response_bytes_max();
+        match write.response_bytes(&view, limit) {
+            bytes if bytes > limit => Err(response_too_large(limit)),
+            bytes => Ok(bytes),
+        }
+    }
+
+    /// Refuses to add a key to a lease that is too large to revoke. A revocation cannot be refused,
+    /// because the lease expires.
+    pub(super) fn check_leases(&self, write: Part<'_>) -> Result<(), Status> {
+        let limit = self.limits.write_memory_bytes;
+        let mut full = None;
+        // Counts the request's earlier keys too, whichever lease they join.
+        let mut added = 0;
+        write.sum(&mut |part| {
+            if let Part::Put(put) = part
+                && put.lease != 0
+            {
+                added += deletion_bytes(1, put.key.len());
+                let is_full = self.lessor.with_keys(put.lease, |keys| {
+                    deletion_bytes(keys.len(), keys.bytes()) + added > limit
+                        && !keys.contains(&put.key)
+                });
+                full = full.or((is_full == Some(true)).then_some(put.lease));
+            }
+            0
+        });
+        full.map_or(Ok(()), |lease| {
+            Err(Status::resource_exhausted(format!(
+                "ballast: revoking lease {lease:x} would take over {limit} bytes of memory on every member (--write-memory-bytes); attach further keys to another lease"
+            )))
+        })
+    }
+}
+
+pub(super) fn check_work(view: &View, request: Part<'_>) -> Result<(), Status> {
+    if request.repeated_work(view) > REPEATED_WORK_BYTES_MAX {
+        return Err(Status::resource_exhausted(
+            "ballast: this transaction would scan the same keys too often; use fewer compares and ranges, or narrower ones",
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn response_too_large(limit: u64) -> Status {
+    Status::resource_exhausted(format!(
+        "ballast: the response would exceed {limit} bytes (half of --response-memory-bytes), and nothing was changed; ask for fewer ranges or previous values"
+    ))
+}
+
+/// The error for a write whose response outgrew its reservation.
+pub(super) fn response_dropped(revision: i64) -> Status {
+    Status::resource_exhausted(format!(
+        "ballast: the request was applied at revision {revision}, but --response-memory-bytes had no room for its response; read the keys at that revision or the one before"
+    ))
+}

@@ -1,0 +1,73 @@
+//! Tests that a large response costs memory only on the member that sends it.
+
+use ballast_api::etcdserverpb as pb;
+use ballast_testkit::client::refused;
+use pb::request_op::Request;
+use tonic::Code;
+
+use crate::harness::{Cluster, Member};
+
+fn peak_mib(member: &Member) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kib = line.unwrap().split_whitespace().next().unwrap();
+    kib.parse::<u64>().unwrap() / 1024
+}
+
+/// A put, and 120 lists of the keys under `k/`.
+fn write_and_list(revision: i64) -> pb::TxnRequest {
+    let put = Request::RequestPut(pb::PutRequest {
+        key: "written".into(),
+        ..Default::default()
+    });
+    let list = Request::RequestRange(pb::RangeRequest {
+        key: "k/".into(),
+        range_end: "k0".into(),
+        keys_only: true,
+        revision,
+        ..Default::default()
+    });
+    let requests = [vec![put], vec![list; 120]].concat().into_iter();
+    let op = |request| pb::RequestOp {
+        request: Some(request),
+    };
+    pb::TxnRequest {
+        success: requests.map(op).collect(),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn other_members_and_a_replay_check_the_ranges_of_a_write_but_do_not_build_them() {
+    // The database lags, so a killed member replays everything.
+    let flags = [
+        "--backend-batch-interval=10m",
+        "--response-memory-bytes=1073741824",
+    ];
+    let mut cluster = Cluster::start(3, &flags).await;
+    let leader = cluster.leader().await;
+    let [asked, other] = [1, 2].map(|step| (leader + step) % 3);
+    let key = format!("k/{}", "k".repeat(1 << 20));
+    cluster.members[asked].put_eventually(&key, "").await;
+    cluster.wait_for_equal_hashes().await;
+    let before = peak_mib(&cluster.members[leader]);
+
+    let mut kv = cluster.members[asked]
+        .kv()
+        .max_decoding_message_size(1 << 20);
+    // The client does not take the 120 MiB.
+    let built = kv.txn(write_and_list(0)).await.map(drop).unwrap_err();
+    assert_eq!(built.code(), Code::OutOfRange, "{built}");
+    let text = "etcdserver: mvcc: required revision is a future revision";
+    refused(kv.txn(write_and_list(99)).await, Code::OutOfRange, text);
+    cluster.members[asked].kill();
+    cluster.run(asked, "existing");
+    cluster.ready().await;
+    cluster.wait_for_equal_hashes().await;
+    for index in [leader, other, asked] {
+        let member = &cluster.members[index];
+        assert!(member.get("written").await.unwrap().is_some());
+        let peak = peak_mib(member);
+        assert!(peak < before + 60, "from {before} to {peak} MiB");
+    }
+}
