@@ -6,11 +6,12 @@ use ballast_operator::quantity;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
 
-use crate::support::world::{BACKUPS, BUDGETS, CLAIMS, PODS, SECRETS, SERVICES, World};
+use crate::support::world::{BACKUPS, BUDGETS, CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, World};
 use crate::support::{backup, merge};
 
 const LIMIT_RANGES: &str = "api/v1/namespaces/default/limitranges";
 const SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
+const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 
 fn all(world: &World, kind: &str) -> Vec<Value> {
     let names = world.kube.names(kind);
@@ -74,6 +75,37 @@ async fn existing_claims_are_kept_from_pruning_even_if_the_store_no_longer_uses_
     assert_eq!(pruned_by_argo(&world).len(), 4);
     world.converge().await;
     assert_eq!(pruned_by_argo(&world), [""; 0]);
+}
+
+fn safe_to_evict(world: &World) -> Vec<Value> {
+    let pods = all(world, PODS).into_iter();
+    pods.map(|pod| pod["metadata"]["annotations"][SAFE_TO_EVICT].clone())
+        .collect()
+}
+
+#[tokio::test]
+async fn the_autoscaler_may_evict_members_only_while_the_store_is_replicated() {
+    let world = World::replicated(json!({})).await;
+    let pods = world.pod_uids();
+    // As an earlier release left it.
+    let unmarked = json!({ SAFE_TO_EVICT: null, "ballast.dev/evictable": null });
+    annotate(&world, PODS, "sample-1", unmarked);
+    world.converge().await;
+    assert_eq!(safe_to_evict(&world), ["true"; 3]);
+    assert_eq!(world.pod_uids(), pods);
+
+    world.edit(json!({ "replicas": 1 }));
+    world.converge().await;
+    assert_eq!(safe_to_evict(&world), [Value::Null]);
+    annotate(&world, PODS, "sample-0", json!({ SAFE_TO_EVICT: "true" }));
+    world.converge().await;
+    assert_eq!(safe_to_evict(&world), ["true"], "a user's choice stays");
+
+    let refusal = json!({ "annotations": { SAFE_TO_EVICT: "false" } });
+    world.edit(json!({ "replicas": 3, "metadata": refusal }));
+    world.converge().await;
+    world.assert_up_to_date();
+    assert_eq!(safe_to_evict(&world), ["false"; 3]);
 }
 
 #[tokio::test]
@@ -190,6 +222,38 @@ async fn velero_skips_helper_pods_and_karpenter_lets_backups_and_restores_finish
             metadata["name"] == "sample-restore" || metadata["name"] == "b-run",
             "{metadata}"
         );
+    }
+}
+
+/// Replaces the objects by what Velero restores: no UID, no owner and no status.
+fn hand_back(world: &World, kind: &str) {
+    for mut object in all(world, kind) {
+        let lost = json!({ "uid": null, "ownerReferences": null, "generation": null });
+        merge(&mut object, json!({ "metadata": lost, "status": null }));
+        world.kube.put(kind, object);
+    }
+}
+
+#[tokio::test]
+async fn objects_that_velero_hands_back_are_adopted_without_a_restart() {
+    let owned = [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS];
+    let everything = [PODS, CLAIMS, SECRETS, SERVICES, BUDGETS, CLUSTERS];
+    for kinds in [everything.as_slice(), &[PODS, CLAIMS, SERVICES, BUDGETS]] {
+        let world = World::replicated(json!({})).await;
+        let client = world.credentials("sample-client");
+        for kind in kinds {
+            hand_back(&world, kind);
+        }
+        let (pods, members) = (world.pod_uids(), world.member_ids());
+        world.converge().await;
+        world.assert_up_to_date();
+        assert_eq!((world.pod_uids(), world.member_ids()), (pods, members));
+        assert_eq!(world.credentials("sample-client"), client);
+        let store = &world.cluster()["metadata"]["uid"];
+        for object in owned.into_iter().flat_map(|kind| all(&world, kind)) {
+            let metadata = &object["metadata"];
+            assert_eq!(&metadata["ownerReferences"][0]["uid"], store, "{metadata}");
+        }
     }
 }
 

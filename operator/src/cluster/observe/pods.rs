@@ -6,6 +6,7 @@ use kube::ResourceExt;
 use super::{Live, complete};
 use crate::cluster::build::helper::{Helper, check_hash};
 use crate::cluster::build::inputs::PodInputs;
+use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::{HASH_ANNOTATION, marks};
 use crate::cluster::names::{ordinal_of, parse_volume_name};
@@ -50,7 +51,12 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
     let created = pod
         .creation_timestamp()
         .map_or(0, |time| time.0.as_second());
-    let is_marked = |pod: &Pod| has_metadata(desired, pod) && annotation(marks::INPUTS).is_some();
+    let is_marked = |pod: &Pod| {
+        has_metadata(desired, pod)
+            && annotation(marks::INPUTS).is_some()
+            && !pod.owner_references().is_empty()
+            && eviction_changes(desired, pod.annotations()).count() == 0
+    };
     MemberPod {
         presence: presence(desired, Some(pod), is_marked),
         marks: PodMarks {
