@@ -4,4 +4,5 @@ mod argocd;
 mod harness;
 mod install;
 mod monitoring;
+mod network;
 mod values;

@@ -8,7 +8,7 @@ use crate::harness::{assert_fails, helm, render, text};
 #[test]
 fn the_chart_passes_helms_linter() -> Result<()> {
     let all = "metrics.podMonitor.enabled=true,metrics.rules.enabled=true,\
-               metrics.dashboards.enabled=true";
+               metrics.dashboards.enabled=true,networkPolicy.enabled=true";
     stdout(&mut helm(&format!("lint --strict . --set {all}"))?).map(drop)
 }
 
@@ -32,7 +32,8 @@ fn an_invalid_value_is_named() {
 /// `helm upgrade --reuse-values` leaves out the values that the previous chart did not have.
 #[test]
 fn values_that_are_newer_than_the_first_release_may_be_absent() -> Result<()> {
-    let absent = "--set metrics.podMonitor=null,metrics.rules=null,metrics.dashboards=null";
+    let absent = "--set metrics.podMonitor=null,metrics.rules=null,metrics.dashboards=null,\
+                  networkPolicy=null";
     assert_eq!(render(absent)?, render("")?);
     Ok(())
 }
