@@ -53,7 +53,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: One backup of a StoreCluster. Deleting the object deletes the backup's file.
+        description: One backup of a StoreCluster. Deleting the object deletes its file only if the store has a newer backup, or with the annotation ballast.dev/delete-file=true.
         properties:
           spec:
             description: The store to back up. Immutable.
@@ -214,6 +214,9 @@ spec:
                 required:
                 - uri
                 type: object
+              clusterID:
+                description: Cluster ID of the store that was backed up, hexadecimal.
+                type: string
               clusterUID:
                 description: UID of the StoreCluster that was backed up.
                 type: string
@@ -223,7 +226,9 @@ spec:
                 type: string
               conditions:
                 default: []
-                description: 'The Succeeded condition: Unknown while pending or running, then permanently True or False.'
+                description: |-
+                  The Succeeded condition: Unknown while pending or running, then True or False. It changes
+                  again only when a check finds the file missing, or back.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -262,6 +267,11 @@ spec:
                 description: Number of backup pods that failed and were retried.
                 format: int32
                 type: integer
+              handedBack:
+                description: |-
+                  This status was rebuilt from the annotation `ballast.dev/record`. Such an object never
+                  removes its file.
+                type: boolean
               location:
                 description: Location of the file, if it is on a claim.
                 properties:
@@ -280,6 +290,14 @@ spec:
                 type: string
               message:
                 description: Human-readable summary of the backup's progress or failure.
+                type: string
+              nextAttemptTime:
+                description: End of the pause after a failed attempt.
+                format: date-time
+                type: string
+              nextCheckTime:
+                description: Time of the next check that the file still exists.
+                format: date-time
                 type: string
               observedGeneration:
                 description: Generation of the spec that this status describes.

@@ -502,6 +502,15 @@ spec:
                         maximum: 1000
                         minimum: 1
                         type: integer
+                      minAgeSeconds:
+                        description: |-
+                          Successful backups younger than this are kept beyond `count`, so that backups of an emptied
+                          store do not replace the good ones at once. Defaults to 86400 for a bucket, and to 0 for a
+                          claim, whose size is fixed.
+                        format: int32
+                        maximum: 315360000
+                        minimum: 0
+                        type: integer
                     type: object
                   schedule:
                     description: |-

@@ -1,4 +1,4 @@
-# An on-demand backup. Deleting the object deletes the file.
+# An on-demand backup. Retention never deletes it.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreBackup
 metadata:

@@ -9,6 +9,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::Instant;
 
+/// How far the clocks of two operators may differ.
+const SKEW_SECS: i64 = 300;
+
 /// The current time in whole seconds, the precision of Kubernetes timestamps.
 pub fn now() -> Time {
     let secs = SystemTime::now()
@@ -33,4 +36,9 @@ pub fn monotonic() -> Instant {
 /// The time `seconds` after the Unix epoch.
 pub fn at(seconds: i64) -> Time {
     Time(Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX))
+}
+
+/// Whether a recorded time was read from a clock that was ahead.
+pub fn is_in_future(time: &Time, now: i64) -> bool {
+    time.0.as_second() > now + SKEW_SECS
 }

@@ -154,8 +154,9 @@ impl Metrics {
                 status.alarms.iter().any(|alarm| alarm == "NOSPACE").into(),
             );
         }
-        if let Some(backup) = &status.last_backup {
-            set(&self.last_backup, backup.time.0.as_second());
+        match &status.last_backup {
+            Some(backup) => set(&self.last_backup, backup.time.0.as_second()),
+            None => drop(self.last_backup.remove_label_values(&labels)),
         }
         match status
             .certificates

@@ -4,14 +4,17 @@
 //! crash can trust a file of that name.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Deserialize;
 
+use super::source::SourceArgs;
 use super::{
     AgentError, ObjectArgs, TERMINATION_LOG, call, io_error, part_path, sync_dir, verified_hash,
 };
+use crate::backup::check::MISSING;
 use crate::backup::plan::BackupReport;
 
 #[derive(Debug, Args)]
@@ -20,6 +23,8 @@ pub struct BackupArgs {
     ballast: PathBuf,
     #[arg(long)]
     endpoint: String,
+    #[command(flatten)]
+    source: SourceArgs,
     #[arg(long)]
     file: PathBuf,
     #[command(flatten)]
@@ -29,6 +34,16 @@ pub struct BackupArgs {
     /// Flags of `snapshot save`.
     #[arg(last = true)]
     flags: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct FindArgs {
+    #[arg(long)]
+    file: PathBuf,
+    #[command(flatten)]
+    object: ObjectArgs,
+    #[arg(long, default_value = TERMINATION_LOG)]
+    report: PathBuf,
 }
 
 /// The output of `snapshot status -w json`, with etcd's field names.
@@ -45,13 +60,28 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), AgentError> {
     let report = if args.file.exists() {
         describe(&args.ballast, &args.file)?
     } else {
-        fetch(args)?
+        args.source.check(&args.endpoint)?;
+        // The file of a failed backup may never be removed, so leave none. The first error counts.
+        fetch(args).inspect_err(|_| drop(fs::remove_file(part_path(&args.file))))?
     };
     if let Some(object) = object {
         object.upload(&args.file)?;
     }
     let json = serde_json::to_vec(&report).expect("a report is plain data");
     fs::write(&args.report, json).map_err(io_error("write", &args.report))
+}
+
+/// Reports the length of a backup, or that it is missing.
+pub(super) fn find(args: &FindArgs) -> Result<(), AgentError> {
+    let length = match args.object.open()? {
+        Some(object) => object.size()?,
+        None => match fs::metadata(&args.file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            found => Some(found.map_err(io_error("stat", &args.file))?.len()),
+        },
+    };
+    let report = length.map_or(MISSING.to_owned(), |length| length.to_string());
+    fs::write(&args.report, report).map_err(io_error("write", &args.report))
 }
 
 fn fetch(args: &BackupArgs) -> Result<BackupReport, AgentError> {

@@ -12,6 +12,7 @@ mod s3;
 mod s3_client;
 mod s3_error;
 mod s3_retry;
+mod source;
 mod unpack;
 mod zip;
 
@@ -26,7 +27,7 @@ pub use floor::revision_floor;
 pub use s3_client::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS};
 use sha2::{Digest, Sha256};
 
-use self::backup::BackupArgs;
+use self::backup::{BackupArgs, FindArgs};
 use self::restore::RestoreArgs;
 use self::s3::Object;
 use crate::crd::S3Target;
@@ -56,6 +57,8 @@ pub enum AgentCommand {
     },
     /// Fetch a snapshot, verify it and report it in the termination message.
     Backup(BackupArgs),
+    /// Report the length of a snapshot, or that it is missing, in the termination message.
+    Find(FindArgs),
     /// Restore a snapshot into a data directory, unless that is already done.
     Restore(RestoreArgs),
     /// Remove a snapshot and the temporary files of interrupted attempts.
@@ -114,6 +117,8 @@ pub enum AgentError {
         uri: String,
         why: String,
     },
+    #[error("cannot back up {endpoint}: {why}")]
+    Source { endpoint: String, why: String },
     #[error("{command} failed with {status}: {stderr}")]
     Command {
         command: String,
@@ -168,6 +173,7 @@ fn execute(command: AgentCommand) -> Result<(), AgentError> {
     match command {
         AgentCommand::Install { to } => install(&to),
         AgentCommand::Backup(args) => backup::run(&args),
+        AgentCommand::Find(args) => backup::find(&args),
         AgentCommand::Restore(args) => restore::run(&args),
         AgentCommand::Remove { file, object } => match object.open()? {
             Some(object) => object.delete(),

@@ -30,7 +30,7 @@ const PARTS_IN_FLIGHT_MAX: usize = 3;
 const CHECK_CONTENT: &[u8] = b"Ballast tests its access with this object. It may be deleted.\n";
 /// How long a restore tries an endpoint that has never answered. The kubelet starts it again.
 const FIRST_CONTACT: Duration = Duration::from_secs(30);
-/// How long a removal tries, so that it reports its error before its pod's deadline.
+/// How long a removal or a search tries, so that it reports its error before its pod's deadline.
 const REMOVAL: Duration = Duration::from_secs(45);
 /// Ends a small request to an endpoint that accepts the connection and stays silent.
 const SILENCE_MAX: Duration = Duration::from_secs(27);
@@ -168,6 +168,16 @@ impl Object {
             to.write_all(&chunk)?;
         }
         Ok(())
+    }
+
+    /// The length of the object, or None if it does not exist.
+    pub(super) fn size(&self) -> Result<Option<u64>, AgentError> {
+        self.request("read", REMOVAL, async || {
+            match self.client.head(&self.key).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => Ok(Some(found?.size)),
+            }
+        })
     }
 
     /// A missing object is not an error.

@@ -1,4 +1,4 @@
-//! Builds the pods that write and remove the file of a StoreBackup. Pure.
+//! Builds the pods that write, look for and remove the file of a StoreBackup. Pure.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -26,10 +26,12 @@ use crate::pod_state;
 pub const BACKUP_CONTAINER: &str = "backup";
 /// The container that removes the file; also the agent's subcommand.
 pub const REMOVE_CONTAINER: &str = "remove";
+/// The container that looks for the file; also the agent's subcommand.
+pub const FIND_CONTAINER: &str = "find";
 /// On a backup pod: the member that it reads from.
 pub const MEMBER_ANNOTATION: &str = "ballast.dev/source-member";
 /// Time that one pod gets to remove a file.
-pub const REMOVE_DEADLINE_SECS: i64 = 120;
+pub const REMOVE_DEADLINE_SECS: i64 = 300;
 
 /// What a backup's pods inherit from their store. Recorded as `status.podSettings`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -49,7 +51,7 @@ impl Inherited {
     }
 }
 
-/// Name of the pod that writes the file.
+/// Name of the pod that writes the file, and of those that later look for it.
 pub fn run_pod_name(backup: &str) -> String {
     format!("{backup}-run")
 }
@@ -59,7 +61,8 @@ pub fn remove_pod_names(backup: &StoreBackup) -> [String; 2] {
     [backup.name_any(), backup.uid().unwrap_or_default()].map(|stem| format!("{stem}-remove"))
 }
 
-/// Whether `pod` removes this file. That pod has no owner, but the path is unique.
+/// Whether `pod` removes this file. Earlier releases gave that pod no owner, but the path is
+/// unique.
 pub fn removes(pod: &Pod, file: &BackupFile) -> bool {
     has_label(pod, MANAGED_BY_LABEL, MANAGER)
         && pod_state::argument(pod, REMOVE_CONTAINER, "--file") == Some(&file.path())
@@ -76,6 +79,7 @@ pub fn build_backup_pod(
     file: &BackupFile,
     source: &MemberStatus,
     desired: &Desired,
+    cluster_id: &str,
 ) -> Pod {
     let Inherited {
         pod,
@@ -88,15 +92,16 @@ pub fn build_backup_pod(
         .annotations
         .insert(MEMBER_ANNOTATION.to_owned(), source.name.clone());
     let mut metadata = metadata(backup, run_pod_name(&backup.name_any()), extra);
-    metadata.owner_references = backup.controller_owner_ref(&()).map(|owner| vec![owner]);
     set_hash(&mut metadata, backup_pod_hash(desired));
     let mut args = vec![
         "agent".to_owned(),
         "backup".to_owned(),
         format!("--ballast={STORE_BINARY}"),
         format!("--endpoint={}", source.endpoint),
+        format!("--cluster-id={cluster_id}"),
         format!("--file={}", file.path()),
     ];
+    args.extend(backup.survivor().map(|_| "--without-quorum".to_owned()));
     let mut mounts = vec![
         mount("backup", BACKUP_MOUNT, false),
         mount("agent", "/agent", true),
@@ -104,6 +109,7 @@ pub fn build_backup_pod(
     let mut volumes = vec![file.volume(false), empty_volume("agent")];
     if source.endpoint.starts_with("https:") {
         args.extend([
+            format!("--tls={TLS_MOUNT}"),
             "--".to_owned(),
             format!("--cacert={TLS_MOUNT}/ca.crt"),
             format!("--cert={TLS_MOUNT}/tls.crt"),
@@ -131,10 +137,29 @@ pub fn build_backup_pod(
     }
 }
 
+/// The pod that reports the length of a backup file, or that it is missing.
+pub fn build_find_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desired) -> Pod {
+    let Inherited {
+        pod,
+        metadata: extra,
+    } = Inherited::of(desired);
+    let flag = format!("--file={}", file.path());
+    let container = Container {
+        volume_mounts: Some(vec![mount("backup", BACKUP_MOUNT, true)]),
+        ..in_operator_image(FIND_CONTAINER, Some(flag), &desired.settings, &pod)
+    };
+    Pod {
+        metadata: metadata(backup, run_pod_name(&backup.name_any()), extra),
+        spec: Some(file.grant_access(PodSpec {
+            containers: vec![container],
+            volumes: Some(vec![file.volume(true)]),
+            ..pod.spec("Never", GRACE_SECS)
+        })),
+        status: None,
+    }
+}
+
 /// The pod that removes a backup file.
-///
-/// It has no owner: its StoreBackup is being deleted, and a foreground deletion would delete the
-/// pod before it has run.
 pub fn build_remove_pod(
     backup: &StoreBackup,
     name: String,
@@ -173,6 +198,7 @@ fn metadata(backup: &StoreBackup, name: String, mut extra: ExtraMetadata) -> Obj
     let mut metadata = ObjectMeta {
         name: Some(name),
         namespace: backup.namespace(),
+        owner_references: backup.controller_owner_ref(&()).map(|owner| vec![owner]),
         labels: Some(extra.labels),
         annotations: Some(extra.annotations).filter(|all| !all.is_empty()),
         ..ObjectMeta::default()

@@ -1,4 +1,7 @@
-//! Removes the file of a StoreBackup that is being deleted.
+//! Decides whether the file of a deleted StoreBackup goes with it, and removes it if so.
+//!
+//! A file goes only through the object that wrote it, and only if that was requested or if its
+//! store lives and has a newer good backup. No deletion of objects alone removes the last one.
 //!
 //! The removal has a timeout, so a lost volume or node cannot block the deletion. A file that is
 //! left behind is named in the event `FileRemains`. However late the operator is, it tries once
@@ -12,21 +15,31 @@ use super::build::{
     Inherited, REMOVE_CONTAINER, REMOVE_DEADLINE_SECS, build_remove_pod, remove_pod_names, removes,
     run_pod_name,
 };
-use super::read_cluster;
+use super::{FINALIZER, read_cluster, read_others, record};
 use crate::cluster::apply::create_helper;
+use crate::cluster::build::MANAGED_BY_LABEL;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::context::Context;
+use crate::crd::requests::DELETE_FILE;
 use crate::crd::{BackupLocation, StoreBackup};
-use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};
+use crate::objects::{MANAGER, Objects, RequestError, is_owned_by, is_terminating};
 use crate::{clock, pod_state};
 
-/// Time from the deletion of the object until the removal of its file is abandoned.
+/// After this time from the deletion of the object, a failed removal is not repeated.
 const REMOVAL_TIMEOUT_SECS: i64 = 300;
+/// Time for a command that deletes many backups to reach the newer ones too.
+const SETTLE_SECS: i64 = 10;
+/// Longest wait for the other pods of a claim. No backup's deadline is longer.
+const QUEUE_SECS: i64 = 86_400;
 
 /// The progress of a removal.
 pub(super) enum Removal {
     InProgress,
+    /// Another pod needs the claim first.
+    Queued,
     Done,
+    /// The file must stay. The message names it, and the reason.
+    Kept(String),
     /// The message names the file that remains, and the cause.
     Abandoned(String),
 }
@@ -41,19 +54,7 @@ pub(super) async fn cleanup(
     let Some(file) = &backup.status.as_ref().and_then(BackupFile::recorded) else {
         return Ok(Removal::Done);
     };
-    let give_up = |why: &str| {
-        let file = match file {
-            BackupFile::Claim(BackupLocation { claim_name, path }) => {
-                format!("{path} on {claim_name}")
-            }
-            BackupFile::Object { .. } => file.uri(),
-        };
-        Removal::Abandoned(format!("{file} was not removed: {why}"))
-    };
-    let overdue = is_older(
-        backup.metadata.deletion_timestamp.as_ref(),
-        REMOVAL_TIMEOUT_SECS,
-    );
+    let overdue = was_deleted(backup, REMOVAL_TIMEOUT_SECS);
 
     // Stop the backup pod first, or it could write the file again.
     let writer = objects
@@ -66,7 +67,7 @@ pub(super) async fn cleanup(
             REMOVE_DEADLINE_SECS,
         );
         return Ok(if overdue && is_stuck {
-            give_up("timed out waiting for the backup pod to terminate")
+            give_up(file, "timed out waiting for the backup pod to terminate")
         } else {
             Removal::InProgress
         });
@@ -81,19 +82,25 @@ pub(super) async fn cleanup(
     let (name, remover) = find_remover(objects, backup, file).await?;
     let removal = match &remover {
         Some(pod) if pod_state::has_succeeded(pod, REMOVE_CONTAINER) => Removal::Done,
-        _ if claim_gone => give_up("the claim was deleted"),
-        Some(pod) if overdue && has_had_its_time(pod) => give_up(&failure(pod)),
+        _ if claim_gone => give_up(file, "the claim was deleted"),
+        _ if let Some(why) = reason_to_keep(objects, backup, file, ctx).await? => {
+            Removal::Kept(format!("{} was kept: {why}", describe(file)))
+        }
+        Some(pod) if overdue && has_had_its_time(pod) => give_up(file, &failure(pod)),
         Some(pod) if pod_state::has_terminated(pod) => Removal::InProgress,
         Some(_) => return Ok(Removal::InProgress),
+        None if !is_requested(backup) && !was_deleted(backup, SETTLE_SECS) => Removal::InProgress,
+        None if is_collecting_dependents(backup) && !overdue => Removal::InProgress,
+        None if is_queued(objects, backup, file).await? => Removal::Queued,
         None => {
             let pod = new_remover(objects, backup, name, file.clone(), ctx).await?;
             match create_helper(objects, &pod).await {
                 Err(error) if error.is_namespace_terminating() => match file {
                     // The claim is deleted with the namespace.
                     BackupFile::Claim(_) => Removal::Done,
-                    BackupFile::Object { .. } => give_up("the namespace is being deleted"),
+                    BackupFile::Object { .. } => give_up(file, "the namespace is being deleted"),
                 },
-                Err(error) if overdue && error.is_refusal() => give_up(&error.to_string()),
+                Err(error) if overdue && error.is_refusal() => give_up(file, &error.to_string()),
                 created => created.map(|()| Removal::InProgress)?,
             }
         }
@@ -102,6 +109,101 @@ pub(super) async fn cleanup(
         objects.delete(pod).await?;
     }
     Ok(removal)
+}
+
+fn describe(file: &BackupFile) -> String {
+    match file {
+        BackupFile::Claim(BackupLocation { claim_name, path }) => format!("{path} on {claim_name}"),
+        BackupFile::Object { .. } => file.uri(),
+    }
+}
+
+fn give_up(file: &BackupFile, why: &str) -> Removal {
+    Removal::Abandoned(format!("{} was not removed: {why}", describe(file)))
+}
+
+/// Whether retention or a user has asked for the removal of this very file.
+fn is_requested(backup: &StoreBackup) -> bool {
+    backup
+        .annotations()
+        .get(DELETE_FILE)
+        .is_some_and(|value| value == "true")
+}
+
+async fn reason_to_keep(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+    file: &BackupFile,
+    ctx: &Context,
+) -> Result<Option<&'static str>, RequestError> {
+    if !record::is_writer(backup, file) {
+        return Ok(Some(
+            "this StoreBackup was handed back, and did not write it",
+        ));
+    }
+    if is_requested(backup) {
+        return Ok(None);
+    }
+    let store = read_cluster(objects, backup, ctx).await?.ok();
+    let Some((store, status)) =
+        store.filter(|(store, status)| backup.is_of(&store.uid, status.cluster_id.as_deref()))
+    else {
+        return Ok(Some("its store is gone, or is being deleted"));
+    };
+    let now = clock::now().0.as_second();
+    let is_replaced = read_others(objects, backup).await?.iter().any(|other| {
+        other.is_good(now)
+            && other.is_of(&store.uid, status.cluster_id.as_deref())
+            && (other.status.as_ref().zip(backup.status.as_ref())).is_some_and(|(new, old)| {
+                new.start_time > old.start_time && new.revision >= old.revision
+            })
+    });
+    Ok((!is_replaced).then_some("its store has no newer successful backup"))
+}
+
+/// Whether the garbage collector would delete a new pod of this object, or take its owner away.
+fn is_collecting_dependents(backup: &StoreBackup) -> bool {
+    let mut finalizers = backup.finalizers().iter();
+    finalizers.any(|name| name == "foregroundDeletion" || name == "orphan")
+}
+
+/// Whether another pod has the claim, or an earlier deletion is to get it first. A claim is
+/// attached to one node at a time, and the scheduler does not bring its pods together.
+async fn is_queued(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+    file: &BackupFile,
+) -> Result<bool, RequestError> {
+    let BackupFile::Claim(BackupLocation { claim_name, .. }) = file else {
+        return Ok(false);
+    };
+    if was_deleted(backup, QUEUE_SECS) {
+        return Ok(false);
+    }
+    let place = |b: &StoreBackup| (b.metadata.deletion_timestamp.clone(), b.name_any());
+    let is_ahead = |other: &StoreBackup| {
+        let location = other.status.as_ref().and_then(|s| s.location.as_ref());
+        is_terminating(other)
+            && other.finalizers().iter().any(|name| name == FINALIZER)
+            && location.is_some_and(|location| location.claim_name == *claim_name)
+            && place(other) < place(backup)
+    };
+    if read_others(objects, backup).await?.iter().any(is_ahead) {
+        return Ok(true);
+    }
+    let pods: Vec<Pod> = objects
+        .list(&format!("{MANAGED_BY_LABEL}={MANAGER}"))
+        .await?;
+    Ok(pods.iter().any(|pod| {
+        pod_state::claim(pod, "backup") == Some(claim_name)
+            && !is_terminating(pod)
+            && !pod_state::has_terminated(pod)
+    }))
+}
+
+/// Whether the object was deleted more than `secs` ago.
+fn was_deleted(backup: &StoreBackup, secs: i64) -> bool {
+    is_older(backup.metadata.deletion_timestamp.as_ref(), secs)
 }
 
 fn is_older(time: Option<&Time>, secs: i64) -> bool {

@@ -1,4 +1,4 @@
-//! Reconciles a StoreBackup: writes its file once, and removes it when the object is deleted.
+//! Reconciles a StoreBackup: writes its file once, checks it from time to time, and may remove it.
 //!
 //! ```text
 //! read -> plan -> apply -> status
@@ -8,9 +8,13 @@
 //! reports the result in its termination message.
 
 pub mod build;
+pub mod check;
 mod cleanup;
 pub mod plan;
+mod record;
 pub mod status;
+
+use std::time::Duration;
 
 use kube::api::{ApiResource, DynamicObject};
 use kube::core::DeserializeGuard;
@@ -19,6 +23,7 @@ use kube::{Resource, ResourceExt};
 use serde_json::json;
 
 use self::build::run_pod_name;
+use self::check::Finding;
 use self::cleanup::Removal;
 use self::plan::{BackupStep, View};
 use crate::clock;
@@ -26,13 +31,14 @@ use crate::cluster::apply::create_helper;
 use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::validate::{Desired, validate};
 use crate::context::Context;
-use crate::crd::conditions::{self, READY};
 use crate::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, RequestError, has_label, is_terminating};
 use crate::reconcile::{Reconcile, ReconcileError, in_stage};
 
-/// Blocks the deletion of a StoreBackup until its file is removed.
+/// Blocks the deletion of a StoreBackup until its file is removed or kept.
 pub const FINALIZER: &str = "ballast.dev/backup";
+/// How often a successful backup looks whether the check of its file is due.
+const FINISHED_REQUEUE: Duration = Duration::from_mins(5);
 
 impl Reconcile for StoreBackup {
     async fn reconcile(
@@ -75,12 +81,20 @@ async fn dispatch(
     }
 }
 
-/// Adds the label by which a store's backups are listed, then the finalizer. Returns whether it
-/// changed the object.
+/// Adds the label by which a store's backups are listed, the record of the status, and the
+/// finalizer. Returns whether it changed the object.
 async fn adopt(objects: &Objects<'_>, backup: &StoreBackup) -> Result<bool, RequestError> {
     let cluster = &backup.spec.cluster_ref.name;
     if is_store_name(cluster) && !has_label(backup, CLUSTER_LABEL, cluster) {
         let change = json!({ "metadata": { "labels": { CLUSTER_LABEL: cluster } } });
+        objects
+            .patch::<StoreBackup>(&backup.metadata, change)
+            .await?;
+        return Ok(true);
+    }
+    if let Some(record) = record::update(backup) {
+        let change =
+            json!({ "metadata": { "annotations": { record::RECORD_ANNOTATION: record } } });
         objects
             .patch::<StoreBackup>(&backup.metadata, change)
             .await?;
@@ -116,7 +130,14 @@ async fn remove(
     };
     match removal {
         Ok(Removal::InProgress) => return Ok(ctx.requeue(2)),
+        Ok(Removal::Queued) => return Ok(ctx.requeue(5)),
         Ok(Removal::Done) => {}
+        Ok(Removal::Kept(note)) => {
+            tracing::info!(backup = %live.name_any(), note, "backup file was kept");
+            ctx.events
+                .warning(&about, "Remove", "FileRemains", &note)
+                .await;
+        }
         Ok(Removal::Abandoned(note)) => {
             tracing::warn!(backup = %live.name_any(), note, "backup file was not removed; delete it manually");
             ctx.events
@@ -143,7 +164,7 @@ async fn pass(
 ) -> Result<Action, RequestError> {
     let view = Box::pin(read(objects, backup, ctx)).await?;
     let mut step = plan::plan(&view);
-    let applied = match (&step, &view.pod) {
+    let mut applied = match (&step, &view.pod) {
         (BackupStep::DeletePod | BackupStep::Retry { .. }, Some(pod)) => {
             objects.delete(pod).await?;
             Ok(())
@@ -151,10 +172,16 @@ async fn pass(
         (BackupStep::CreatePod(pod), _) => create_helper(objects, pod).await,
         _ => Ok(()),
     };
-    if let Err(error) = &applied {
-        step = BackupStep::Wait {
-            message: error.to_string(),
-        };
+    match &applied {
+        Err(error) if backup.is_finished() && error.is_refusal() => {
+            step = BackupStep::Checked(Finding::Unknown(error.to_string()));
+            applied = Ok(());
+        }
+        Err(error) => {
+            let message = error.to_string();
+            step = BackupStep::Wait { message };
+        }
+        Ok(()) => {}
     }
     let new = status::compute(&view, &step);
     objects
@@ -163,8 +190,9 @@ async fn pass(
     publish_events(backup, &step, ctx).await;
     applied?;
     Ok(match step {
-        BackupStep::Done => Action::await_change(),
-        BackupStep::Wait { .. } => ctx.requeue(5),
+        BackupStep::Done if new.next_check_time.is_none() => Action::await_change(),
+        BackupStep::Done => Action::requeue(FINISHED_REQUEUE),
+        BackupStep::Wait { .. } | BackupStep::Pause => ctx.requeue(5),
         _ => ctx.requeue(1),
     })
 }
@@ -175,11 +203,9 @@ async fn read(
     ctx: &Context,
 ) -> Result<View, RequestError> {
     let cluster = read_cluster(objects, backup, ctx).await?;
-    let mut others: Vec<StoreBackup> = Vec::new();
-    if cluster.is_ok() && !backup.has_started() && !backup.is_finished() {
-        let selector = format!("{CLUSTER_LABEL}={}", backup.spec.cluster_ref.name);
-        others = objects.list(&selector).await?;
-        others.retain(|other| other.spec == backup.spec && other.uid() != backup.uid());
+    let mut others = Vec::new();
+    if cluster.is_ok() && backup.is_pending() {
+        others = read_others(objects, backup).await?;
     }
     let (cluster, status) = match cluster {
         Ok((desired, status)) => (Ok(desired), status),
@@ -189,11 +215,21 @@ async fn read(
         now: clock::now().0.as_second(),
         backup: backup.clone(),
         cluster,
-        cluster_ready: conditions::is_true(&status.conditions, READY),
-        members: status.members,
+        store: status,
         pod: objects.get(&run_pod_name(&backup.name_any())).await?,
         others,
     })
+}
+
+/// The other StoreBackups that name the same StoreCluster.
+async fn read_others(
+    objects: &Objects<'_>,
+    backup: &StoreBackup,
+) -> Result<Vec<StoreBackup>, RequestError> {
+    let selector = format!("{CLUSTER_LABEL}={}", backup.spec.cluster_ref.name);
+    let mut others: Vec<StoreBackup> = objects.list(&selector).await?;
+    others.retain(|other| other.spec == backup.spec && other.uid() != backup.uid());
+    Ok(others)
 }
 
 /// The backup's StoreCluster and its status, or a message on why it cannot be used.
@@ -244,9 +280,16 @@ async fn publish_events(backup: &StoreBackup, step: &BackupStep, ctx: &Context) 
                 .warning(&about, "Backup", "BackupFailed", message)
                 .await;
         }
-        BackupStep::Retry { message } => {
+        BackupStep::Retry { message, .. } => {
             ctx.events
                 .warning(&about, "Backup", "BackupAttemptFailed", message)
+                .await;
+        }
+        BackupStep::Checked(Finding::Missing(what)) if backup.outcome() == Some(true) => {
+            let note = format!("the file of backup {name} {what}");
+            tracing::warn!(backup = %name, note, "backup file is missing");
+            ctx.events
+                .warning(&about, "Check", "FileMissing", &note)
                 .await;
         }
         _ => {}

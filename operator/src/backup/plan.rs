@@ -8,11 +8,16 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::build::{BACKUP_CONTAINER, backup_pod_hash, build_backup_pod};
+use super::check::{self, Finding};
+use super::record;
+use crate::clock::is_in_future;
 use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::validate::{Desired, Destination};
-use crate::crd::conditions::backup_reason;
-use crate::crd::{BackupLocation, MemberStatus, StoreBackup, StoreBackupStatus, role};
+use crate::crd::conditions::{self, READY, backup_reason};
+use crate::crd::{
+    BackupLocation, MemberStatus, StoreBackup, StoreBackupStatus, StoreClusterStatus, role,
+};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 use crate::store::AlarmType;
@@ -21,8 +26,8 @@ use crate::store::AlarmType;
 const CLUSTER_WAIT_SECS: i64 = 600;
 /// Deadline of a running backup after `spec.backup` was removed from its StoreCluster.
 const FALLBACK_DEADLINE_SECS: i64 = 3600;
-/// Number of failed pods after which the backup fails.
-const ATTEMPTS_MAX: i32 = 3;
+/// The pause before each attempt but the first. The backup fails when no attempt is left.
+const PAUSES_SECS: [i64; 2] = [15, 60];
 
 /// The termination message of a backup pod that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,8 +47,8 @@ pub struct View {
     pub backup: StoreBackup,
     /// The StoreCluster, or a message on why it cannot be backed up.
     pub cluster: Result<Desired, String>,
-    pub cluster_ready: bool,
-    pub members: Vec<MemberStatus>,
+    /// The status of that StoreCluster.
+    pub store: StoreClusterStatus,
     /// The pod with the name of this backup's pod. It may belong to another owner.
     pub pod: Option<Pod>,
     /// The other StoreBackups of that StoreCluster.
@@ -65,10 +70,21 @@ pub enum BackupStep {
     },
     CreatePod(Box<Pod>),
     DeletePod,
+    /// Delete the failed pod; the next one starts `at` that time.
     Retry {
         message: String,
+        at: i64,
     },
+    Pause,
     Complete(BackupReport),
+    /// Give an object that was handed back the status from its record.
+    Recover {
+        record: Box<StoreBackupStatus>,
+        finding: Finding,
+    },
+    /// Set the time of the first check of the file.
+    ScheduleCheck,
+    Checked(Finding),
     Fail {
         reason: &'static str,
         message: String,
@@ -79,24 +95,31 @@ pub enum BackupStep {
 pub fn plan(view: &View) -> BackupStep {
     let uid = view.backup.uid().unwrap_or_default();
     let pod = view.pod.as_ref().filter(|pod| !is_terminating(*pod));
+    let status = view.backup.status.clone().unwrap_or_default();
     if view.backup.is_finished() {
-        return match pod {
-            Some(pod) if is_owned_by(pod, &uid) => BackupStep::DeletePod,
-            _ => BackupStep::Done,
-        };
+        return check::plan(view, &status);
+    }
+    match record::read(&view.backup).filter(|_| !view.backup.has_started()) {
+        Some(Ok(record)) => return recover(view, record),
+        Some(Err(why)) => return fail(backup_reason::REJECTED, why),
+        None => {}
     }
     if let Some(pod) = pod.filter(|pod| !is_owned_by(*pod, &uid)) {
         let name = pod.name_any();
         let message = format!("NameTaken: Pod {name} belongs to another owner; rename the backup");
         return fail(backup_reason::REJECTED, message);
     }
-    let status = view.backup.status.clone().unwrap_or_default();
     match status
         .start_time
         .as_ref()
         .zip(BackupFile::recorded(&status))
     {
         None => begin(view),
+        Some((_, file)) if !record::is_writer(&view.backup, &file) => was_incomplete(),
+        Some((started, _)) if is_in_future(started, view.now) => {
+            let message = format!("its start time {} is in the future", started.0);
+            fail(backup_reason::FAILED, message)
+        }
         Some((started, file)) => run(view, &status, started.0.as_second(), file),
     }
 }
@@ -105,12 +128,37 @@ fn fail(reason: &'static str, message: String) -> BackupStep {
     BackupStep::Fail { reason, message }
 }
 
+fn was_incomplete() -> BackupStep {
+    let message = "this StoreBackup was handed back, and had not succeeded when it was saved; \
+                   it is not taken again";
+    fail(backup_reason::FAILED, message.to_owned())
+}
+
+/// Seconds since the object was created.
+fn age(view: &View) -> i64 {
+    let created = view.backup.creation_timestamp();
+    created.map_or(0, |time| view.now - time.0.as_second())
+}
+
+/// Lets an object that was handed back without its status stand for its old file again.
+fn recover(view: &View, record: StoreBackupStatus) -> BackupStep {
+    let Some(file) = BackupFile::recorded(&record).filter(|_| record.sha256.is_some()) else {
+        return was_incomplete();
+    };
+    let finding = match check::look(view, &file, &record) {
+        Ok(finding) => finding,
+        // New backups queue behind this one. The check is repeated later.
+        Err(_) if age(view) > check::TIMEOUT_SECS => {
+            Finding::Unknown(format!("no result within {}s", check::TIMEOUT_SECS))
+        }
+        Err(step) => return step,
+    };
+    let record = Box::new(record);
+    BackupStep::Recover { record, finding }
+}
+
 fn begin(view: &View) -> BackupStep {
-    let created = view
-        .backup
-        .creation_timestamp()
-        .map_or(view.now, |t| t.0.as_second());
-    let waited = view.now - created;
+    let waited = age(view);
     let name = &view.backup.spec.cluster_ref.name;
     let cluster = match &view.cluster {
         Ok(cluster) => cluster,
@@ -123,6 +171,13 @@ fn begin(view: &View) -> BackupStep {
             };
         }
     };
+    if let Some(sign) = record::sign_of_a_past(&view.backup, &cluster.uid, &view.store, view.now) {
+        let message = format!(
+            "{sign}, and it records no file; it is not taken now, because its name stands for \
+             earlier data"
+        );
+        return fail(backup_reason::REJECTED, message);
+    }
     let Some(spec) = &cluster.backup else {
         let message = format!("StoreCluster {name} has no backup storage: set spec.backup");
         return fail(backup_reason::REJECTED, message);
@@ -131,9 +186,12 @@ fn begin(view: &View) -> BackupStep {
         .others
         .iter()
         .find(|other| is_ahead_of(other, &view.backup));
+    let is_ready = conditions::is_true(&view.store.conditions, READY);
     let blocker = ahead
         .map(|other| format!("waiting for backup {} to finish", other.name_any()))
-        .or_else(|| (!view.cluster_ready).then(|| format!("StoreCluster {name} is not ready")));
+        .or_else(|| (!is_ready).then(|| format!("StoreCluster {name} is not ready")))
+        // The backups ahead wait for a quorum themselves.
+        .filter(|_| view.backup.survivor().is_none());
     if waited > spec.deadline_secs {
         let why = blocker.map(|why| format!(": {why}")).unwrap_or_default();
         let message = format!("did not start within {}s{why}", spec.deadline_secs);
@@ -142,9 +200,7 @@ fn begin(view: &View) -> BackupStep {
     if let Some(message) = blocker {
         return BackupStep::Wait { message };
     }
-    // With the backup's UID in the path, the file of an older backup of this name cannot match.
-    let own = view.backup.uid().unwrap_or_default();
-    let name = format!("{}-{own:.8}.db", view.backup.name_any());
+    let name = record::file_name(&view.backup);
     let file = match &spec.destination {
         Destination::Claim(claim, _) => BackupFile::Claim(BackupLocation {
             claim_name: claim.clone(),
@@ -216,17 +272,18 @@ fn run(view: &View, status: &StoreBackupStatus, started: i64, file: BackupFile) 
         );
     }
     let Some(pod) = &view.pod else {
-        let Some(member) = source(&view.members, status.member.as_ref()) else {
-            let message = format!("no member of StoreCluster {} is ready", cluster.name);
-            return BackupStep::Wait { message };
-        };
-        let pod = build_backup_pod(&view.backup, &file.with_access_of(cluster), member, cluster);
-        return BackupStep::CreatePod(Box::new(pod));
+        return attempt(view, status, file, cluster);
     };
     let outdated = pod.annotations().get(HASH_ANNOTATION) != Some(&backup_pod_hash(cluster));
+    let pause = PAUSES_SECS.get(status.failed_attempts.unsigned_abs() as usize);
     match problem {
-        Some(message) if status.failed_attempts + 1 < ATTEMPTS_MAX => BackupStep::Retry { message },
+        Some(message) if let Some(pause) = pause => {
+            // Leave the next attempt most of the remaining time.
+            let at = view.now + (*pause).min((started + deadline - view.now) / 4);
+            BackupStep::Retry { message, at }
+        }
         Some(message) => fail(backup_reason::FAILED, message),
+        None if is_terminating(pod) && is_pausing(view, status) => BackupStep::Pause,
         None if is_terminating(pod) => BackupStep::Wait {
             message: "waiting for the pod of the previous attempt to terminate".to_owned(),
         },
@@ -237,6 +294,41 @@ fn run(view: &View, status: &StoreBackupStatus, started: i64, file: BackupFile) 
                 .unwrap_or_else(|| format!("the backup pod is {}", pod_state::phase(pod))),
         },
     }
+}
+
+fn is_pausing(view: &View, status: &StoreBackupStatus) -> bool {
+    let next = status.next_attempt_time.as_ref();
+    next.is_some_and(|time| view.now < time.0.as_second())
+}
+
+/// Starts the next pod.
+fn attempt(
+    view: &View,
+    status: &StoreBackupStatus,
+    file: BackupFile,
+    cluster: &Desired,
+) -> BackupStep {
+    if is_pausing(view, status) {
+        return BackupStep::Pause;
+    }
+    let (members, store) = (&view.store.members, &cluster.name);
+    let member = match view.backup.survivor() {
+        Some(name) => (members.iter().find(|member| member.name == *name))
+            .ok_or_else(|| format!("StoreCluster {store} has no member {name:?}")),
+        None => source(members, status.member.as_ref())
+            .ok_or_else(|| format!("no member of StoreCluster {store} is ready")),
+    };
+    let (member, cluster_id) = match (member, &view.store.cluster_id) {
+        (Ok(member), Some(id)) => (member, id),
+        (Err(message), _) => return BackupStep::Wait { message },
+        (_, None) => {
+            let message = format!("StoreCluster {store} has no cluster ID yet");
+            return BackupStep::Wait { message };
+        }
+    };
+    let file = file.with_access_of(cluster);
+    let pod = build_backup_pod(&view.backup, &file, member, cluster, cluster_id);
+    BackupStep::CreatePod(Box::new(pod))
 }
 
 /// The pod's result, once its backup container has exited or can never start.

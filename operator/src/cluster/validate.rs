@@ -91,6 +91,7 @@ pub struct DesiredBackup {
     pub resources: Option<ResourceRequirements>,
     pub suspend: bool,
     pub keep: usize,
+    pub min_age_secs: i64,
     pub deadline_secs: i64,
     pub destination: Destination,
 }
@@ -287,6 +288,11 @@ fn backup(spec: &BackupSpec, name: &str, invalid: &mut Vec<String>) -> Option<De
             return None;
         }
     };
+    // A claim was sized for `count` backups, and once it is full every backup fails.
+    let min_age = match destination {
+        Destination::Claim(..) => 0,
+        Destination::Bucket(_) => 86_400,
+    };
     let parse = |text| Schedule::parse(text, spec.time_zone.as_deref());
     let schedule = spec.schedule.as_deref().map(parse).transpose();
     let schedule_error = schedule
@@ -300,6 +306,7 @@ fn backup(spec: &BackupSpec, name: &str, invalid: &mut Vec<String>) -> Option<De
         resources: spec.resources.as_ref().map(requirements),
         suspend: spec.suspend,
         keep: usize::try_from(spec.retention.count).unwrap_or(1).max(1),
+        min_age_secs: spec.retention.min_age_seconds.map_or(min_age, i64::from),
         deadline_secs: i64::from(spec.deadline_seconds),
         destination,
     })

@@ -62,6 +62,13 @@ pub struct RetentionSpec {
     #[serde(default = "default_retention_count")]
     #[schemars(range(min = 1, max = 1000))]
     pub count: i32,
+
+    /// Successful backups younger than this are kept beyond `count`, so that backups of an emptied
+    /// store do not replace the good ones at once. Defaults to 86400 for a bucket, and to 0 for a
+    /// claim, whose size is fixed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 315_360_000))]
+    pub min_age_seconds: Option<i32>,
 }
 
 fn default_retention_count() -> i32 {
@@ -72,6 +79,7 @@ impl Default for RetentionSpec {
     fn default() -> Self {
         Self {
             count: default_retention_count(),
+            min_age_seconds: None,
         }
     }
 }

@@ -43,6 +43,7 @@ pub mod reason {
     pub const LAST_BACKUP_FAILED: &str = "LastBackupFailed";
     pub const WAITING_FOR_FIRST_BACKUP: &str = "WaitingForFirstBackup";
     pub const BUCKET_CHECK_FAILED: &str = "BucketCheckFailed";
+    pub const TIME_IN_FUTURE: &str = "TimeInFuture";
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
     pub const DEFRAGMENTATION_FAILING: &str = "DefragmentationFailing";
 }
@@ -53,6 +54,7 @@ pub mod backup_reason {
     pub const RUNNING: &str = "Running";
     pub const COMPLETED: &str = "Completed";
     pub const FAILED: &str = "Failed";
+    pub const FILE_MISSING: &str = "FileMissing";
     pub const REJECTED: &str = "Rejected";
     pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 }

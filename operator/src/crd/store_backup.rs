@@ -1,18 +1,19 @@
 //! Defines StoreBackup: one backup of one StoreCluster.
 //!
 //! The operator creates one for each scheduled time, and users create them for on-demand backups.
-//! Deleting the object deletes the file.
+//! `backup/cleanup.rs` decides whether the file goes with the object.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"
 )]
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use kube::{CustomResource, KubeSchema};
+use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{S3Target, conditions};
+use super::{S3Target, conditions, requests};
+use crate::clock::is_in_future;
 
 /// The store to back up. Immutable.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,7 +28,7 @@ use super::{S3Target, conditions};
     status = "StoreBackupStatus",
     derive = "PartialEq",
     cel,
-    doc = "One backup of a StoreCluster. Deleting the object deletes the backup's file.",
+    doc = "One backup of a StoreCluster. Deleting the object deletes its file only if the store has a newer backup, or with the annotation ballast.dev/delete-file=true.",
     validation = Rule::new("self.metadata.name.size() <= 56").message("metadata.name must be no longer than 56 characters, since a pod is named after it"),
     validation = Rule::new("self.spec == oldSelf.spec").message("spec must not change after creation"),
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
@@ -61,6 +62,38 @@ impl StoreBackup {
     pub fn is_finished(&self) -> bool {
         self.outcome().is_some()
     }
+
+    pub fn is_pending(&self) -> bool {
+        !self.has_started() && !self.is_finished()
+    }
+
+    /// When the backup finished, unless that time is in the future.
+    pub fn ended(&self, now: i64) -> Option<i64> {
+        let time = self.status.as_ref()?.completion_time.as_ref()?;
+        (!is_in_future(time, now)).then_some(time.0.as_second())
+    }
+
+    /// The member that this backup reads without a quorum.
+    pub fn survivor(&self) -> Option<&String> {
+        self.annotations().get(requests::WITHOUT_QUORUM)
+    }
+
+    /// Whether the backup can be relied on to hold all that its store had at its time.
+    pub fn is_good(&self, now: i64) -> bool {
+        self.outcome() == Some(true)
+            && self.metadata.deletion_timestamp.is_none()
+            && self.survivor().is_none()
+            && self.ended(now).is_some()
+    }
+
+    /// Whether the backup was started for this store. A store that is applied again on its retained
+    /// volumes has a new UID, but the same cluster ID.
+    pub fn is_of(&self, uid: &str, cluster_id: Option<&str>) -> bool {
+        self.status.as_ref().is_some_and(|status| {
+            status.cluster_uid.as_deref() == Some(uid)
+                || (cluster_id.is_some() && status.cluster_id.as_deref() == cluster_id)
+        })
+    }
 }
 
 /// A StoreCluster in the same namespace.
@@ -80,7 +113,8 @@ pub struct StoreBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// The Succeeded condition: Unknown while pending or running, then permanently True or False.
+    /// The Succeeded condition: Unknown while pending or running, then True or False. It changes
+    /// again only when a check finds the file missing, or back.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -92,6 +126,23 @@ pub struct StoreBackupStatus {
         skip_serializing_if = "Option::is_none"
     )]
     pub cluster_uid: Option<String>,
+
+    /// Cluster ID of the store that was backed up, hexadecimal.
+    #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+
+    /// This status was rebuilt from the annotation `ballast.dev/record`. Such an object never
+    /// removes its file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub handed_back: bool,
+
+    /// End of the pause after a failed attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_attempt_time: Option<Time>,
+
+    /// Time of the next check that the file still exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_check_time: Option<Time>,
 
     /// Number of backup pods that failed and were retried.
     #[serde(default, skip_serializing_if = "super::is_zero")]

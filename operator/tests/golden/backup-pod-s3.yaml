@@ -29,7 +29,9 @@ spec:
     - backup
     - --ballast=/usr/local/bin/ballast
     - --endpoint=https://sample-1.sample.default.svc:2379
+    - --cluster-id=abc
     - --file=/backup/312c1a55bfcfdc09.db
+    - --tls=/etc/ballast/tls
     - --s3={"bucket":"backups","caSecretRef":{"name":"s3-ca"},"credentialsSecretRef":{"name":"s3"},"serviceAccountName":"uploader"}
     - --s3-key=$$(HOME)/b.db
     - --

@@ -29,6 +29,7 @@ spec:
     - backup
     - --ballast=/usr/local/bin/ballast
     - --endpoint=http://sample-1.sample.default.svc:2379
+    - --cluster-id=abc
     - --file=/backup/11111111-2222-3333-4444-555555555555/sample-20260301000100.db
     command:
     - /agent/ballast-agent

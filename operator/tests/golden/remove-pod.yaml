@@ -11,8 +11,14 @@ metadata:
     velero.io/exclude-from-backup: 'true'
   name: sample-20260301000100-remove
   namespace: default
+  ownerReferences:
+  - apiVersion: ballast.dev/v1alpha1
+    controller: true
+    kind: StoreBackup
+    name: sample-20260301000100
+    uid: backup-uid-of-sample-20260301000100
 spec:
-  activeDeadlineSeconds: 120
+  activeDeadlineSeconds: 300
   automountServiceAccountToken: false
   containers:
   - args:

@@ -4,6 +4,7 @@ mod bucket;
 mod fake_s3;
 mod packed;
 mod revisions;
+mod source;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

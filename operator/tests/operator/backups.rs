@@ -1,6 +1,9 @@
 //! Tests the reconciliation of StoreBackups: success, failure and deletion.
 
 mod bucket;
+mod deletion;
+mod files;
+mod schedule;
 
 use serde_json::{Value, json};
 
@@ -29,10 +32,30 @@ async fn with_running_backup(change: Value) -> World {
 }
 
 async fn with_completed_backup(change: Value) -> World {
-    let world = with_running_backup(change).await;
-    world.container_ends("b-run", 0, REPORT);
-    world.settle_backup("b").await;
+    let world = World::running(change).await;
+    complete(&world, "b").await;
     world
+}
+
+/// Takes a backup that succeeds.
+async fn complete(world: &World, name: &str) {
+    world.kube.put(BACKUPS, backup_object(name));
+    world.settle_backup(name).await;
+    world.container_ends(&format!("{name}-run"), 0, REPORT);
+    world.settle_backup(name).await;
+}
+
+fn ask_to_delete_file(world: &World, name: &str) {
+    let change = json!({ "metadata": { "annotations": { "ballast.dev/delete-file": "true" } } });
+    world.kube.change(BACKUPS, name, change);
+}
+
+/// Skips the pause after a failed attempt.
+async fn end_pause(world: &World, name: &str) {
+    world.settle_backup(name).await;
+    let change = json!({ "status": { "nextAttemptTime": "2020-01-01T00:00:00Z" } });
+    world.kube.change(BACKUPS, name, change);
+    world.settle_backup(name).await;
 }
 
 /// The Succeeded condition of a backup, as text.
@@ -41,12 +64,10 @@ fn succeeded_condition(world: &World, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_deleted() {
+async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_on_request() {
     let world = World::running(json!({})).await;
     world.kube.put(BACKUPS, backup_object("by-hand"));
-    for _ in 0..4 {
-        world.backup_pass("by-hand").await.unwrap();
-    }
+    world.settle_backup("by-hand").await;
     let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
     assert_eq!(status["conditions"][0]["reason"], "Running");
     assert!(
@@ -56,9 +77,7 @@ async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_delete
     assert_eq!(world.kube.names(PODS), ["by-hand-run", "sample-0"]);
 
     world.container_ends("by-hand-run", 0, REPORT);
-    for _ in 0..3 {
-        world.backup_pass("by-hand").await.unwrap();
-    }
+    world.settle_backup("by-hand").await;
     let status = world.kube.get(BACKUPS, "by-hand").unwrap()["status"].clone();
     assert_eq!(status["conditions"][0]["status"], "True");
     assert_eq!(status["revision"], 1234);
@@ -71,6 +90,7 @@ async fn a_backup_made_by_hand_runs_is_recorded_and_removes_its_file_when_delete
     assert_eq!(world.cluster()["status"]["lastBackup"]["name"], "by-hand");
     assert_eq!(world.condition("BackupReady")["status"], "True");
 
+    ask_to_delete_file(&world, "by-hand");
     world.kube.delete(BACKUPS, "by-hand");
     world.settle_backup("by-hand").await;
     let pod = world
@@ -95,9 +115,9 @@ async fn a_backup_that_fails_three_times_says_why() {
     world.kube.put(BACKUPS, backup_object("b"));
     world.settle_backup("b").await;
     for _ in 0..3 {
-        world.backup_pass("b").await.unwrap();
+        end_pause(&world, "b").await;
         world.container_ends("b-run", 1, "no space left on device");
-        world.backup_pass("b").await.unwrap();
+        world.settle_backup("b").await;
     }
     let status = world.kube.get(BACKUPS, "b").unwrap()["status"].clone();
     assert_eq!(status["conditions"][0]["status"], "False");
@@ -159,6 +179,7 @@ async fn a_pod_of_another_owner_does_not_count_as_the_removal_of_the_file() {
             json!({ "metadata": { "name": name }, "status": { "phase": "Succeeded" } }),
         );
     }
+    ask_to_delete_file(&world, "b");
     world.kube.delete(BACKUPS, "b");
     world.settle_backup("b").await;
     assert_eq!(world.kube.names(BACKUPS), ["b"]);
@@ -208,6 +229,7 @@ async fn a_backup_that_times_out_in_the_queue_names_the_backup_ahead() {
 async fn a_refused_removal_is_retried_and_then_abandoned_with_an_event() {
     let world = with_completed_backup(json!({})).await;
     world.kube.refuse("/pods", 403);
+    ask_to_delete_file(&world, "b");
     world.kube.delete(BACKUPS, "b");
     assert!(world.backup_pass("b").await.is_err());
     assert_eq!(world.kube.names(BACKUPS), ["b"]);
@@ -239,6 +261,7 @@ async fn the_removal_pod_uses_the_recorded_settings_after_the_store_is_deleted()
     }))
     .await;
     world.kube.force_delete(CLUSTERS, "sample");
+    ask_to_delete_file(&world, "b");
     world.kube.delete(BACKUPS, "b");
     world.settle_backup("b").await;
     let spec = &world.pod("b-remove")["spec"];
@@ -253,6 +276,7 @@ async fn the_removal_pod_uses_the_recorded_settings_after_the_store_is_deleted()
 #[tokio::test]
 async fn an_update_that_waits_for_a_backup_is_reported_as_progressing() {
     let world = with_running_backup(json!({})).await;
+    world.make_ready("b-run");
     world.edit(json!({ "quota": "2Gi" }));
     world.settle().await;
     assert_eq!(
@@ -283,6 +307,7 @@ async fn a_file_is_still_removed_after_a_long_outage_of_the_operator() {
         with_completed_backup(json!({})).await,
         with_running_backup(json!({})).await,
     ] {
+        ask_to_delete_file(&world, "b");
         world.mark_terminating(BACKUPS, "b");
         world.settle_backup("b").await;
         world.container_ends("b-remove", 0, "");
@@ -295,6 +320,7 @@ async fn a_file_is_still_removed_after_a_long_outage_of_the_operator() {
 #[tokio::test]
 async fn a_removal_pod_that_never_runs_does_not_hold_the_deletion() {
     let world = with_completed_backup(json!({})).await;
+    ask_to_delete_file(&world, "b");
     world.mark_terminating(BACKUPS, "b");
     world.settle_backup("b").await;
     make_old(&world, "b-remove");
@@ -322,7 +348,7 @@ async fn a_backup_reads_from_a_ready_follower_over_tls_and_a_retry_from_another_
         );
         world.kube.put(BACKUPS, backup_object("b"));
         for member in ["sample-1", second] {
-            world.settle_backup("b").await;
+            end_pause(&world, "b").await;
             assert_eq!(
                 world.flag("b-run", "--endpoint").unwrap(),
                 format!("https://{member}.sample.default.svc:2379")

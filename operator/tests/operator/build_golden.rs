@@ -142,7 +142,7 @@ fn backup_pods_match_the_golden_files() {
     };
     golden(
         "backup-pod.yaml",
-        &build_backup_pod(&backup, &file, &member(false), &placed()),
+        &build_backup_pod(&backup, &file, &member(false), &placed(), "abc"),
     );
     let s3 = json!({
         "bucket": "backups",
@@ -156,7 +156,7 @@ fn backup_pods_match_the_golden_files() {
     );
     golden(
         "backup-pod-s3.yaml",
-        &build_backup_pod(&backup, &object, &member(true), &desired()),
+        &build_backup_pod(&backup, &object, &member(true), &desired(), "abc"),
     );
     let name = "sample-20260301000100-remove".to_owned();
     let remove = build_remove_pod(

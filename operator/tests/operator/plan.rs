@@ -62,6 +62,7 @@ fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
     view.inputs = "newer".to_owned();
     assert_eq!(plan(&view).step, Step::DeletePod(0, StopCause::OutOfDate));
     view.backups.all = vec![backup("sample-1", UID, None)];
+    view.backups.running = vec!["sample-1".to_owned()];
     assert_eq!(plan(&view).step.name(), "WaitingForBackup");
     view.set_group(None);
     view.slot_mut(0).healthy = false;
@@ -153,6 +154,7 @@ fn defragmentation_can_be_switched_off_and_waits_for_a_backup() {
     let busy = step(&desired(), |o| {
         empty(o);
         o.backups.all = vec![backup("sample-1", UID, None)];
+        o.backups.running = vec!["sample-1".to_owned()];
     });
     assert_eq!(busy, Step::Idle);
 }

@@ -2,7 +2,9 @@
 //!
 //! `World::call` precedes each write. It is where the operator dies or a request is refused.
 
-use ballast_operator::cluster::build::backup::{build_backup, build_scheduled_backup};
+use ballast_operator::cluster::build::backup::{
+    build_backup, build_scheduled_backup, build_survivor_backup,
+};
 use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
 use ballast_operator::cluster::names::parse_volume_name;
 use ballast_operator::cluster::plan::{
@@ -142,6 +144,9 @@ impl World {
                 self.create_backup(build_scheduled_backup(desired, name, *due));
             }
             Step::CreateSafetyBackup { name } => self.create_backup(build_backup(desired, name)),
+            Step::SaveSurvivor { name, ordinal } => {
+                self.create_backup(build_survivor_backup(desired, name, *ordinal));
+            }
             Step::DeleteBackup { name } => self.backups.retain(|backup| backup.name_any() != *name),
             other => panic!("the model has no counterpart of {other:?}"),
         }

@@ -39,6 +39,8 @@ impl World {
         view.defragmentation = self.defragmentation();
         view.backups.all.clone_from(&self.backups);
         view.backups.restore_pod = self.restore.as_ref().map(|pod| pod.object.clone());
+        let started = self.backups.iter().filter(|backup| backup.has_started());
+        view.backups.running = started.map(kube::ResourceExt::name_any).collect();
         for claim in &self.claims {
             let mut volume = claim.facts.clone();
             let stranded =

@@ -15,7 +15,7 @@ pub use pods::create_helper;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::build::backup::{build_backup, build_scheduled_backup};
+use super::build::backup::{build_backup, build_scheduled_backup, build_survivor_backup};
 use super::build::budget::build_budget;
 use super::build::helper::{build_bucket_pod, build_restore_pod};
 use super::build::marks::volume_annotations;
@@ -147,9 +147,15 @@ impl Applier<'_> {
                     .await
             }
             Step::CreateSafetyBackup { name } => self.create(&build_backup(desired, name)).await,
-            Step::DeleteBackup { name } => {
-                self.delete(view.backups.all.iter().find(|b| b.name_any() == *name))
+            Step::SaveSurvivor { name, ordinal } => {
+                self.create(&build_survivor_backup(desired, name, *ordinal))
                     .await
+            }
+            Step::DeleteBackup { name } => {
+                let backup = required(view.backups.all.iter().find(|b| b.name_any() == *name))?;
+                self.annotate(backup, json!({ requests::DELETE_FILE: "true" }))
+                    .await?;
+                self.delete(Some(backup)).await
             }
         }
     }

@@ -7,12 +7,12 @@ use kube::ResourceExt;
 use super::{CLUSTER_LABEL, CLUSTER_UID_LABEL, owned};
 use crate::clock;
 use crate::cluster::validate::Desired;
-use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
+use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec, requests};
 
-/// Marks a scheduled StoreBackup. Retention deletes only these.
+/// Marks a scheduled StoreBackup. Retention counts these.
 pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
 /// The time for which the backup was scheduled.
-const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
+pub const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
 
 /// A backup that retention never deletes.
 pub fn build_backup(desired: &Desired, name: &str) -> StoreBackup {
@@ -39,6 +39,16 @@ pub fn build_scheduled_backup(desired: &Desired, name: &str, due: i64) -> StoreB
     backup.annotations_mut().insert(
         SCHEDULED_AT_ANNOTATION.to_owned(),
         clock::at(due).0.to_string(),
+    );
+    backup
+}
+
+/// The backup of the member that has the most data after a lost quorum.
+pub fn build_survivor_backup(desired: &Desired, name: &str, ordinal: u32) -> StoreBackup {
+    let mut backup = build_backup(desired, name);
+    backup.annotations_mut().insert(
+        requests::WITHOUT_QUORUM.to_owned(),
+        desired.member_name(ordinal),
     );
     backup
 }

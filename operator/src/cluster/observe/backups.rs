@@ -4,6 +4,7 @@ use kube::ResourceExt;
 use kube::core::DeserializeGuard;
 
 use super::Live;
+use crate::backup::build::{BACKUP_CONTAINER, run_pod_name};
 use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::build::helper::Helper;
 use crate::cluster::plan::{bucket_check, expired_backups};
@@ -11,6 +12,7 @@ use crate::cluster::validate::{Desired, DesiredBackup};
 use crate::cluster::view::View;
 use crate::crd::{RestoreSpec, StoreBackup, StoreCluster};
 use crate::objects::{Objects, RequestError};
+use crate::pod_state;
 
 pub(super) async fn observe(
     objects: &Objects<'_>,
@@ -18,11 +20,21 @@ pub(super) async fn observe(
     view: &mut View,
     live: &Live,
 ) -> Result<(), RequestError> {
+    let cluster_id = view.cluster_id().map(|id| format!("{id:x}"));
     let (desired, backups) = (&view.desired, &mut view.backups);
     backups.all = objects
         .list(&format!("{CLUSTER_LABEL}={}", desired.name))
         .await?;
-    backups.all.retain(|backup| is_backup_of(backup, desired));
+    backups
+        .all
+        .retain(|backup| is_backup_of(backup, desired, cluster_id.as_deref()));
+    backups.running = backups.all.iter().map(ResourceExt::name_any).collect();
+    backups.running.retain(|name| {
+        live.pods.get(&run_pod_name(name)).is_some_and(|pod| {
+            pod_state::phase(pod) == "Running"
+                && pod_state::container(pod, BACKUP_CONTAINER).is_some()
+        })
+    });
     if let Some((claim, _)) = desired
         .backup
         .as_ref()
@@ -77,8 +89,9 @@ fn pending_restore(cluster: &StoreCluster) -> Option<&RestoreSpec> {
     (!answered).then_some(&cluster.spec.bootstrap.as_ref()?.restore)
 }
 
-/// Matches by UID, because names are reused. A backup that has not started has only the name.
-fn is_backup_of(backup: &StoreBackup, desired: &Desired) -> bool {
+/// Names are reused, but a backup that has not started has only the name.
+fn is_backup_of(backup: &StoreBackup, desired: &Desired, cluster_id: Option<&str>) -> bool {
     let uid = backup.status.as_ref().and_then(|s| s.cluster_uid.as_ref());
-    backup.spec.cluster_ref.name == desired.name && uid.is_none_or(|uid| *uid == desired.uid)
+    backup.spec.cluster_ref.name == desired.name
+        && (uid.is_none() || backup.is_of(&desired.uid, cluster_id))
 }

@@ -1,22 +1,32 @@
-//! Plans scheduled backups and prunes expired ones.
+//! Plans scheduled backups and those that save endangered data, and prunes expired ones.
 //!
 //! A scheduled backup waits while another backup runs. Of several missed backups only the latest is
-//! taken. Retention counts only the successful scheduled backups of this StoreCluster, matched by
-//! UID; a few failed ones are kept besides. A backup that is being restored is never pruned.
+//! taken. Retention counts only the successful scheduled backups of this store; a few others are
+//! kept besides. A backup that is being restored is never pruned.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::{Reason, Step, Wait};
+use super::{Reason, Step, Wait, diagnose, is_outdated};
+use crate::clock::is_in_future;
 use crate::cluster::build::backup::SCHEDULED_LABEL;
+use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::{CLUSTER_UID_LABEL, hash};
-use crate::cluster::view::{Slot, View};
+use crate::cluster::view::{MemberPod, Slot, View};
 use crate::crd::StoreBackup;
-use crate::objects::is_terminating;
-use crate::store::AlarmType;
+use crate::objects::{has_label, is_terminating};
+use crate::store::{AlarmType, MemberReport};
 
-/// Number of failed scheduled backups that are kept for diagnosis.
-const FAILED_KEPT_MAX: usize = 3;
+/// Number of failed scheduled backups that are kept, and of backups taken without a quorum.
+const OTHERS_KEPT_MAX: usize = 3;
+/// A roll counts as advancing for this long after it has replaced a pod.
+const ROLL_STEP_SECS: i64 = 300;
+/// Time that hibernation gives a new backup to get its pod running.
+const HIBERNATION_GRACE_SECS: i64 = 30;
+/// Number of backups that try to save the same endangered data.
+const RESCUES_MAX: u32 = 10;
+/// Pause after the first of them has failed; it doubles with each further one.
+const RESCUE_PAUSE_SECS: i64 = 30;
 
 /// A member to take a backup from, unless the store's data is in doubt.
 fn serving(view: &View) -> Option<&Slot> {
@@ -25,10 +35,22 @@ fn serving(view: &View) -> Option<&Slot> {
         .filter(|_| !view.has_alarm(AlarmType::Corrupt))
 }
 
-/// Keeps members running until a backup has finished. The backup's deadline bounds the wait.
+/// Keeps members running while a backup's pod runs. The backup's deadline bounds the wait.
+///
+/// A pod that has not started loses nothing, because a retry picks another member. Under NOSPACE
+/// the store's writes matter more than one attempt.
 pub(super) fn none_running(view: &View) -> Result<(), Wait> {
-    active_backup(view)
-        .filter(|_| serving(view).is_some())
+    if serving(view).is_none() || view.has_alarm(AlarmType::Nospace) {
+        return Ok(());
+    }
+    // Hibernation leaves no member for a retry.
+    let is_about_to_run = |backup: &StoreBackup| {
+        let created = backup.creation_timestamp();
+        view.desired.replicas == 0
+            && created.is_some_and(|time| view.now - time.0.as_second() < HIBERNATION_GRACE_SECS)
+    };
+    active_backups(view)
+        .find(|b| view.backups.running.contains(&b.name_any()) || is_about_to_run(b))
         .map_or(Ok(()), |backup| {
             let name = backup.name_any();
             Err(Reason::WaitingForBackup.because(format!(
@@ -37,19 +59,96 @@ pub(super) fn none_running(view: &View) -> Result<(), Wait> {
         })
 }
 
-/// Backs up a store immediately when all of its data claims are being deleted.
+/// Backs up a store immediately when its data may be about to go.
 pub(super) fn final_backup(view: &View) -> Option<Step> {
-    view.desired.backup.as_ref()?;
+    save_from_deleted_claims(view).or_else(|| save_survivor(view))
+}
+
+fn save_from_deleted_claims(view: &View) -> Option<Step> {
     serving(view).filter(|_| view.voters().all(Slot::volume_is_terminating))?;
     // The members that replace these may lose their claims too, and then need a new backup.
     let member = view.voters().filter_map(Slot::marked_id).min();
-    let name = format!(
-        "{}-last-{:.8}",
-        view.desired.name,
-        hash(&(&view.desired.uid, member))
-    );
-    let taken = view.backups.all.iter().any(|b| b.name_any() == name);
-    (!taken).then_some(Step::CreateSafetyBackup { name })
+    let name = next_rescue(view, "last", hash(&(&view.desired.uid, member)))?;
+    Some(Step::CreateSafetyBackup { name })
+}
+
+/// Saves the best survivor of a lost quorum, which answers only until it restarts.
+fn save_survivor(view: &View) -> Option<Step> {
+    let (slot, report) = survivor(view)?;
+    diagnose::store(view)?
+        .as_wait()
+        .filter(|wait| wait.reason == Reason::QuorumLost)?;
+    let data = hash(&(&view.desired.uid, report.id, report.applied));
+    let name = next_rescue(view, "saved", data)?;
+    let ordinal = slot.ordinal;
+    Some(Step::SaveSurvivor { name, ordinal })
+}
+
+/// The name of the next backup of the data with that hash. None while one is running or has
+/// succeeded, and during the pause after a failure.
+fn next_rescue(view: &View, word: &str, data: String) -> Option<String> {
+    view.desired.backup.as_ref()?;
+    let hashes = std::iter::successors(Some(data), |earlier| Some(hash(earlier)));
+    let (mut free, mut not_before) = (None, 0);
+    for (n, hash) in (0..RESCUES_MAX).zip(hashes) {
+        let name = format!("{}-{word}-{hash:.8}", view.desired.name);
+        match view.backups.all.iter().find(|b| b.name_any() == name) {
+            Some(backup) if backup.outcome() != Some(false) => return None,
+            Some(failed) => {
+                let ended = failed.ended(view.now).unwrap_or(0);
+                not_before = not_before.max(ended + (RESCUE_PAUSE_SECS << n));
+            }
+            None => free = free.or(Some(name)),
+        }
+    }
+    free.filter(|_| view.now >= not_before)
+}
+
+/// Without a quorum, the answering voter that has applied the most.
+fn survivor(view: &View) -> Option<(&Slot, &MemberReport)> {
+    if view.group.is_some() {
+        return None;
+    }
+    view.slots
+        .values()
+        .filter_map(|slot| Some((slot, slot.report()?)))
+        .filter(|(_, r)| !r.learner && r.applied > 0 && view.cluster_id() == Some(r.cluster_id))
+        .max_by_key(|(_, report)| (report.applied, report.term))
+}
+
+/// The unfinished backup that reads this member without a quorum.
+fn backup_of_survivor<'a>(view: &'a View, slot: &Slot) -> Option<&'a StoreBackup> {
+    active_backups(view).find(|backup| backup.survivor() == Some(&view.name(slot)))
+}
+
+/// How to get the survivor's data back, unless an ordinary backup holds newer data.
+pub(super) fn survivor_advice(view: &View) -> Option<String> {
+    let revision = |backup: &StoreBackup| backup.status.as_ref()?.revision;
+    let best = (view.backups.all.iter())
+        .filter(|b| b.outcome() == Some(true) && !is_terminating(*b))
+        .max_by_key(|b| (revision(b), b.survivor().is_some()));
+    let saved = best.and_then(revision);
+    let restore = "`kubectl ballast restore NEW-NAME --from";
+    let Some((slot, _)) = survivor(view).filter(|(_, r)| Some(r.revision) > saved) else {
+        let (name, member) = (best?.name_any(), best?.survivor()?);
+        let uri = BackupFile::recorded(best?.status.as_ref()?)?.uri();
+        return Some(format!(
+            "restore the data of {member}, saved without a quorum at revision {} as {uri}, with \
+             {restore} {name}`",
+            saved?
+        ));
+    };
+    let (store, member) = (&view.desired.name, view.name(slot));
+    let save = match backup_of_survivor(view, slot).map(ResourceExt::name_any) {
+        Some(name) => format!("wait for backup {name}, then run {restore} {name}`"),
+        None => format!(
+            "save it with `kubectl ballast shell {store} {member} -- etcdctl snapshot save FILE`"
+        ),
+    };
+    Some(format!(
+        "restore the data of {member}, which is newer than any backup: do not restart {member}; \
+         {save}"
+    ))
 }
 
 /// The time of the next scheduled backup.
@@ -63,23 +162,22 @@ pub fn next_backup(view: &View) -> Option<i64> {
 
 /// A pending or running backup of this store.
 pub fn active_backup(view: &View) -> Option<&StoreBackup> {
-    view.backups
-        .all
-        .iter()
-        .find(|b| !is_terminating(*b) && !b.is_finished())
+    active_backups(view).next()
+}
+
+fn active_backups(view: &View) -> impl Iterator<Item = &StoreBackup> {
+    let all = view.backups.all.iter();
+    all.filter(|b| !is_terminating(*b) && !b.is_finished())
 }
 
 pub(super) fn due(view: &View) -> Option<Step> {
-    serving(view)?;
+    serving(view).filter(|_| !is_rolling(view))?;
     let backup = view.desired.backup.as_ref().filter(|b| !b.suspend)?;
     let schedule = backup.schedule.as_ref()?;
-    let last = view
-        .last_status
-        .last_schedule_time
-        .as_ref()
-        .map(|t| t.0.as_second());
+    let last = view.last_status.last_schedule_time.as_ref();
     let since = last
-        .unwrap_or(view.desired.created)
+        .filter(|time| !is_in_future(time, view.now))
+        .map_or(view.desired.created, |time| time.0.as_second())
         .max(view.desired.created);
     let scheduled = schedule.last_due(since, view.now, view.desired.created)?;
     let name = format!("{}-{}", view.desired.name, name_suffix(scheduled));
@@ -91,6 +189,16 @@ pub(super) fn due(view: &View) -> Option<Step> {
     })
 }
 
+/// Whether a roll is between two members, where a new backup would hold it. A roll that is stuck
+/// does not count: it must not stop the backups.
+fn is_rolling(view: &View) -> bool {
+    let was_replaced =
+        |pod: &MemberPod| (view.now - pod.deadline.unwrap_or(pod.created)).abs() < ROLL_STEP_SECS;
+    let slots = || view.slots.values();
+    slots().any(|slot| is_outdated(view, slot))
+        && slots().any(|slot| slot.pod.as_ref().is_some_and(was_replaced))
+}
+
 pub(super) fn prune(view: &View) -> Option<Step> {
     serving(view)?;
     expired_backups(view)
@@ -100,33 +208,44 @@ pub(super) fn prune(view: &View) -> Option<Step> {
         .map(|name| Step::DeleteBackup { name })
 }
 
-/// The scheduled backups beyond retention, in order of deletion.
+/// The backups beyond retention, in order of deletion.
 pub fn expired_backups(view: &View) -> Vec<&StoreBackup> {
-    let Some(backup) = &view.desired.backup else {
+    let Some(spec) = &view.desired.backup else {
         return Vec::new();
     };
-    let beyond = |succeeded: bool, keep: usize| {
-        let mut all: Vec<&StoreBackup> = view
-            .backups
-            .all
-            .iter()
-            .filter(|b| !is_terminating(*b) && is_scheduled_for(b, &view.desired.uid))
-            .filter(|b| b.outcome() == Some(succeeded))
-            .collect();
-        // Names end in the scheduled time, so they sort by age.
-        all.sort_by_key(|b| b.name_any());
-        all.truncate(all.len().saturating_sub(keep));
-        all
+    let cluster_id = view.cluster_id().map(|id| format!("{id:x}"));
+    let is_ours = |backup: &StoreBackup| {
+        has_label(backup, CLUSTER_UID_LABEL, &view.desired.uid)
+            || backup.is_of(&view.desired.uid, cluster_id.as_deref())
     };
-    [beyond(true, backup.keep), beyond(false, FAILED_KEPT_MAX)].concat()
-}
-
-fn is_scheduled_for(backup: &StoreBackup, uid: &str) -> bool {
-    let labels = backup.labels();
-    labels.contains_key(SCHEDULED_LABEL)
-        && labels
-            .get(CLUSTER_UID_LABEL)
-            .is_some_and(|label| label == uid)
+    let beyond = |keep: usize, is_counted: &dyn Fn(&StoreBackup) -> bool| {
+        let mut all: Vec<_> = (view.backups.all.iter())
+            .filter(|b| !is_terminating(*b) && is_ours(b) && is_counted(b))
+            .filter_map(|b| Some((b.ended(view.now)?, b)))
+            .collect();
+        all.sort_by_key(|(ended, b)| (*ended, b.name_any()));
+        all.truncate(all.len().saturating_sub(keep));
+        let never_succeeded = |b: &StoreBackup| b.status.iter().all(|s| s.sha256.is_none());
+        all.into_iter()
+            .filter(|(ended, b)| never_succeeded(b) || view.now - ended >= spec.min_age_secs)
+            .map(|(_, backup)| backup)
+            .collect::<Vec<_>>()
+    };
+    let is_scheduled = |backup: &StoreBackup| backup.labels().contains_key(SCHEDULED_LABEL);
+    // The operator labels its own backups with the UID. A user's backup is never pruned.
+    let is_rescue = |backup: &StoreBackup| {
+        backup.survivor().is_some() && backup.labels().contains_key(CLUSTER_UID_LABEL)
+    };
+    [
+        beyond(spec.keep, &|b| is_scheduled(b) && b.outcome() == Some(true)),
+        beyond(OTHERS_KEPT_MAX, &|b| {
+            (is_scheduled(b) || is_rescue(b)) && b.outcome() == Some(false)
+        }),
+        beyond(OTHERS_KEPT_MAX, &|b| {
+            is_rescue(b) && b.outcome() == Some(true)
+        }),
+    ]
+    .concat()
 }
 
 /// `YYYYMMDDhhmmss` in UTC.

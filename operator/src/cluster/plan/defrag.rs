@@ -3,7 +3,7 @@
 //! A member serves while it defragments, so a stalled update or learner does not hold this back.
 
 use super::alarms::has_headroom;
-use super::{DefragCause, Step, active_backup, leader};
+use super::{DefragCause, Step, backups, leader};
 use crate::cluster::view::{Slot, View};
 use crate::store::{AlarmType, MemberReport};
 
@@ -25,7 +25,9 @@ pub(super) fn plan(view: &View) -> Option<Step> {
         .filter(|slot| slot.is_serving())
         .filter_map(|slot| Some((slot, cause(view, slot)?)));
     let (slot, cause) = due.min_by_key(|(slot, _)| view.is_leader(slot))?;
-    if is_defragmenting(view) || active_backup(view).is_some() || view.has_alarm(AlarmType::Corrupt)
+    if is_defragmenting(view)
+        || backups::none_running(view).is_err()
+        || view.has_alarm(AlarmType::Corrupt)
     {
         return None;
     }

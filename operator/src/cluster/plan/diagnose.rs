@@ -3,7 +3,7 @@
 use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
-use super::{Reason, Step, blocker, grow, repair};
+use super::{Reason, Step, backups, blocker, grow, repair};
 use crate::cluster::build::marks::OTHER_CLUSTER;
 use crate::cluster::names::ordinal_of;
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
@@ -269,6 +269,9 @@ fn replace_advice(view: &View, slot: &Slot) -> String {
 }
 
 fn restore_advice(view: &View) -> String {
+    if let Some(advice) = backups::survivor_advice(view) {
+        return advice;
+    }
     let backup = view
         .last_status
         .last_backup

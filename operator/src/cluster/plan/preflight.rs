@@ -73,13 +73,9 @@ fn backup(view: &View) -> Next {
     if !needed {
         return Ok(None);
     }
-    let succeeded = view
-        .backups
-        .all
-        .iter()
-        .filter(|b| b.outcome() == Some(true) && !is_terminating(*b));
-    let mut times = succeeded.filter_map(|b| b.status.as_ref()?.completion_time.as_ref());
-    if times.any(|time| view.now - time.0.as_second() <= max_age) {
+    let good = view.backups.all.iter().filter(|b| b.is_good(view.now));
+    let mut times = good.filter_map(|backup| backup.ended(view.now));
+    if times.any(|time| view.now - time <= max_age) {
         return Ok(None);
     }
     let name = format!(

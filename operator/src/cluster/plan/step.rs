@@ -130,6 +130,12 @@ pub enum Step {
     CreateSafetyBackup {
         name: String,
     },
+    /// Takes a backup of this member although it has no quorum.
+    SaveSurvivor {
+        name: String,
+        ordinal: u32,
+    },
+    /// Deletes a backup that is beyond retention, and its file.
     DeleteBackup {
         name: String,
     },
@@ -181,7 +187,9 @@ impl Step {
             Self::CheckBucket => "CheckBucket",
             Self::RestorePod(_) => "RestorePod",
             Self::RecordRestore => "RecordRestore",
-            Self::CreateBackup { .. } | Self::CreateSafetyBackup { .. } => "CreateBackup",
+            Self::CreateBackup { .. }
+            | Self::CreateSafetyBackup { .. }
+            | Self::SaveSurvivor { .. } => "CreateBackup",
             Self::DeleteBackup { .. } => "DeleteBackup",
         }
     }
@@ -235,7 +243,9 @@ impl Step {
             Self::CheckBucket => "testing access to the backup bucket".into(),
             Self::RestorePod(_) => "starting to restore the backup".into(),
             Self::RecordRestore => "the backup is restored".into(),
-            Self::CreateBackup { name, .. } | Self::CreateSafetyBackup { name } => {
+            Self::CreateBackup { name, .. }
+            | Self::CreateSafetyBackup { name }
+            | Self::SaveSurvivor { name, .. } => {
                 format!("taking backup {name}")
             }
             Self::DeleteBackup { name } => format!("deleting expired backup {name}"),

@@ -2,7 +2,7 @@
 
 use kube::ResourceExt;
 
-use crate::clock;
+use crate::clock::{self, is_in_future};
 use crate::cluster::plan::{bucket_check, next_backup};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
@@ -11,9 +11,13 @@ use crate::crd::{LastBackup, RestoreStatus, StoreBackup, StoreClusterStatus};
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     status.next_backup_time = next_backup(view).map(clock::at);
     status.bucket_check = bucket_check(view);
-    if let Some(last) = newest_success(&view.backups.all) {
-        status.last_backup = Some(last);
-    }
+    // A backup whose object was deleted may still have its file.
+    let still_counts = |last: &LastBackup| {
+        let has_failed = |b: &StoreBackup| b.name_any() == last.name && b.outcome() == Some(false);
+        !is_in_future(&last.time, view.now) && !view.backups.all.iter().any(has_failed)
+    };
+    let earlier = status.last_backup.take().filter(still_counts);
+    status.last_backup = newest_success(view).or(earlier);
     if status.restore.is_none()
         && view.group.is_some()
         && let Some(restore) = &view.desired.restore
@@ -37,14 +41,11 @@ pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     }
 }
 
-fn newest_success(backups: &[StoreBackup]) -> Option<LastBackup> {
-    backups
-        .iter()
+fn newest_success(view: &View) -> Option<LastBackup> {
+    let all = view.backups.all.iter();
+    all.filter(|backup| backup.is_good(view.now))
         .filter_map(|backup| {
             let status = backup.status.as_ref()?;
-            if !conditions::is_true(&status.conditions, conditions::SUCCEEDED) {
-                return None;
-            }
             Some(LastBackup {
                 name: backup.name_any(),
                 time: status.completion_time.clone()?,
@@ -52,6 +53,32 @@ fn newest_success(backups: &[StoreBackup]) -> Option<LastBackup> {
             })
         })
         .max_by(|a, b| a.time.cmp(&b.time))
+}
+
+/// A time that was recorded while the operator's clock was ahead.
+fn time_in_future(view: &View) -> Option<ConditionState> {
+    let of_backup = view.backups.all.iter().find_map(|backup| {
+        let time = backup.status.as_ref()?.completion_time.as_ref()?;
+        let name = backup.name_any();
+        let what = format!("the end of backup {name}");
+        let advice = format!(", then run `kubectl delete stb {name}`");
+        is_in_future(time, view.now).then_some((what, time, advice))
+    });
+    let (what, time, advice) = of_backup.or_else(|| {
+        let time = view.last_status.last_schedule_time.as_ref()?;
+        let is_used = next_backup(view).is_some();
+        (is_used && is_in_future(time, view.now))
+            .then(|| ("lastScheduleTime".to_owned(), time, String::new()))
+    })?;
+    let message = format!(
+        "{what}, {}, is in the future and is ignored: check the operator's clock{advice}",
+        time.0
+    );
+    Some(ConditionState::new(
+        Status::False,
+        reason::TIME_IN_FUTURE,
+        message,
+    ))
 }
 
 pub(super) fn backup_ready(view: &View) -> ConditionState {
@@ -78,6 +105,7 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
         .backups
         .all
         .iter()
+        .filter(|b| b.ended(view.now).is_some() && b.survivor().is_none())
         .filter_map(|b| {
             let status = b.status.as_ref()?;
             let c = conditions::get(&status.conditions, conditions::SUCCEEDED)?;
@@ -89,7 +117,9 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
             Some(_) => "the bucket passed its test; no backup has finished yet",
             None => "no backup has finished yet",
         };
-        return ConditionState::new(Status::Unknown, reason::WAITING_FOR_FIRST_BACKUP, message);
+        return time_in_future(view).unwrap_or_else(|| {
+            ConditionState::new(Status::Unknown, reason::WAITING_FOR_FIRST_BACKUP, message)
+        });
     };
     let name = last.name_any();
     if condition.status == "False" {
@@ -115,9 +145,12 @@ pub(super) fn backup_ready(view: &View) -> ConditionState {
         );
         return ConditionState::new(Status::False, reason::BACKUP_OVERDUE, message);
     }
-    ConditionState::new(
-        Status::True,
-        reason::LAST_BACKUP_SUCCEEDED,
-        format!("{name} succeeded"),
-    )
+    let versions = match check.and_then(|check| check.versioned) {
+        Some(true) => "; the bucket keeps versions, so deleted backups need a lifecycle rule",
+        _ => "",
+    };
+    time_in_future(view).unwrap_or_else(|| {
+        let message = format!("{name} succeeded{versions}");
+        ConditionState::new(Status::True, reason::LAST_BACKUP_SUCCEEDED, message)
+    })
 }

@@ -73,8 +73,10 @@ pub struct View {
 /// The objects that concern a store's backups and its restore.
 #[derive(Clone, Debug, Default)]
 pub struct Backups {
-    /// The StoreBackups of this StoreCluster, excluding those of earlier stores of the same name.
+    /// The StoreBackups of this store, excluding those of other stores of the same name.
     pub all: Vec<StoreBackup>,
+    /// The names of those whose pod is running.
+    pub running: Vec<String>,
     pub volume: Option<Box<PersistentVolumeClaim>>,
     /// Backups that stores in the namespace are restoring. Read only when a backup has expired.
     pub in_use: Vec<String>,

@@ -214,3 +214,18 @@ fn a_restore_accepts_relative_paths() {
         snapshot()
     );
 }
+
+#[test]
+fn a_search_tells_a_missing_object_from_a_refusal() {
+    const FIND: &str = "agent find --file=~/copy --report=~/report";
+    let bucket = Bucket::new();
+    let report = || {
+        bucket.run(FIND).unwrap();
+        fs::read_to_string(bucket.sandbox.path("report")).unwrap()
+    };
+    assert_eq!(report(), "missing");
+    bucket.run(BACKUP).unwrap();
+    assert_eq!(report(), "1056");
+    bucket.service.state().denied = "read";
+    bucket.fails(FIND, "cannot read");
+}

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{make_old, with_completed_backup};
+use super::{ask_to_delete_file, make_old, with_completed_backup};
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, World};
 use crate::support::{backup, cluster_with, merge};
 
@@ -18,7 +18,7 @@ fn s3() -> Value {
 }
 
 /// A spec with the bucket, and `change` merged into that.
-fn spec(change: Value) -> Value {
+pub(super) fn spec(change: Value) -> Value {
     let mut s3 = s3();
     merge(&mut s3, change);
     json!({
@@ -132,6 +132,7 @@ async fn an_object_is_removed_with_the_current_secret_or_else_the_recorded_one()
             Some(_) => world.edit(spec(change)),
             None => world.kube.force_delete(CLUSTERS, "sample"),
         }
+        ask_to_delete_file(&world, "b");
         world.kube.delete(BACKUPS, "b");
         world.settle_backup("b").await;
         let pod = world.pod("b-remove");
@@ -174,7 +175,7 @@ async fn pain21_p35_retention_spares_other_stores_of_the_bucket_and_on_demand_ba
     for (prefix, uid) in [("a", uid.as_str().unwrap()), ("ab", "other")] {
         for n in 0..=5 {
             let mut object = json!(backup(&format!("{prefix}-{n}"), uid, Some(true)));
-            let key = format!("bk/{prefix}/{n}.db");
+            let key = format!("bk/{prefix}/{prefix}-{n}-backup-u.db");
             let artifact = json!({ "uri": format!("s3://backups/{key}"), "s3": s3(), "key": key });
             let labels = json!({ "ballast.dev/scheduled": (n > 0).then_some("true") });
             merge(
@@ -199,7 +200,7 @@ async fn pain21_p35_retention_spares_other_stores_of_the_bucket_and_on_demand_ba
     let keys: Vec<_> = removers
         .filter_map(|pod| world.flag(&pod, "--s3-key"))
         .collect();
-    assert_eq!(keys, ["bk/a/1.db", "bk/a/2.db", "bk/a/3.db"]);
+    assert_eq!(keys, [1, 2, 3].map(|n| format!("bk/a/a-{n}-backup-u.db")));
 }
 
 #[tokio::test]

@@ -1,0 +1,151 @@
+//! Plans the checks that a successful backup's file still exists. Pure.
+//!
+//! ```text
+//! the check is due -> a pod looks for the file -> the status records it -> the pod is deleted
+//! ```
+//!
+//! A check uses the store's current settings, never those of the record, which users can edit. So
+//! a file is checked only while its store writes to the same bucket or claim.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+
+use super::build::{FIND_CONTAINER, build_find_pod};
+use super::plan::{BackupStep, View};
+use crate::cluster::build::backup_file::BackupFile;
+use crate::cluster::validate::{Desired, Destination};
+use crate::crd::StoreBackupStatus;
+use crate::objects::{is_owned_by, is_terminating};
+use crate::pod_state;
+
+/// The termination message of a pod that found no file. Otherwise it is the file's length.
+pub const MISSING: &str = "missing";
+/// Interval for a running store's newest backup in a bucket.
+pub const NEWEST_INTERVAL_SECS: i64 = 900;
+/// Longest interval for all other backups.
+const INTERVAL_SECS: i64 = 86_400;
+/// Time that a pod gets to look for a file.
+pub const TIMEOUT_SECS: i64 = 300;
+
+/// The result of a check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    Present,
+    /// The message says what is there instead.
+    Missing(String),
+    /// The message says why the check gave no answer.
+    Unknown(String),
+}
+
+/// The next step for a finished backup.
+pub(super) fn plan(view: &View, status: &StoreBackupStatus) -> BackupStep {
+    let file = BackupFile::recorded(status).filter(|_| status.sha256.is_some());
+    let next = status.next_check_time.as_ref().map(|t| t.0.as_second());
+    let is_due = next.is_some_and(|next| next <= view.now || next > view.now + interval(view));
+    let is_finder = |pod: &Pod| pod_state::container(pod, FIND_CONTAINER).is_some();
+    if own_pod(view).is_some_and(|pod| !(is_due && is_finder(pod))) {
+        return BackupStep::DeletePod;
+    }
+    match file {
+        Some(_) if next.is_none() => BackupStep::ScheduleCheck,
+        Some(file) if is_due && (own_pod(view).is_some() || access(view, &file).is_some()) => {
+            look(view, &file, status).map_or_else(|step| step, BackupStep::Checked)
+        }
+        _ => BackupStep::Done,
+    }
+}
+
+/// The finding, or the step that leads to one.
+pub(super) fn look(
+    view: &View,
+    file: &BackupFile,
+    status: &StoreBackupStatus,
+) -> Result<Finding, BackupStep> {
+    let waiting = || BackupStep::Wait {
+        message: format!("looking for {}", file.uri()),
+    };
+    if let Some(pod) = own_pod(view) {
+        return finding(pod, status, view.now).ok_or_else(waiting);
+    }
+    match (access(view, file), &view.pod) {
+        (None, _) => Ok(Finding::Unknown(
+            "no active store of that name writes its backups there".to_owned(),
+        )),
+        (_, Some(pod)) if is_terminating(pod) => Err(waiting()),
+        (_, Some(pod)) => Ok(Finding::Unknown(format!(
+            "Pod {} belongs to another owner",
+            pod.name_any()
+        ))),
+        (Some(store), None) => {
+            let pod = build_find_pod(&view.backup, &file.clone().with_access_of(store), store);
+            Err(BackupStep::CreatePod(Box::new(pod)))
+        }
+    }
+}
+
+/// The time of the check that follows one made now.
+pub(super) fn next_time(view: &View) -> i64 {
+    let interval = interval(view);
+    // Spreads the checks of backups that were first seen together, as after an upgrade.
+    let uid = view.backup.uid().unwrap_or_default();
+    let offset = uid
+        .bytes()
+        .fold(0, |n, byte| (n * 31 + i64::from(byte)) % (interval / 2));
+    view.now + interval - offset
+}
+
+fn interval(view: &View) -> i64 {
+    let status = view.backup.status.as_ref();
+    let ended = status.and_then(|s| s.completion_time.as_ref());
+    let last = view.store.last_backup.as_ref();
+    // The store's status names a new backup a moment after it has succeeded.
+    let is_newest = last.is_some_and(|last| last.name == view.backup.name_any())
+        || ended.is_some_and(|time| (view.now - time.0.as_second()).abs() < NEWEST_INTERVAL_SECS);
+    match &view.cluster {
+        Ok(store) if is_newest && store.replicas > 0 && store.bucket().is_some() => {
+            NEWEST_INTERVAL_SECS
+        }
+        _ => INTERVAL_SECS,
+    }
+}
+
+fn own_pod(view: &View) -> Option<&Pod> {
+    let uid = view.backup.uid().unwrap_or_default();
+    view.pod
+        .as_ref()
+        .filter(|pod| is_owned_by(*pod, &uid) && !is_terminating(*pod))
+}
+
+/// The store, if its settings reach the file.
+fn access<'a>(view: &'a View, file: &BackupFile) -> Option<&'a Desired> {
+    let store = view.cluster.as_ref().ok().filter(|store| !store.paused)?;
+    let reaches = match (&store.backup.as_ref()?.destination, file) {
+        (Destination::Claim(claim, _), BackupFile::Claim(location)) => {
+            *claim == location.claim_name
+        }
+        (Destination::Bucket(current), BackupFile::Object { s3, .. }) => {
+            (&current.endpoint, &current.bucket) == (&s3.endpoint, &s3.bucket)
+        }
+        _ => false,
+    };
+    reaches.then_some(store)
+}
+
+fn finding(pod: &Pod, status: &StoreBackupStatus, now: i64) -> Option<Finding> {
+    let Some(exit) = pod_state::exit(pod, FIND_CONTAINER) else {
+        let is_late = now > pod.creation_timestamp()?.0.as_second() + TIMEOUT_SECS;
+        let why = pod_state::problem(pod).unwrap_or(format!("no result within {TIMEOUT_SECS}s"));
+        return (is_late || pod_state::has_terminated(pod)).then_some(Finding::Unknown(why));
+    };
+    let message = pod_state::termination_message(exit);
+    Some(match (exit.exit_code, message.parse::<i64>()) {
+        (0, Ok(length)) => match status.size_bytes {
+            Some(written) if written != length => {
+                Finding::Missing(format!("has {length} bytes instead of {written}"))
+            }
+            _ => Finding::Present,
+        },
+        (0, _) if message == MISSING => Finding::Missing("does not exist".to_owned()),
+        _ => Finding::Unknown(message),
+    })
+}
