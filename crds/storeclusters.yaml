@@ -1211,7 +1211,8 @@ spec:
                   overlapSeconds:
                     description: |-
                       Seconds that clients get to load a new authority before it is used, and again to load their
-                      new certificate before the old authority is distrusted. Defaults to one day.
+                      new certificate before the old authority is distrusted. Defaults to one day. A rotation that
+                      no change of the spec has started may wait longer, unless this is 0.
                     format: int32
                     minimum: 0
                     type: integer
@@ -1254,6 +1255,16 @@ spec:
                     - member
                     - operator
                     type: object
+                  trust:
+                    description: |-
+                      Whose certificates members accept if an intermediate authority signs theirs: those of that
+                      Issuer, or all under its Root. If omitted, a store that trusts the root now keeps doing so,
+                      and any other trusts the issuer.
+                    enum:
+                    - Issuer
+                    - Root
+                    - null
+                    type: string
                   validitySeconds:
                     description: Lifetime of a certificate, which is renewed after two thirds of it. Defaults to 365 days.
                     format: int32

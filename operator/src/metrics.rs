@@ -8,7 +8,7 @@ use prometheus::{
 };
 
 use crate::cluster::plan::Reason;
-use crate::crd::conditions::{self, DEGRADED, READY};
+use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED, DEGRADED, READY};
 use crate::crd::{StoreClusterStatus, role};
 use crate::store::MemberReport;
 
@@ -29,6 +29,7 @@ pub struct Metrics {
     ready_voters: IntGaugeVec,
     degraded: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
+    client_restart_needed: IntGaugeVec,
 }
 
 const CLUSTER: [&str; 2] = ["namespace", "name"];
@@ -106,6 +107,10 @@ impl Metrics {
                 "ballast_operator_cluster_certificate_expiry_timestamp_seconds",
                 "Earliest expiry among the store's certificates.",
             ),
+            client_restart_needed: gauge(
+                "ballast_operator_cluster_client_restart_needed",
+                "1 while clients must restart to load a new authority.",
+            ),
             registry,
         }
     }
@@ -134,6 +139,7 @@ impl Metrics {
         let is = |type_| i64::from(conditions::is_true(&status.conditions, type_));
         set(&self.ready, is(READY));
         set(&self.degraded, is(DEGRADED));
+        set(&self.client_restart_needed, is(CLIENT_RESTART_NEEDED));
         let voters = status
             .members
             .iter()
@@ -182,6 +188,7 @@ impl Metrics {
             &self.ready_voters,
             &self.degraded,
             &self.certificate_expiry,
+            &self.client_restart_needed,
         ];
         for gauge in gauges {
             // Fails only if the series does not exist.

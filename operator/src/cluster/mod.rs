@@ -32,7 +32,9 @@ use self::validate::Desired;
 use self::view::Defragmentation;
 use crate::clock;
 use crate::context::Context;
-use crate::crd::conditions::{self, DEGRADED, NO_SPACE, READY};
+use crate::crd::conditions::{
+    self, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, DEGRADED, NO_SPACE, READY,
+};
 use crate::crd::{StoreCluster, StoreClusterStatus};
 use crate::memory::{QUICK_RETRIES, StoreMemory};
 use crate::objects::{Objects, is_terminating};
@@ -256,7 +258,13 @@ async fn publish_condition_changes(
     new: &StoreClusterStatus,
     ctx: &Context,
 ) {
-    for (type_, warn_when) in [(READY, false), (NO_SPACE, true), (DEGRADED, true)] {
+    for (type_, warn_when) in [
+        (READY, false),
+        (NO_SPACE, true),
+        (DEGRADED, true),
+        (CLIENT_RESTART_NEEDED, true),
+        (CERTIFICATE_WARNING, true),
+    ] {
         let was = conditions::is_true(&old.conditions, type_);
         let Some(condition) = conditions::get(&new.conditions, type_) else {
             continue;

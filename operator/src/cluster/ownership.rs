@@ -1,5 +1,6 @@
 //! Decides whether a live object belongs to a store, and whether it is up to date.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
 use super::build::neighbours::is_as_specified;
@@ -10,17 +11,24 @@ use crate::objects::{MANAGER, has_label, is_owned_by, is_terminating};
 
 /// Whether an object belongs to this store. The owner reference decides. An object without a
 /// controller (a retained claim, or after `--cascade=orphan`) is matched by the operator's labels.
-/// For a claim, which a user may prepare, the label with the store's name is enough.
+/// For a claim, which a user may prepare, the label with the store's name is enough. A Secret
+/// that is handed back with its former owner is taken before the garbage collector finds it.
 pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> bool {
     let controlled = object
         .owner_references()
         .iter()
+        .filter(|o| K::kind(&()) != "Secret" || !is_namesake(desired, o))
         .any(|o| o.controller == Some(true));
     let named = has_label(object, CLUSTER_LABEL, &desired.name)
         && (has_label(object, MANAGED_BY_LABEL, MANAGER)
             || K::kind(&()) == "PersistentVolumeClaim");
     is_owned_by(object, &desired.uid)
         || (!controlled && (named || has_label(object, CLUSTER_UID_LABEL, &desired.uid)))
+}
+
+/// Whether the owner is this StoreCluster, or an earlier one of its name.
+pub fn is_namesake(desired: &Desired, owner: &OwnerReference) -> bool {
+    owner.kind == desired.owner.kind && owner.name == desired.name
 }
 
 /// Classifies the object that has one of the store's names.

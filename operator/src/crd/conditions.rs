@@ -16,6 +16,10 @@ pub const NO_SPACE: &str = "NoSpace";
 pub const DEGRADED: &str = "Degraded";
 /// Every member requires TLS.
 pub const ENCRYPTED: &str = "Encrypted";
+/// Clients that read `ca.crt` only at startup must restart. Present only while true.
+pub const CLIENT_RESTART_NEEDED: &str = "ClientRestartNeeded";
+/// The certificates work, but probably not as their owner intends. Present only while true.
+pub const CERTIFICATE_WARNING: &str = "CertificateWarning";
 /// Progressing under the name that Flux and kstatus read. Present only while true.
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.
@@ -30,6 +34,8 @@ pub mod reason {
     pub const MUTUAL_TLS: &str = "MutualTLS";
     pub const PLAINTEXT_ALLOWED: &str = "PlaintextAllowed";
     pub const PLAINTEXT: &str = "Plaintext";
+    pub const OUTLIVES_AUTHORITY: &str = "OutlivesAuthority";
+    pub const TRUSTS_WHOLE_ROOT: &str = "TrustsWholeRoot";
     pub const UP_TO_DATE: &str = "UpToDate";
     pub const AS_EXPECTED: &str = "AsExpected";
     pub const INVALID_SPEC: &str = "InvalidSpec";

@@ -29,7 +29,7 @@ pub use store_cluster_status::{
     BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus,
     Operation, RestoreStatus, StoreClusterStatus, StoreSizes, role,
 };
-pub use tls_spec::{ClientSpec, IssuerRef, Plaintext, TlsMode, TlsSecrets, TlsSpec};
+pub use tls_spec::{ClientSpec, IssuerRef, Plaintext, TlsMode, TlsSecrets, TlsSpec, Trust};
 
 #[expect(
     clippy::trivially_copy_pass_by_ref,

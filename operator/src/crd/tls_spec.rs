@@ -32,12 +32,19 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<TlsSecrets>,
 
+    /// Whose certificates members accept if an intermediate authority signs theirs: those of that
+    /// Issuer, or all under its Root. If omitted, a store that trusts the root now keeps doing so,
+    /// and any other trusts the issuer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust: Option<Trust>,
+
     /// Change this number to replace the operator's certificate authority for this store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority_generation: Option<i32>,
 
     /// Seconds that clients get to load a new authority before it is used, and again to load their
-    /// new certificate before the old authority is distrusted. Defaults to one day.
+    /// new certificate before the old authority is distrusted. Defaults to one day. A rotation that
+    /// no change of the spec has started may wait longer, unless this is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub overlap_seconds: Option<i32>,
@@ -68,6 +75,13 @@ pub enum TlsMode {
 pub enum Plaintext {
     Allowed,
     Refused,
+}
+
+/// The authority of a chain that members trust.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Trust {
+    Issuer,
+    Root,
 }
 
 /// A cert-manager issuer.

@@ -1,12 +1,14 @@
 //! Issues, reads and verifies certificates. Nothing here knows Kubernetes.
 
+mod chain;
 mod issue;
 mod read;
 
 use std::fmt;
 
+pub use chain::{Chain, Link};
 pub use issue::{issue, new_authority};
-pub use read::{Validity, has_matching_key, merge, validity, verify};
+pub use read::{Validity, has_matching_key, includes, merge, validity, verify};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 

@@ -14,7 +14,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use x509_parser::parse_x509_certificate;
 
-use super::{BACKDATE_SECS, Credentials, RESERVED_NAMES};
+use super::{BACKDATE_SECS, Chain, Credentials, Link, RESERVED_NAMES};
+use crate::clock;
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -41,18 +42,25 @@ pub fn validity(pem: &str) -> Option<Validity> {
 
 /// One bundle with each readable certificate of `bundles`. Equal sets give equal text.
 pub fn merge<'a>(bundles: impl IntoIterator<Item = &'a str>) -> String {
-    let mut certificates: Vec<String> = bundles
-        .into_iter()
-        .flat_map(|bundle| bundle.split(BEGIN).skip(1))
-        .filter_map(|rest| {
-            let lines: Vec<&str> = rest.split_once(END)?.0.split_whitespace().collect();
-            Some(format!("{BEGIN}\n{}\n{END}\n", lines.join("\n")))
-        })
-        .collect();
+    let mut certificates: Vec<String> = bundles.into_iter().flat_map(blocks).collect();
     certificates.sort();
     certificates.dedup();
     certificates.retain(|pem| validity(pem).is_some());
     certificates.concat()
+}
+
+/// Whether `bundle` has every certificate of `part`.
+pub fn includes(bundle: &str, part: &str) -> bool {
+    let all: Vec<String> = blocks(bundle).collect();
+    blocks(part).all(|pem| all.contains(&pem))
+}
+
+/// The certificates of a bundle, without the text and the blanks around their lines.
+pub(super) fn blocks(bundle: &str) -> impl Iterator<Item = String> {
+    bundle.split(BEGIN).skip(1).filter_map(|rest| {
+        let lines: Vec<&str> = rest.split_once(END)?.0.split_whitespace().collect();
+        Some(format!("{BEGIN}\n{}\n{END}\n", lines.join("\n")))
+    })
 }
 
 /// Whether the certificate and the key are readable and belong together.
@@ -61,13 +69,13 @@ pub fn has_matching_key(credentials: &Credentials) -> bool {
 }
 
 /// Checks that the credentials work for a client, and for a server of each of `hosts`. Without a
-/// `common_name`, any that is not reserved will do.
+/// `common_name`, any that is not reserved will do. Returns the certificate's chain.
 pub fn verify(
     credentials: &Credentials,
     common_name: Option<&str>,
     hosts: &[String],
     now: i64,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Chain> {
     let chain = certified_key(credentials)?.cert;
     let (leaf, intermediates) = (&chain[0], &chain[1..]);
     let (_, parsed) = parse_x509_certificate(leaf).context("tls.crt is invalid")?;
@@ -90,6 +98,7 @@ pub fn verify(
     roots.add_parsable_certificates(certificates(&credentials.trust));
     ensure!(!roots.is_empty(), "ca.crt holds no certificate");
     let (roots, provider) = (Arc::new(roots), Arc::new(default_provider()));
+    let links = check_authorities(credentials, now)?;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now.unsigned_abs()));
     WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .build()?
@@ -108,7 +117,28 @@ pub fn verify(
             )
             .with_context(|| format!("tls.crt is not valid for the server {host}"))?;
     }
-    Ok(())
+    Ok(links)
+}
+
+/// webpki ignores the dates of a trusted authority, but members and Go's clients do not.
+fn check_authorities(credentials: &Credentials, now: i64) -> anyhow::Result<Chain> {
+    let chain = Chain::of(&credentials.certificate, &credentials.trust);
+    let chain = chain.context("tls.crt is invalid")?;
+    for Link {
+        name,
+        not_before,
+        not_after,
+        ..
+    } in chain.authorities()
+    {
+        let [start, end] = [not_before, not_after].map(|time| clock::at(*time).0);
+        ensure!(now <= *not_after, "its authority {name} expired at {end}");
+        ensure!(
+            now >= *not_before,
+            "its authority {name} is not valid before {start}"
+        );
+    }
+    Ok(chain)
 }
 
 /// These errors quote the current time, which would change the status on every pass.

@@ -1,11 +1,18 @@
 //! Tests certificates through the whole pipeline: at no step may a handshake fail.
 
+mod expiry;
+mod intermediates;
+mod issuers;
+mod retention;
+
 use ballast_operator::clock;
 use ballast_operator::cluster::build::secret::authority_data;
 use ballast_operator::tls::{self, BACKUP_NAME, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
 use serde_json::{Value, json};
 
+use self::issuers::DAY;
 use crate::support::fake_store::handshake;
+use crate::support::report;
 use crate::support::world::{SECRETS, World};
 
 const CERTIFICATES: &str = "apis/cert-manager.io/v1/namespaces/default/certificates";
@@ -68,6 +75,58 @@ fn can_connect(world: &World, client: &Credentials, name: &str) -> bool {
         ..client.clone()
     };
     handshake(&client, name, &member, "sample-client.default.svc").is_ok()
+}
+
+/// Whether a client that does not read its files again can connect to every member.
+fn goes_on(world: &World, client: &Credentials) -> bool {
+    let members = world.store.state().loaded.clone();
+    let mut members = members.iter();
+    members.all(|(host, member)| handshake(client, "root", member, host).is_ok())
+}
+
+/// A store of three members that the operator has not seen yet.
+fn new_store(spec: impl FnOnce(&World) -> Value) -> World {
+    let world = World::new();
+    world.apply(spec(&world));
+    let update = json!({ "soakSeconds": 0 });
+    world.edit(json!({ "replicas": 3, "version": "0.2.0", "backup": null, "update": update }));
+    world.store.set_report(Some(report()));
+    world
+}
+
+/// Makes the times that a rotation has recorded older.
+fn let_pass(world: &World, days: i64) {
+    for name in world.kube.names(SECRETS) {
+        let secret = world.kube.get(SECRETS, &name).unwrap();
+        for key in ["ballast.dev/authority-since", "ballast.dev/previous-until"] {
+            if let Some(time) = secret["metadata"]["annotations"][key].as_str() {
+                let older = (time.parse::<i64>().unwrap() - days * DAY).to_string();
+                let change = json!({ "metadata": { "annotations": { key: older } } });
+                world.kube.change(SECRETS, &name, change);
+            }
+        }
+    }
+}
+
+/// Runs the command that `ClientRestartNeeded` gives.
+fn acknowledge(world: &World) {
+    let message = world.condition("ClientRestartNeeded")["message"].to_string();
+    let (_, command) = message.split_once("`kubectl annotate secret ").unwrap();
+    let (secret, key) = command.split_once("-`").unwrap().0.split_once(' ').unwrap();
+    let change = json!({ "metadata": { "annotations": { key: null } } });
+    world.kube.change(SECRETS, secret, change);
+}
+
+fn is_set(world: &World, condition: &str) -> bool {
+    world.condition(condition)["status"] == "True"
+}
+
+/// The gauge that says whether clients must restart.
+fn metric(world: &World) -> u8 {
+    let all = world.ctx.metrics.render();
+    let mut lines = all.lines();
+    let line = lines.find(|it| it.starts_with("ballast_operator_cluster_client_restart_needed"));
+    line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 #[tokio::test]

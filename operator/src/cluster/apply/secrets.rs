@@ -4,82 +4,122 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use super::{Applied, Applier, ApplyError, required};
+use crate::cluster::build::neighbours::keep_from_pruning;
 use crate::cluster::build::secret::{
-    self, Certificate, SecretData, authority_data, build_certificate, credentials, holder_data,
-    issued_name, subject,
+    self, Certificate, SecretData, authority_data, holder_data, issued_name, roots_data,
+    source_hash, subject,
 };
 use crate::cluster::build::{hash, owned};
+use crate::cluster::cleanup::delete_issued;
 use crate::cluster::names::Holder;
 use crate::cluster::ownership::is_ours;
+use crate::cluster::plan::{Reason, clients_after_trust};
 use crate::cluster::validate::tls::Source;
+use crate::cluster::view::{Cause, Clients};
+use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED};
 use crate::tls::{self, Credentials};
+
+/// Annotations to set, or with None to remove.
+type Annotations = Vec<(&'static str, Option<String>)>;
 
 impl Applier<'_> {
     pub(super) async fn trust_authority(&self) -> Applied {
-        let (desired, secrets) = (&self.view.desired, &self.live.secrets);
+        let (view, desired, secrets) = (self.view, &self.view.desired, &self.live.secrets);
         let (mut authority, mut annotations) = (secrets.authority.clone(), Vec::new());
         if secrets.signers.is_empty() {
-            authority = tls::new_authority(&desired.name, self.view.now)?;
-            annotations.push((
-                secret::GENERATION,
-                desired.tls.authority_generation.to_string(),
-            ));
+            authority = tls::new_authority(&desired.name, view.now)?;
+            let generation = desired.tls.authority_generation;
+            annotations.push((secret::GENERATION, Some(generation.to_string())));
         }
-        let mut trusted = vec![
-            authority.trust,
-            secrets.authority.trust.clone(),
-            secrets.signers.clone(),
-        ];
-        if secrets.authority.trust.is_empty() {
-            // If the authority's Secret was deleted, its certificates are still in use.
-            let ours = secrets
-                .found
-                .values()
-                .filter(|secret| is_ours(desired, *secret));
-            trusted.extend(ours.map(|secret| credentials(secret).trust));
+        authority.trust = tls::merge([authority.trust.as_str(), &secrets.in_use, &secrets.signers]);
+        annotations.extend(self.rotation_marks(authority.trust != secrets.authority.trust)?);
+        if view.certificates.surplus.is_empty() {
+            annotations.push((secret::SOURCE, Some(source_hash(desired))));
         }
-        authority.trust = tls::merge(trusted.iter().map(String::as_str));
-        if authority.trust != secrets.authority.trust {
-            annotations.push((secret::SINCE, self.view.now.to_string()));
+        let trust = if secrets.trusts_root {
+            secret::TRUST_ROOT
+        } else {
+            secret::TRUST_ISSUER
+        };
+        annotations.push((secret::TRUST, Some(trust.to_owned())));
+        let mut data = authority_data(&authority);
+        data.extend(roots_data(&tls::merge([
+            secrets.roots.as_str(),
+            &secrets.offered_roots,
+        ])));
+        self.write(desired.authority_secret(), data, annotations)
+            .await
+    }
+
+    /// The annotations that time a rotation, and that tell clients about it.
+    fn rotation_marks(&self, is_extended: bool) -> Result<Annotations, ApplyError> {
+        let (view, all) = (self.view, &self.view.certificates);
+        let authority = required(all.authority.as_ref())?;
+        let members = all
+            .leaves
+            .iter()
+            .filter(|(it, _)| matches!(it, Holder::Member(_)));
+        let mut until = members.filter_map(|(_, leaf)| leaf.not_after).min();
+        let mut clients = clients_after_trust(view, authority);
+        // The lost Secret is put back. Clients are waiting for its authority, not for an overlap.
+        let told = conditions::get(&view.last_status.conditions, CLIENT_RESTART_NEEDED);
+        if told.is_some_and(|told| told.reason == Reason::AuthorityLost.name())
+            && authority.cause == Cause::Secret
+            && clients != Some(Clients::LockedOut)
+            && self
+                .live
+                .secrets
+                .authority
+                .trust
+                .contains(&self.live.secrets.signers)
+            && !self.live.secrets.signers.is_empty()
+        {
+            (clients, until) = (None, Some(view.now));
         }
-        self.write(
-            desired.authority_secret(),
-            authority_data(&authority),
-            annotations,
-        )
-        .await
+        let mut marks = vec![(
+            secret::RESTART_CLIENTS,
+            clients.map(|it| it.name().to_owned()),
+        )];
+        if is_extended {
+            marks.push((secret::SINCE, Some(view.now.to_string())));
+            marks.push((secret::PREVIOUS_UNTIL, until.map(|it| it.to_string())));
+        }
+        Ok(marks)
     }
 
     pub(super) async fn retire_authority(&self) -> Applied {
         let (desired, secrets) = (&self.view.desired, &self.live.secrets);
         let own = (desired.tls.source == Source::Operator).then(|| secrets.authority.clone());
-        let authority = Credentials {
+        let mut data = authority_data(&Credentials {
             trust: secrets.signers.clone(),
             ..own.unwrap_or_default()
-        };
-        self.write(
-            desired.authority_secret(),
-            authority_data(&authority),
-            Vec::new(),
-        )
-        .await
+        });
+        data.extend(roots_data(&secrets.offered_roots));
+        let mut annotations = vec![(secret::PREVIOUS_UNTIL, None)];
+        if required(self.view.certificates.authority.as_ref())?.clients != Some(Clients::LockedOut)
+        {
+            annotations.push((secret::RESTART_CLIENTS, None));
+        }
+        self.write(desired.authority_secret(), data, annotations)
+            .await
     }
 
     pub(super) async fn issue_certificate(&self, holder: &Holder) -> Applied {
         let (view, secrets) = (self.view, &self.live.secrets);
         let subject = subject(&view.desired, holder);
         let issued = match secrets.supplied.get(holder) {
-            Some(offered) => Credentials {
-                trust: secrets.authority.trust.clone(),
-                ..offered.clone()
-            },
+            Some(offer) => offer.files.clone(),
             None => tls::issue(&secrets.authority, &subject, view.now)?,
+        };
+        let issued = Credentials {
+            trust: secrets.trust_of(holder),
+            ..issued
         };
         let since = required(view.certificates.leaves.get(holder))?.switched_at;
         let annotations = vec![
-            (secret::AUTHORITY, tls::digest(&secrets.signers)),
-            (secret::SUBJECT, hash(&subject)),
-            (secret::SINCE, since.unwrap_or(view.now).to_string()),
+            (secret::AUTHORITY, Some(tls::digest(&secrets.signers))),
+            (secret::SUBJECT, Some(hash(&subject))),
+            (secret::SINCE, Some(since.unwrap_or(view.now).to_string())),
         ];
         self.write(
             view.desired.secret(holder),
@@ -111,7 +151,7 @@ impl Applier<'_> {
         };
         match self
             .objects
-            .apply(&build_certificate(desired, holder, issuer))
+            .apply(&self.live.secrets.certificate(desired, holder, issuer))
             .await
         {
             // A forced apply never conflicts, and finds nothing only if the kind does not exist.
@@ -120,33 +160,36 @@ impl Applier<'_> {
         }
     }
 
+    /// `name` is a Secret of the operator's, or one that cert-manager has left.
     pub(super) async fn delete_secret(&self, name: &str) -> Applied {
         let desired = &self.view.desired;
+        let ours = |certificate: &Certificate| is_ours(desired, certificate);
+        let live = self.live.secrets.found.get(name);
+        let Some(own) = live.filter(|live| is_ours(desired, *live)) else {
+            return Ok(delete_issued(self.objects, name, ours).await?);
+        };
+        let issued = issued_name(name);
         if matches!(desired.tls.source, Source::CertManager(_))
-            && let Some(certificate) = self.objects.get::<Certificate>(&issued_name(name)).await?
-            && is_ours(desired, &certificate)
+            || self.objects.get::<Secret>(&issued).await?.is_some()
         {
-            self.delete(Some(&certificate)).await?;
+            delete_issued(self.objects, &issued, ours).await?;
         }
-        self.delete(self.live.secrets.found.get(name)).await
+        self.delete(Some(own)).await
     }
 
     /// Creates the Secret, or replaces its data unless it has changed since it was read.
-    async fn write(
-        &self,
-        name: String,
-        data: SecretData,
-        annotations: Vec<(&str, String)>,
-    ) -> Applied {
+    async fn write(&self, name: String, data: SecretData, annotations: Annotations) -> Applied {
         let live = self.live.secrets.found.get(&name);
         let mut metadata = owned(&self.view.desired, name);
-        let annotations = annotations
-            .into_iter()
-            .map(|(key, value)| (key.to_owned(), value));
-        metadata
-            .annotations
-            .get_or_insert_default()
-            .extend(annotations);
+        let owners = self.live.secrets.owners(self.view, live);
+        if owners.is_empty() {
+            keep_from_pruning(&mut metadata);
+        }
+        metadata.owner_references = Some(owners);
+        let set = annotations
+            .iter()
+            .filter_map(|(key, it)| Some(((*key).to_owned(), it.clone()?)));
+        metadata.annotations.get_or_insert_default().extend(set);
         let built = Secret {
             metadata,
             data: Some(data),
@@ -156,6 +199,9 @@ impl Applier<'_> {
             return self.create(&built).await;
         };
         let mut change = json!(built);
+        for (key, _) in annotations.iter().filter(|(_, value)| value.is_none()) {
+            change["metadata"]["annotations"][key] = Value::Null;
+        }
         for (key, _) in live.data.iter().flatten() {
             if change["data"].get(key).is_none() {
                 change["data"][key] = Value::Null;

@@ -8,15 +8,16 @@ use std::net::IpAddr;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kube::CustomResource;
+use kube::{CustomResource, ResourceExt};
 use serde::{Deserialize, Serialize};
 
-use super::owned;
+use super::{hash, owned};
 use crate::cluster::names::{Holder, endpoints};
 use crate::cluster::validate::Desired;
+use crate::cluster::validate::tls::Source;
 use crate::cluster::view::View;
 use crate::crd::IssuerRef;
-use crate::tls::{BACKUP_NAME, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
+use crate::tls::{BACKUP_NAME, Chain, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
 
 /// On the authority's Secret: the `authorityGeneration` of its key.
 pub const GENERATION: &str = "ballast.dev/authority-generation";
@@ -26,7 +27,21 @@ pub const AUTHORITY: &str = "ballast.dev/authority";
 pub const SUBJECT: &str = "ballast.dev/subject";
 /// On either: when it got its current authority, in seconds since the epoch.
 pub const SINCE: &str = "ballast.dev/authority-since";
+/// On the authority's Secret: the `source_hash` of the spec that its authorities are for.
+pub const SOURCE: &str = "ballast.dev/authority-source";
+/// On the authority's Secret: whether members trust the issuer or the root.
+pub const TRUST: &str = "ballast.dev/trust";
+pub const TRUST_ISSUER: &str = "Issuer";
+pub const TRUST_ROOT: &str = "Root";
+/// On the authority's Secret: the end of the members' certificates of the previous authority.
+pub const PREVIOUS_UNTIL: &str = "ballast.dev/previous-until";
+/// On the authority's Secret: why clients must restart. The user removes it when they have.
+pub const RESTART_CLIENTS: &str = "ballast.dev/restart-clients";
 
+/// In the authority's Secret: the roots above the trusted intermediates. Only clients trust them.
+const ROOTS_KEY: &str = "roots.crt";
+/// cert-manager is asked for the same certificate at most this often, unless lives are very short.
+const REISSUE_PAUSE_SECS: i64 = 300;
 const KEYS: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
 const HYPERSHIFT_KEYS: [&str; 3] = ["etcd-client-ca.crt", "etcd-client.crt", "etcd-client.key"];
 /// etcd's administrator, so that the default client keeps working when auth is enabled.
@@ -52,6 +67,18 @@ pub struct CertificateSpec {
     pub ip_addresses: Vec<String>,
     pub usages: Vec<String>,
     pub duration: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renew_before: Option<String>,
+}
+
+/// Changes with those fields of the spec that ask for another authority.
+pub fn source_hash(desired: &Desired) -> String {
+    let tls = &desired.tls;
+    match &tls.source {
+        Source::Operator => hash(&tls.authority_generation),
+        Source::CertManager(issuer) => hash(&(issuer, tls.trust)),
+        Source::Secrets(names) => hash(&(names, tls.trust)),
+    }
 }
 
 /// What the holder's certificate must say.
@@ -101,12 +128,7 @@ pub fn required_hosts(desired: &Desired, holder: &Holder) -> Vec<String> {
 
 /// The credentials in a Secret, without an editor's byte order mark. A missing file is empty.
 pub fn credentials(secret: &Secret) -> Credentials {
-    let [trust, certificate, key] = KEYS.map(|key| {
-        let bytes = secret.data.as_ref().and_then(|data| data.get(key));
-        bytes.map_or_else(String::new, |bytes| {
-            String::from_utf8_lossy(&bytes.0).replace('\u{feff}', "")
-        })
-    });
+    let [trust, certificate, key] = KEYS.map(|key| file(secret, key));
     Credentials {
         trust,
         certificate,
@@ -114,9 +136,26 @@ pub fn credentials(secret: &Secret) -> Credentials {
     }
 }
 
+/// The roots in the authority's Secret.
+pub fn roots(secret: &Secret) -> String {
+    file(secret, ROOTS_KEY)
+}
+
+fn file(secret: &Secret, key: &str) -> String {
+    let bytes = secret.data.as_ref().and_then(|data| data.get(key));
+    bytes.map_or_else(String::new, |bytes| {
+        String::from_utf8_lossy(&bytes.0).replace('\u{feff}', "")
+    })
+}
+
 /// The contents of the authority's Secret.
 pub fn authority_data(authority: &Credentials) -> SecretData {
     files(KEYS, authority)
+}
+
+/// The entry of the authority's Secret for its roots, if it has any.
+pub fn roots_data(roots: &str) -> Option<(String, ByteString)> {
+    (!roots.is_empty()).then(|| (ROOTS_KEY.to_owned(), ByteString(roots.into())))
 }
 
 /// The contents of a holder's Secret.
@@ -151,7 +190,56 @@ pub fn issued_name(secret: &str) -> String {
     format!("{secret}-issued")
 }
 
-pub fn build_certificate(desired: &Desired, holder: &Holder, issuer: &IssuerRef) -> Certificate {
+/// Whether cert-manager wrote the Secret for a Certificate of the same name.
+pub fn is_issued(secret: &Secret) -> bool {
+    secret.annotations().get("cert-manager.io/certificate-name") == secret.metadata.name.as_ref()
+}
+
+/// False while the Secret still has the certificate of an earlier issuer.
+pub fn is_from(secret: &Secret, issuer: &IssuerRef) -> bool {
+    [("name", Some(&issuer.name)), ("kind", issuer.kind.as_ref())]
+        .into_iter()
+        .all(|(field, wanted)| {
+            let found = secret
+                .annotations()
+                .get(&format!("cert-manager.io/issuer-{field}"));
+            found.is_none() || found == wanted
+        })
+}
+
+/// How long before its end a certificate that outlives its authority must be renewed.
+///
+/// cert-manager renews an authority after two thirds of its life, but nothing below it. So the
+/// certificate is renewed just after that. If that brings the same authority, it is renewed again
+/// each time that a quarter of the authority's remaining life has passed.
+fn renew_before(issued: &Chain) -> Option<i64> {
+    let (leaf, authority) = (issued.leaf(), issued.outlived()?);
+    let pause = (authority.lifetime() / 20).clamp(1, REISSUE_PAUSE_SECS);
+    let renewed = authority.not_before + authority.lifetime() * 2 / 3;
+    let at = if leaf.not_before < renewed {
+        renewed + (authority.lifetime() / 100).max(pause)
+    } else {
+        leaf.not_before + ((authority.not_after - leaf.not_before) / 4).max(pause)
+    };
+    Some(leaf.not_after - at).filter(|secs| *secs > leaf.lifetime() / 3)
+}
+
+/// As Go prints it, so that a write by cert-manager changes nothing.
+fn go_duration(secs: i64) -> String {
+    match [secs / 3600, secs / 60 % 60, secs % 60] {
+        [0, 0, secs] => format!("{secs}s"),
+        [0, minutes, secs] => format!("{minutes}m{secs}s"),
+        [hours, minutes, secs] => format!("{hours}h{minutes}m{secs}s"),
+    }
+}
+
+/// `issued` is the chain of the certificate that cert-manager has issued last.
+pub fn build_certificate(
+    desired: &Desired,
+    holder: &Holder,
+    issuer: &IssuerRef,
+    issued: Option<&Chain>,
+) -> Certificate {
     let (name, subject) = (
         issued_name(&desired.secret(holder)),
         subject(desired, holder),
@@ -186,8 +274,11 @@ pub fn build_certificate(desired: &Desired, holder: &Holder, issuer: &IssuerRef)
             dns_names,
             ip_addresses,
             usages: usages.map(str::to_owned).collect(),
-            // As Go prints it, so that a write by cert-manager changes nothing.
-            duration: format!("{}h{}m{}s", secs / 3600, secs / 60 % 60, secs % 60),
+            duration: go_duration(secs),
+            // cert-manager refuses other values.
+            renew_before: (issued.and_then(renew_before))
+                .filter(|before| (300..secs).contains(before))
+                .map(go_duration),
         },
     }
 }

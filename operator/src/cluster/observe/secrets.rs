@@ -1,23 +1,29 @@
 //! Reads a store's Secrets by name, and compares them with what their issuer would supply now.
 
+mod authority;
+mod supply;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 
+use self::supply::{Offer, source_name};
 use super::complete;
 use crate::cluster::build::hash;
+use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::secret::{
-    self, Certificate, build_certificate, credentials, holder_data, issued_name, required_hosts,
-    subject,
+    self, credentials, holder_data, issued_name, source_hash, subject,
 };
 use crate::cluster::names::Holder;
-use crate::cluster::ownership::{has_metadata, is_ours, presence};
+use crate::cluster::ownership::{has_metadata, is_namesake, is_ours, presence};
 use crate::cluster::validate::Desired;
 use crate::cluster::validate::tls::Source;
-use crate::cluster::view::{Authority, Certificates, Leaf, Presence, Supply, View};
-use crate::objects::{Objects, RequestError, is_terminating};
-use crate::tls::{self, Credentials};
+use crate::cluster::view::{Certificates, Leaf, Supply, View};
+use crate::crd::WhenDeleted;
+use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};
+use crate::tls::{self, Chain, Credentials};
 
 /// The key material behind `Certificates`. It lives for one pass.
 #[derive(Default)]
@@ -27,8 +33,15 @@ pub struct Secrets {
     pub authority: Credentials,
     /// The authorities that should sign from now on. Empty if the operator must create one.
     pub signers: String,
-    /// The verified credentials that another issuer supplies.
-    pub supplied: BTreeMap<Holder, Credentials>,
+    /// The trusted authorities, and those of the members' certificates if the Secret lacks them.
+    pub in_use: String,
+    /// The roots that clients trust as well, and those that they should trust from now on.
+    pub roots: String,
+    pub offered_roots: String,
+    /// Members trust all of the `ca.crt` that another issuer supplies.
+    pub trusts_root: bool,
+    pub supplied: BTreeMap<Holder, Offer>,
+    uses_tls: bool,
 }
 
 impl Secrets {
@@ -40,6 +53,7 @@ impl Secrets {
         let desired = &view.desired;
         let mut pods = view.slots.values().filter_map(|slot| slot.pod.as_ref());
         let uses_tls = view.transport.has_tls() || pods.any(|pod| pod.transport.has_tls());
+        self.uses_tls = uses_tls;
         let holders = holders(view, uses_tls);
         let mut wanted: BTreeSet<String> = holders
             .iter()
@@ -56,28 +70,43 @@ impl Secrets {
         let mut names = wanted.clone();
         names.extend(view.last_status.certificates.iter().map(|c| c.name.clone()));
         complete(objects, &mut self.found, names).await?;
+        let own = self.own(desired, &desired.authority_secret());
+        let source_has_changed = own.is_some()
+            && (!uses_tls || annotation(own, secret::SOURCE) != Some(source_hash(desired)));
+        let mut surplus = Vec::new();
+        if source_has_changed && !(uses_tls && matches!(desired.tls.source, Source::CertManager(_)))
+        {
+            let names = holders.iter().map(|it| issued_name(&desired.secret(it)));
+            let names: BTreeSet<_> = names.filter(|name| !wanted.contains(name)).collect();
+            complete(objects, &mut self.found, names.clone()).await?;
+            surplus = self.left_by_cert_manager(objects, desired, names).await;
+        }
 
         let mut supplies = Vec::new();
-        for holder in holders {
+        for holder in &holders {
             let supply = if uses_tls {
-                self.supply(objects, view, &holder).await
+                self.supply(objects, view, holder).await
             } else {
                 Supply::NotNeeded
             };
             supplies.push((holder, supply));
         }
-        let authority = uses_tls.then(|| self.read_authority(view));
-        let leaves = supplies.into_iter().map(|(holder, supply)| {
-            let leaf = self.leaf(view, &holder, supply);
-            (holder, leaf)
-        });
-        let surplus = self.found.iter().filter(|(name, secret)| {
+        let mut authority = uses_tls.then(|| self.read_authority(view, &holders));
+        let unwanted = self.found.iter().filter(|(name, secret)| {
             !wanted.contains(*name) && is_ours(desired, *secret) && !is_terminating(*secret)
         });
+        surplus.extend(unwanted.map(|(name, _)| name.clone()));
+        if let Some(authority) = &mut authority {
+            // The old record is what leads to the objects that cert-manager has left.
+            authority.unlabelled |= source_has_changed && surplus.is_empty();
+        }
+        let leaves = supplies.into_iter();
+        let leaves = leaves.map(|(holder, it)| (holder.clone(), self.leaf(view, holder, it)));
         Ok(Certificates {
             authority,
             leaves: leaves.collect(),
-            surplus: surplus.map(|(name, _)| name.clone()).collect(),
+            surplus,
+            expiry: self.expiry(view),
         })
     }
 
@@ -87,9 +116,45 @@ impl Secrets {
             .own(desired, &desired.secret(holder))
             .filter(|_| *supply != Supply::NotNeeded);
         Credentials {
-            trust: self.authority.trust.clone(),
+            trust: self.trust_of(holder),
             ..held.map(credentials).unwrap_or_default()
         }
+    }
+
+    /// Clients also get the roots: OpenSSL needs them, and they cover a renewed intermediate.
+    pub fn trust_of(&self, holder: &Holder) -> String {
+        if holder.is_client() && !self.roots.is_empty() {
+            return tls::merge([self.authority.trust.as_str(), &self.roots]);
+        }
+        self.authority.trust.clone()
+    }
+
+    /// The owners that a Secret should have. Certificates are retained with the volumes, and like
+    /// those they get a new owner only after the new store has answered.
+    pub fn owners(&self, view: &View, live: Option<&Secret>) -> Vec<OwnerReference> {
+        let desired = &view.desired;
+        let is_retained = self.uses_tls && desired.storage.when_deleted != WhenDeleted::Delete;
+        let is_inherited = view.last_status.cluster_id.is_none()
+            && live.is_some_and(|live| !is_owned_by(live, &desired.uid));
+        let mut owners = live.map_or_else(Vec::new, |live| live.owner_references().to_vec());
+        owners.retain(|owner| !is_namesake(desired, owner));
+        owners.extend((!is_retained && !is_inherited).then(|| desired.owner.clone()));
+        owners
+    }
+
+    fn has_metadata(&self, view: &View, live: &Secret) -> bool {
+        let uids = |all: &[OwnerReference]| all.iter().map(|it| it.uid.clone()).collect();
+        let [wanted, found]: [BTreeSet<_>; 2] =
+            [&self.owners(view, Some(live)), live.owner_references()].map(uids);
+        has_metadata(&view.desired, live)
+            && wanted == found
+            && (!wanted.is_empty() || is_kept_from_pruning(&live.metadata))
+    }
+
+    /// Whether the holder has the very certificate that its issuer supplies now.
+    fn is_supplied(&self, holder: &Holder, held: &Credentials) -> bool {
+        let offer = self.supplied.get(holder);
+        offer.is_some_and(|offer| offer.files.certificate == held.certificate)
     }
 
     fn own(&self, desired: &Desired, name: &str) -> Option<&Secret> {
@@ -98,107 +163,34 @@ impl Secrets {
             .filter(|secret| is_ours(desired, *secret))
     }
 
-    async fn supply(&mut self, objects: &Objects<'_>, view: &View, holder: &Holder) -> Supply {
-        let desired = &view.desired;
-        let Some(name) = source_name(desired, holder) else {
-            return if desired.tls.source == Source::Operator {
-                Supply::Ready
-            } else {
-                Supply::NotNeeded
-            };
-        };
-        let mut missing = Supply::Invalid(format!(
-            "Secret {name} does not exist: create it with `kubectl create secret generic {name}`"
-        ));
-        if let Source::CertManager(issuer) = &desired.tls.source {
-            let live = match objects.get::<Certificate>(&name).await {
-                Ok(live) => live,
-                Err(error) => {
-                    return Supply::Invalid(format!("is cert-manager installed? {error}"));
-                }
-            };
-            let built = build_certificate(desired, holder, issuer);
-            match presence(desired, live.as_ref(), |live| live.spec == built.spec) {
-                Presence::Absent | Presence::Differs => return Supply::NotRequested,
-                Presence::Foreign => {
-                    return Supply::Invalid(format!("Certificate {name} belongs to another owner"));
-                }
-                Presence::Terminating | Presence::Current => {}
-            }
-            missing = Supply::Pending(format!(
-                "waiting for cert-manager: see `kubectl describe certificate {name}`"
-            ));
-        }
-        let Some(offered) = self.found.get(&name).map(credentials) else {
-            return missing;
-        };
-        let common_name = (!holder.is_client()).then(|| subject(desired, holder).common_name);
-        if let Err(why) = tls::verify(
-            &offered,
-            common_name.as_deref(),
-            &required_hosts(desired, holder),
-            view.now,
-        ) {
-            return Supply::Invalid(format!(
-                "Secret {name} is not used: {why:#}; correct it with `kubectl edit secret {name}`"
-            ));
-        }
-        self.supplied.insert(holder.clone(), offered);
-        Supply::Ready
-    }
-
-    fn read_authority(&mut self, view: &View) -> Authority {
-        let (desired, name) = (&view.desired, view.desired.authority_secret());
-        let own = self.own(desired, &name).cloned();
-        self.authority = own.as_ref().map(credentials).unwrap_or_default();
-        let is_issuer = desired.tls.source == Source::Operator;
-        if !is_issuer {
-            self.signers = tls::merge(self.supplied.values().map(|offered| offered.trust.as_str()));
-        } else if annotation(own.as_ref(), secret::GENERATION)
-            == Some(desired.tls.authority_generation)
-            && tls::has_matching_key(&self.authority)
-            && tls::validity(&self.authority.certificate).is_some_and(|v| view.now < v.renew_at)
-        {
-            self.signers = tls::merge([self.authority.certificate.as_str()]);
-        }
-        let trust = &self.authority.trust;
-        let is_trusted =
-            !self.signers.is_empty() && tls::merge([trust.as_str(), &self.signers]) == *trust;
-        Authority {
-            presence: presence(desired, self.found.get(&name), |_| is_trusted),
-            unknown: !is_issuer && self.signers.is_empty(),
-            unlabelled: own
-                .as_ref()
-                .is_some_and(|secret| !has_metadata(desired, secret)),
-            trust: tls::digest(trust),
-            extended_at: annotation(own.as_ref(), secret::SINCE).unwrap_or(0),
-            overlapping: *trust != self.signers,
-            not_after: tls::validity(&self.signers).map(|validity| validity.not_after),
-        }
-    }
-
     fn leaf(&self, view: &View, holder: &Holder, supply: Supply) -> Leaf {
         let (desired, name) = (&view.desired, view.desired.secret(holder));
         let (own, held) = (
             self.own(desired, &name),
             self.refreshed(desired, holder, &supply),
         );
-        let validity = tls::validity(&held.certificate).filter(|_| tls::has_matching_key(&held));
-        let due = validity.is_none_or(|validity| match self.supplied.get(holder) {
-            Some(offered) => offered.certificate != held.certificate,
-            None => {
-                view.now >= validity.renew_at
-                    || annotation(own, secret::SUBJECT) != Some(hash(&subject(desired, holder)))
+        // A Secret from before a rotation has a certificate that no member accepts.
+        let is_accepted = |chain: Chain| chain.is_trusted || self.is_supplied(holder, &held);
+        let is_usable = Chain::of(&held.certificate, &self.in_use).is_some_and(is_accepted)
+            && tls::has_matching_key(&held);
+        let validity = tls::validity(&held.certificate).filter(|_| is_usable);
+        let due = validity.is_none_or(|validity| {
+            if self.supplied.contains_key(holder) {
+                return !self.is_supplied(holder, &held);
             }
+            view.now >= validity.renew_at
+                || annotation(own, secret::SUBJECT) != Some(hash(&subject(desired, holder)))
         });
+        let authorities = format!("{}{}", self.in_use, self.roots);
+        let chain = validity.and_then(|_| Chain::of(&held.certificate, &authorities));
         let has_switched = annotation(own, secret::AUTHORITY) == Some(tls::digest(&self.signers));
         Leaf {
             presence: presence(desired, self.found.get(&name), |secret| {
-                has_metadata(desired, secret)
+                self.has_metadata(view, secret)
                     && secret.data == Some(holder_data(view, holder, &held))
             }),
             certificate: validity.map(|_| tls::digest(&held.certificate)),
-            not_after: validity.map(|validity| validity.not_after),
+            not_after: chain.map(|chain| chain.first_to_end().not_after),
             due,
             switched_at: annotation(own, secret::SINCE).filter(|_| has_switched),
             supply,
@@ -235,18 +227,6 @@ fn holders(view: &View, uses_tls: bool) -> Vec<Holder> {
         );
     }
     all
-}
-
-/// The Secret in which another issuer supplies the holder's certificate.
-fn source_name(desired: &Desired, holder: &Holder) -> Option<String> {
-    match (&desired.tls.source, holder) {
-        (Source::Operator, _) | (Source::Secrets(_), Holder::NamedClient(_)) => None,
-        (Source::CertManager(_), _) => Some(issued_name(&desired.secret(holder))),
-        (Source::Secrets(names), Holder::Member(_)) => Some(names.member.clone()),
-        (Source::Secrets(names), Holder::Operator) => Some(names.operator.clone()),
-        (Source::Secrets(names), Holder::Backup) => Some(names.backup.clone()),
-        (Source::Secrets(names), Holder::Client) => names.client.clone(),
-    }
 }
 
 fn annotation<T: std::str::FromStr>(secret: Option<&Secret>, key: &str) -> Option<T> {

@@ -6,14 +6,21 @@
 //!
 //! A phase ends only when every running member reports that it has loaded its files. Members are
 //! never restarted for this. A change of issuer is a rotation like any other.
+//!
+//! Many clients read `ca.crt` only at startup. They are told to restart in the first overlap, which
+//! is long if nobody asked for the rotation, but always ends before the members' certificates do.
 
-use super::{Reason, Step, Wait, blocker};
+use super::{Next, Reason, Step, Wait, blocker, repair, roll, shrink, transport};
 use crate::clock;
+use crate::cluster::build::secret::RESTART_CLIENTS;
 use crate::cluster::names::Holder;
 use crate::cluster::validate::tls::Source;
-use crate::cluster::view::{Authority, Leaf, Presence, Response, Slot, Supply, View};
+use crate::cluster::view::{
+    Authority, Cause, Clients, Expiry, Leaf, Presence, Response, Slot, Supply, Transport, View,
+};
+use crate::store::Group;
 
-/// A certificate that expires this soon is replaced without waiting for a rotation's overlap.
+/// A certificate that expires this soon is replaced without waiting for members to trust the next.
 const URGENT_SECS: i64 = 600;
 
 /// Whether a pod for this slot would find a certificate, and the operator could talk to it.
@@ -29,12 +36,14 @@ pub(super) fn are_ready(view: &View, slot: &Slot) -> bool {
 
 pub(super) fn plan(view: &View) -> Vec<Step> {
     let all = &view.certificates;
-    let mut steps = Vec::from_iter(all.authority.as_ref().and_then(|a| authority(view, a)));
+    let mut steps = Vec::from_iter(all.surplus.iter().cloned().map(Step::DeleteSecret));
+    steps.extend(all.authority.as_ref().and_then(|a| authority(view, a)));
     for (holder, leaf) in &all.leaves {
         steps.extend(supply(holder, leaf));
         steps.extend(secret(view, holder, leaf));
     }
-    steps.extend(all.surplus.iter().cloned().map(Step::DeleteSecret));
+    let near = all.expiry.as_ref().filter(|expiry| expiry.is_near);
+    steps.extend(near.map(|it| Reason::CertificateExpiring.wait(expiry_message(view, it))));
     // Members that share a Secret of the user's also share its problem.
     steps.dedup();
     steps
@@ -49,7 +58,7 @@ fn authority(view: &View, authority: &Authority) -> Option<Step> {
     if authority.unknown {
         return None;
     }
-    if authority.presence != Presence::Current || authority.unlabelled {
+    if !is_recorded(view, authority) || authority.unlabelled {
         return Some(Step::TrustAuthority);
     }
     if !needs_overlap(view, authority) {
@@ -70,9 +79,121 @@ fn authority(view: &View, authority: &Authority) -> Option<Step> {
     if !authority.overlapping {
         return None;
     }
+    // No client can still be using a certificate of an expired authority.
+    let secs = view.desired.tls.overlap_secs * i64::from(!authority.previous_has_ended);
     let retire = members_have_loaded(view, authority)
-        .and_then(|()| overlap(view, switched_at, "certificate"));
+        .and_then(|()| overlap(view, switched_at + secs, "certificate"));
     Some(retire.map_or_else(Step::Wait, |()| Step::RetireAuthority))
+}
+
+/// Whether the authority's Secret says all that must be said before a certificate is written.
+fn is_recorded(view: &View, authority: &Authority) -> bool {
+    authority.presence == Presence::Current
+        && (authority.clients == Some(Clients::LockedOut) || !locks_clients_out(view, authority))
+}
+
+/// Whether a member that clients know has lost its certificate, and can only get one of an
+/// authority that they have not had the time to load.
+fn locks_clients_out(view: &View, authority: &Authority) -> bool {
+    let is_early = authority.clients.is_some() && view.now < switch_time(view, authority);
+    let has_served_tls = |slot: &Slot| {
+        let marks = slot.volume.as_ref().map(|volume| &volume.marks);
+        let is_voter = marks.is_some_and(|marks| marks.member_id.is_some() && !marks.learner);
+        let transport = slot.pod.as_ref().map(|pod| pod.transport);
+        // While a store is converted, its claims are marked before any member has a certificate.
+        let recorded = || {
+            marks?
+                .transport
+                .filter(|_| view.pods().all(|p| p.transport.has_tls()))
+        };
+        is_voter
+            && view.has_member(slot)
+            && transport.or_else(recorded).is_some_and(Transport::has_tls)
+    };
+    let lacks_certificate = |slot: &Slot| {
+        let leaf = view.certificates.leaves.get(&Holder::Member(slot.ordinal));
+        leaf.is_some_and(|leaf| leaf.certificate.is_none())
+    };
+    (authority.is_new || is_early)
+        && (view.slots.values()).any(|slot| lacks_certificate(slot) && has_served_tls(slot))
+}
+
+/// What `TrustAuthority` records about the clients.
+pub fn clients_after_trust(view: &View, authority: &Authority) -> Option<Clients> {
+    if authority.clients == Some(Clients::LockedOut) || locks_clients_out(view, authority) {
+        return Some(Clients::LockedOut);
+    }
+    let mut leaves = view.certificates.leaves.values();
+    if !authority.is_new || leaves.all(|leaf| leaf.certificate.is_none()) {
+        return authority.clients;
+    }
+    Some(match authority.cause {
+        Cause::Spec => Clients::WithinOverlap,
+        Cause::Secret if view.desired.tls.has_overlap => Clients::WithinOverlap,
+        Cause::Secret | Cause::Renewal => Clients::BeforeExpiry,
+    })
+}
+
+/// When members get certificates of the new authority. A quarter of what their certificates had
+/// left is kept for an operator that is down, and for clients to load their own new certificate.
+pub fn switch_time(view: &View, authority: &Authority) -> i64 {
+    let (since, secs) = (authority.extended_at, view.desired.tls.overlap_secs);
+    let Some(end) = authority.previous_until else {
+        return since + secs;
+    };
+    let latest = since + (end - since).max(0) * 3 / 4;
+    if authority.clients == Some(Clients::BeforeExpiry) && secs > 0 {
+        latest
+    } else {
+        latest.min(since + secs)
+    }
+}
+
+/// The problem of a store whose members changed their authority before clients could load it.
+pub fn authority_lost(view: &View) -> Option<Wait> {
+    let clients = view.certificates.authority.as_ref()?.clients?;
+    let secret = view.desired.authority_secret();
+    (clients == Clients::LockedOut).then(|| {
+        Reason::AuthorityLost.because(format!(
+            "Secrets were lost, so members have certificates of a new authority, and clients lose \
+             each member at its next restart: restart the clients to load the new ca.crt, then \
+             run `kubectl annotate secret {secret} {RESTART_CLIENTS}-`; \
+             no member is updated until then"
+        ))
+    })
+}
+
+/// Clients that are locked out depend on their open connections, so working members stay.
+pub(super) fn hold_members(view: &View, group: &Group) -> Next {
+    let Some(wait) = authority_lost(view) else {
+        return Ok(None);
+    };
+    let held = [repair::volumes, shrink::plan, transport::plan, roll::plan];
+    if held.iter().all(|next| next(view, group) == Ok(None)) {
+        return Ok(None);
+    }
+    Err(wait)
+}
+
+/// Says when a supplied certificate ends, and what to do about it.
+pub fn expiry_message(view: &View, expiry: &Expiry) -> String {
+    let (secret, end) = (&expiry.secret, clock::at(expiry.not_after).0);
+    let what = match &expiry.authority {
+        Some(name) => format!("outlives its authority {name}, and stops working at {end}"),
+        None => format!("expires at {end}"),
+    };
+    let is_managed = matches!(view.desired.tls.source, Source::CertManager(_));
+    let remedy = match (is_managed, expiry.authority.is_some()) {
+        (true, true) if !expiry.is_near => {
+            "it is reissued after cert-manager has renewed the authority, and clients may have to \
+             restart then; a longer duration of the authority makes that rare"
+        }
+        (true, true) => "renew the issuer's authority",
+        (true, false) => "see why cert-manager does not renew it",
+        (false, true) => "put certificates of a new authority into the Secrets of spec.tls.secrets",
+        (false, false) => "put a new certificate into that Secret",
+    };
+    format!("the certificate in Secret {secret} {what}: {remedy}")
 }
 
 fn supply(holder: &Holder, leaf: &Leaf) -> Option<Step> {
@@ -89,12 +210,12 @@ fn secret(view: &View, holder: &Holder, leaf: &Leaf) -> Option<Step> {
         return Some(wait);
     }
     if let Some(authority) = &view.certificates.authority {
-        if authority.presence != Presence::Current {
+        if !is_recorded(view, authority) {
             return None;
         }
-        let urgent = leaf
-            .not_after
-            .is_none_or(|end| leaf.due && end - view.now < URGENT_SECS);
+        // For short lives this comes halfway between `switch_time` and the end.
+        let margin = |end: i64| ((end - authority.extended_at) / 8).clamp(0, URGENT_SECS);
+        let urgent = (leaf.not_after).is_none_or(|end| leaf.due && end - view.now <= margin(end));
         let wanted = match leaf.switched_at {
             Some(_) => leaf.due,
             None => {
@@ -126,7 +247,7 @@ fn may_switch(view: &View, authority: &Authority) -> Result<(), Wait> {
         );
     }
     members_have_loaded(view, authority)?;
-    overlap(view, authority.extended_at, "ca.crt")
+    overlap(view, switch_time(view, authority), "ca.crt")
 }
 
 fn members_have_loaded(view: &View, authority: &Authority) -> Result<(), Wait> {
@@ -160,8 +281,7 @@ fn members_have_loaded(view: &View, authority: &Authority) -> Result<(), Wait> {
     Ok(())
 }
 
-fn overlap(view: &View, since: i64, file: &str) -> Result<(), Wait> {
-    let end = since + view.desired.tls.overlap_secs;
+fn overlap(view: &View, end: i64, file: &str) -> Result<(), Wait> {
     if view.now >= end {
         return Ok(());
     }

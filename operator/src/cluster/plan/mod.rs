@@ -31,6 +31,7 @@ mod wait;
 pub use alarms::{has_headroom, has_too_much_data};
 pub use backups::{active_backup, expired_backups, next_backup};
 pub use bucket::bucket_check;
+pub use certificates::{authority_lost, clients_after_trust, expiry_message, switch_time};
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 pub use marks::secret_mark;
 pub use roll::{is_outdated, is_rolled_out};
@@ -85,6 +86,7 @@ const PROCEDURES: &[Procedure] = &[
     Disruptive(repair::lost),
     Disruptive(learner::plan),
     Disruptive(grow::plan),
+    Disruptive(certificates::hold_members),
     Disruptive(repair::volumes),
     Disruptive(shrink::plan),
     Disruptive(roll::fence),

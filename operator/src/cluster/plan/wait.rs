@@ -50,7 +50,8 @@ reasons! {
     ByIntervention: InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
         LowDiskSpace,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
-        MemberLost, UnknownMember, CertificateInvalid, ReplicasNotSupported;
+        MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
+        ReplicasNotSupported;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.

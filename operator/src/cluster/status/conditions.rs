@@ -4,6 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
+use super::certificates;
 use crate::clock;
 use crate::cluster::names::Holder;
 use crate::cluster::plan::{
@@ -75,6 +76,11 @@ pub(super) fn record(
         (conditions::NO_SPACE, Some(no_space)),
         (conditions::DEGRADED, Some(degraded)),
         (conditions::ENCRYPTED, Some(encrypted(view))),
+        (
+            conditions::CLIENT_RESTART_NEEDED,
+            certificates::client_restart_needed(view),
+        ),
+        (conditions::CERTIFICATE_WARNING, certificates::warning(view)),
         (conditions::RECONCILING, reconciling),
         (conditions::STALLED, stalled),
     ] {
@@ -227,11 +233,15 @@ fn degraded(
     decision: &Decision,
     attempts: &[Attempt],
 ) -> ConditionState {
-    let mut problems = decision.pending.iter().filter_map(|step| match step {
+    let problems = decision.pending.iter().filter_map(|step| match step {
         Step::Wait(wait) => (wait.reason.ends() == Ends::ByIntervention)
             .then(|| from_step(Status::True, view, step)),
         _ => refused(Status::True, step, attempts),
     });
+    // It is pending only while it holds back a change, because the spec may be fully applied.
+    let mut waits = decision.pending.iter().filter_map(Step::as_wait);
+    let is_pending = waits.any(|wait| wait.reason == Reason::AuthorityLost);
+    let mut problems = problems.chain(certificates::lost(view).filter(|_| !is_pending));
     if let Some(mut first) = problems.next() {
         first
             .message
@@ -278,6 +288,9 @@ fn message(
     match active_backup(view) {
         Some(backup) => format!("ready, taking backup {}", backup.name_any()),
         None if is_defragmenting(view) => "ready, defragmenting".to_owned(),
-        None => "ready".to_owned(),
+        None => certificates::warning(view).map_or_else(
+            || "ready".to_owned(),
+            |it| format!("ready, but {}", it.message),
+        ),
     }
 }

@@ -7,6 +7,7 @@
 //! after a significant change; otherwise every pass would write.
 
 mod backups;
+mod certificates;
 mod conditions;
 mod members;
 

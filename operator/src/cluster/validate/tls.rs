@@ -1,6 +1,6 @@
 //! Validates `spec.tls` and `spec.clients`.
 
-use crate::crd::{IssuerRef, Plaintext, StoreClusterSpec, TlsMode, TlsSecrets};
+use crate::crd::{IssuerRef, Plaintext, StoreClusterSpec, TlsMode, TlsSecrets, Trust};
 use crate::tls::RESERVED_NAMES;
 
 const DAY_SECS: i64 = 86_400;
@@ -21,8 +21,12 @@ pub struct DesiredTls {
     /// None leaves an existing store as it is.
     pub allow_plaintext: Option<bool>,
     pub source: Source,
+    /// None leaves an existing store as it is.
+    pub trust: Option<Trust>,
     pub authority_generation: i32,
     pub overlap_secs: i64,
+    /// `overlap_secs` is not a default.
+    pub has_overlap: bool,
     pub validity_secs: i64,
     pub extra_names: Vec<String>,
     /// The name and the common name of each further client.
@@ -58,8 +62,10 @@ pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> De
             (None, Some(issuer)) => Source::CertManager(issuer),
             (None, None) => Source::Operator,
         },
+        trust: tls.trust,
         authority_generation: tls.authority_generation.unwrap_or(0),
         overlap_secs: tls.overlap_seconds.map_or(DAY_SECS, i64::from),
+        has_overlap: tls.overlap_seconds.is_some(),
         validity_secs: tls.validity_seconds.map_or(365 * DAY_SECS, i64::from),
         extra_names: tls.extra_names.unwrap_or_default(),
         clients,

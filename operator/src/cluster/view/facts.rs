@@ -1,6 +1,7 @@
 //! Plain summaries of a store's Kubernetes objects: all that the planner needs to know of them.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use super::Transport;
 use crate::cluster::names::Holder;
@@ -172,18 +173,74 @@ pub struct Certificates {
     /// None for a store in plain text.
     pub authority: Option<Authority>,
     pub leaves: BTreeMap<Holder, Leaf>,
-    /// Secrets of former members and clients.
+    /// Secrets of former members and clients, and those that cert-manager no longer has to renew.
     pub surplus: Vec<String>,
+    pub expiry: Option<Expiry>,
+}
+
+/// A certificate from another issuer that is near its end, or that outlives an authority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The Secret in which it is supplied.
+    pub secret: String,
+    /// The earliest end in its chain.
+    pub not_after: i64,
+    /// The name of the authority that ends then. None if the certificate itself does.
+    pub authority: Option<String>,
+    pub is_near: bool,
+}
+
+/// Why another authority should sign.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cause {
+    #[default]
+    Spec,
+    /// A person or a program has changed or deleted a Secret.
+    Secret,
+    /// The authority has grown old.
+    Renewal,
+}
+
+/// Why clients must restart. It is recorded on the authority's Secret, until the rotation ends or
+/// the user removes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clients {
+    /// They have `overlapSeconds` to do so.
+    WithinOverlap,
+    /// They have most of the remaining life of the members' certificates.
+    BeforeExpiry,
+    /// Members already have certificates of the new authority. Only the user removes this.
+    LockedOut,
+}
+
+impl Clients {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::WithinOverlap => "within-overlap",
+            Self::BeforeExpiry => "before-expiry",
+            Self::LockedOut => "locked-out",
+        }
+    }
+}
+
+impl FromStr for Clients {
+    type Err = ();
+
+    fn from_str(name: &str) -> Result<Self, ()> {
+        let all = [Self::WithinOverlap, Self::BeforeExpiry, Self::LockedOut];
+        all.into_iter().find(|it| it.name() == name).ok_or(())
+    }
 }
 
 /// The Secret with the trusted authorities.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct Authority {
     /// `Differs` if the authority that should sign is missing, too old or not yet trusted.
     pub presence: Presence,
     /// The issuer has supplied no certificate yet, so its authority is unknown.
     pub unknown: bool,
-    /// Labels or annotations of the store are missing.
+    /// Its labels, annotations or owner are out of date.
     pub unlabelled: bool,
     /// Digest of the trusted authorities.
     pub trust: String,
@@ -192,6 +249,16 @@ pub struct Authority {
     /// An earlier authority is still trusted.
     pub overlapping: bool,
     pub not_after: Option<i64>,
+    /// The authority that should sign has not been given to clients yet.
+    pub is_new: bool,
+    pub cause: Cause,
+    pub clients: Option<Clients>,
+    /// The end of the certificates that members had when an authority was last added.
+    pub previous_until: Option<i64>,
+    /// Every earlier authority that is still trusted has expired.
+    pub previous_has_ended: bool,
+    /// Members trust the root above their intermediate, and the spec does not ask for that.
+    pub trusts_whole_root: bool,
 }
 
 /// The Secret of one holder.
@@ -201,6 +268,7 @@ pub struct Leaf {
     pub presence: Presence,
     /// Digest of the certificate, if there is a usable one.
     pub certificate: Option<String>,
+    /// The earliest end in its chain.
     pub not_after: Option<i64>,
     /// The certificate is missing, old, or not the one that the spec or the issuer calls for.
     pub due: bool,

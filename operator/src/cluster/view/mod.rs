@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use facts::{
-    Authority, Certificates, Check, CheckState, Leaf, MemberPod, PodMarks, PodState, Presence,
-    Requests, Supply, Volume, VolumeMarks,
+    Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
+    PodState, Presence, Requests, Supply, Volume, VolumeMarks,
 };
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 pub use slot::{Response, Slot};

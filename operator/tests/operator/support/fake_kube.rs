@@ -3,8 +3,10 @@
 //! It has UIDs, resource versions, generations, finalizers, deletion timestamps and the status
 //! subresource, and it logs every write.
 //!
-//! Server-side apply is a deep merge without ownership, in which a Service's selector is replaced
-//! as a whole. There is no garbage collector: tests look at owner references.
+//! Server-side apply is a deep merge without ownership, in which a Service's selector and a
+//! Certificate's spec are replaced as a whole.
+//!
+//! There is no garbage collector: tests look at owner references.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -279,6 +281,9 @@ impl State {
         }
         if apply && body["spec"]["selector"].is_object() {
             object["spec"]["selector"] = Value::Null;
+        }
+        if apply && collection.ends_with("/certificates") {
+            object["spec"] = Value::Null;
         }
         merge(&mut object, body);
         let held = object["metadata"]["finalizers"]

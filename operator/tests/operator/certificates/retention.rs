@@ -1,0 +1,162 @@
+//! Tests that the authority lasts as long as the data, and that its loss is never silent.
+
+use serde_json::{Value, json};
+
+use super::{acknowledge, converge_undisturbed, goes_on, is_set, metric};
+use crate::support::world::{BUDGETS, CLUSTERS, SECRETS, SERVICES, World};
+
+fn metadata(world: &World, secret: &str) -> Value {
+    world.kube.get(SECRETS, secret).unwrap()["metadata"].clone()
+}
+
+fn owned_secrets(world: &World) -> Vec<String> {
+    let mut names = world.kube.names(SECRETS);
+    names.retain(|name| metadata(world, name)["ownerReferences"][0].is_object());
+    names
+}
+
+fn delete_secrets(world: &World) {
+    for name in world.kube.names(SECRETS) {
+        world.kube.force_delete(SECRETS, &name);
+    }
+}
+
+#[tokio::test]
+async fn a_client_goes_on_when_a_retained_store_is_deleted_and_applied_again() {
+    let world = World::replicated(json!({ "storage": { "whenDeleted": "Retain" } })).await;
+    let (client, spec) = (
+        world.credentials("sample-client"),
+        world.cluster()["spec"].clone(),
+    );
+    // A deletion in the foreground takes all that is owned, before any finalizer runs.
+    assert_eq!(owned_secrets(&world), [""; 0]);
+    let options = &metadata(&world, "sample-ca")["annotations"]["argocd.argoproj.io/sync-options"];
+    assert!(options.to_string().contains("Prune=false"), "{options}");
+    world.kube.delete(CLUSTERS, "sample");
+    world.settle().await;
+    for collection in [SERVICES, BUDGETS] {
+        for name in world.kube.names(collection) {
+            world.kube.force_delete(collection, &name);
+        }
+    }
+
+    world.apply(spec);
+    world.edit(json!({ "backup": null, "storage": { "whenDeleted": "Delete" } }));
+    world.store.set_report(None);
+    world.converge().await;
+    assert_eq!(owned_secrets(&world), [""; 0], "the store has not answered");
+    world.store.set_report(Some(crate::support::report()));
+    world.converge().await;
+    world.assert_up_to_date();
+    assert!(goes_on(&world, &client));
+    assert_eq!(owned_secrets(&world), world.kube.names(SECRETS));
+}
+
+#[tokio::test]
+async fn a_deletion_directly_after_the_change_to_retain_keeps_the_authority() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "storage": { "whenDeleted": "Retain" } }));
+    world.kube.delete(CLUSTERS, "sample");
+    world.settle().await;
+    assert_eq!(owned_secrets(&world), [""; 0]);
+}
+
+#[tokio::test]
+async fn secrets_that_are_handed_back_with_a_former_owner_or_none_are_adopted() {
+    let world = World::replicated(json!({})).await;
+    let owners = metadata(&world, "sample-ca")["ownerReferences"].clone();
+    let client = world.credentials("sample-client");
+    let mut former = owners.clone();
+    former[0]["uid"] = json!("former");
+    for handed_back in [former, Value::Null] {
+        for name in world.kube.names(SECRETS) {
+            let change = json!({ "metadata": { "ownerReferences": handed_back } });
+            world.kube.change(SECRETS, &name, change);
+        }
+        converge_undisturbed(&world).await;
+        world.assert_up_to_date();
+        for name in world.kube.names(SECRETS) {
+            assert_eq!(metadata(&world, &name)["ownerReferences"], owners, "{name}");
+        }
+        assert_eq!(world.credentials("sample-client"), client);
+    }
+}
+
+#[tokio::test]
+async fn a_secret_from_before_a_rotation_locks_nobody_out() {
+    for stale in ["sample-ca", "sample-client"] {
+        let world = World::replicated(json!({ "tls": { "overlapSeconds": 0 } })).await;
+        let saved = world.kube.get(SECRETS, stale).unwrap();
+        world.edit(json!({ "tls": { "authorityGeneration": 1 } }));
+        world.converge().await;
+        world.edit(json!({ "tls": { "overlapSeconds": null } }));
+        let client = world.credentials("sample-client");
+        world.kube.put(SECRETS, saved);
+        world.converge().await;
+        assert!(goes_on(&world, &client), "{stale}");
+        assert!(goes_on(&world, &world.credentials("sample-client")));
+        assert_eq!(is_set(&world, "ClientRestartNeeded"), stale == "sample-ca");
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_authority_is_announced_and_the_old_certificates_stay_in_use() {
+    let world = World::replicated(json!({})).await;
+    let client = world.credentials("sample-client");
+    world.kube.force_delete(SECRETS, "sample-ca");
+    converge_undisturbed(&world).await;
+    assert_eq!(
+        world.status_and_reason("ClientRestartNeeded"),
+        "True RotatingAuthority"
+    );
+    assert!(world.message().contains("authority"));
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+    super::let_pass(&world, 30);
+    converge_undisturbed(&world).await;
+    assert!(goes_on(&world, &client));
+}
+
+#[tokio::test]
+async fn a_store_that_lost_all_secrets_is_degraded_and_keeps_its_members_until_clients_restart() {
+    let world = World::replicated(json!({})).await;
+    let (client, pods) = (world.credentials("sample-client"), world.pod_uids());
+    delete_secrets(&world);
+    world.converge().await;
+    world.assert_up_to_date();
+    assert!(!goes_on(&world, &client));
+    assert_eq!(world.status_and_reason("Degraded"), "True AuthorityLost");
+    assert!(world.event_reasons().contains(&"AuthorityLost".to_owned()));
+    assert_eq!(metric(&world), 1);
+
+    world.edit(json!({ "quota": "2Gi" }));
+    world.converge().await;
+    assert_eq!(world.pod_uids(), pods);
+    acknowledge(&world);
+    world.converge().await;
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+    assert_eq!(metric(&world), 0);
+    assert_ne!(world.pod_uids(), pods);
+}
+
+#[tokio::test]
+async fn losing_the_members_secrets_during_an_overlap_is_reported() {
+    let world = World::replicated(json!({})).await;
+    world.edit(json!({ "tls": { "authorityGeneration": 1 } }));
+    world.converge().await;
+    world.kube.force_delete(SECRETS, "sample-1-tls");
+    world.converge().await;
+    assert_eq!(world.status_and_reason("Degraded"), "True AuthorityLost");
+}
+
+#[tokio::test]
+async fn putting_a_lost_authority_back_lets_its_clients_in_again() {
+    let world = World::replicated(json!({})).await;
+    let client = world.credentials("sample-client");
+    let saved = world.kube.get(SECRETS, "sample-ca").unwrap();
+    delete_secrets(&world);
+    world.converge().await;
+    world.kube.put(SECRETS, saved);
+    world.converge().await;
+    assert!(goes_on(&world, &client));
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+}
