@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::data::s3_backups;
 use crate::store::Store;
-use crate::world::{text, until};
+use crate::world::{list, text, until};
 
 pub(crate) fn create(store: &Store<'_>) -> Result<()> {
     store.create(&format!(
@@ -32,6 +32,13 @@ pub(crate) fn inspect(store: &Store<'_>) -> Result<()> {
     until("a leader is listed", || {
         expect(store, "members store", "Leader")
     })?;
+    until("every member tells its revision", || {
+        let members: Value = serde_json::from_str(&store.plugin("members store -o json")?)?;
+        let has_revision = |member: &Value| member["live"]["revision"].is_i64();
+        ensure!(list(&members).iter().all(has_revision), "{members}");
+        Ok(())
+    })?;
+    until("top", || expect(store, "top store", "(total)"))?;
     expect(store, "report store --logs", "kind: PersistentVolumeClaim")
 }
 
@@ -96,6 +103,7 @@ pub(crate) fn recover(store: &Store<'_>) -> Result<()> {
     let copy = store.get_custom("storeclusters/copy")?;
     ensure!(copy["status"]["restore"]["backupRevision"] == saved["revision"]);
 
+    store.kubectl("annotate storebackup saved ballast.dev/delete-file=true")?;
     store.kubectl("delete storebackup saved --timeout=4m")?;
     let error = restore("late").err().context("the object is still there")?;
     ensure!(format!("{error:#}").contains("NoSuchKey"), "{error:#}");

@@ -1,9 +1,12 @@
 //! The `kubectl ballast` command.
 
+use std::env;
 use std::io::{self, Write};
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitCode};
 
-use ballast_operator::plugin::Cli;
+use ballast_operator::plugin::{Cli, readable_no_proxy};
 use clap::Parser;
 
 #[tokio::main(flavor = "current_thread")]
@@ -15,6 +18,17 @@ async fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    if let Some(list) = readable_no_proxy() {
+        // kube reads these variables itself, and safe code cannot change them in this process.
+        let mut again = Command::new(env::current_exe()?);
+        again.args(env::args_os().skip(1));
+        return Err(again
+            .env("NO_PROXY", &list)
+            .env("no_proxy", &list)
+            .exec()
+            .into());
+    }
     let client = cli.connect().await?;
-    cli.run(&client, &mut io::stdout()).await
+    cli.run(&client, Path::new("kubectl"), &mut io::stdout())
+        .await
 }

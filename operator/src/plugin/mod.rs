@@ -4,17 +4,21 @@
 //! (`crd/requests.rs`), and watches the operator carry it out when that is safe.
 
 mod backup;
+mod forward;
+mod live;
 mod members;
 mod output;
 mod problems;
+mod proxy;
 mod report;
 mod restore;
 mod session;
 mod shell;
 mod status;
+mod top;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -24,6 +28,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
 use self::output::Format;
+pub use self::proxy::readable_no_proxy;
 use self::session::Session;
 use crate::objects::Objects;
 use crate::quantity;
@@ -65,9 +70,11 @@ struct Options {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Show a store's health, its problems and what to do about them.
-    Status { store: String },
+    Status(status::StatusArgs),
     /// List a store's members.
-    Members { store: String },
+    Members(status::StatusArgs),
+    /// Show which prefixes fill the store, and which clients write to it.
+    Top(top::TopArgs),
     /// Make a member the leader; by default, any ready follower.
     MoveLeader {
         store: String,
@@ -120,16 +127,37 @@ impl Cli {
             })
         };
         // These errors already quote their causes.
-        let config = Box::pin(load).await.map_err(|error| anyhow!("{error}"))?;
+        let mut config = Box::pin(load).await.map_err(|error| anyhow!("{error}"))?;
+        let path = self.options.kubeconfig.as_ref();
+        // A pod has no kubeconfig.
+        let kubeconfig = path
+            .map_or_else(Kubeconfig::read, Kubeconfig::read_from)
+            .ok();
+        config.proxy_url = proxy::choose(
+            &config.cluster_url,
+            kubeconfig.as_ref(),
+            options.context.as_ref(),
+        )?;
         Ok(Client::try_from(config)?)
     }
 
-    /// Runs the command and writes its result to `out`. Progress goes to stderr.
-    pub async fn run(&self, client: &Client, out: &mut dyn Write) -> Result<ExitCode> {
-        Box::pin(self.dispatch(client, out)).await
+    /// Runs the command and writes its result to `out`. Progress goes to stderr. The program
+    /// `kubectl` forwards ports to the members.
+    pub async fn run(
+        &self,
+        client: &Client,
+        kubectl: &Path,
+        out: &mut dyn Write,
+    ) -> Result<ExitCode> {
+        Box::pin(self.dispatch(client, kubectl, out)).await
     }
 
-    async fn dispatch(&self, client: &Client, out: &mut dyn Write) -> Result<ExitCode> {
+    async fn dispatch(
+        &self,
+        client: &Client,
+        kubectl: &Path,
+        out: &mut dyn Write,
+    ) -> Result<ExitCode> {
         let options = &self.options;
         let namespace = options
             .namespace
@@ -138,10 +166,12 @@ impl Cli {
         let session = &Session {
             objects: Objects { client, namespace },
             options,
+            kubectl,
         };
         let output = match &self.command {
-            Command::Status { store } => status::status(session, store).await,
-            Command::Members { store } => status::members(session, store).await,
+            Command::Status(args) => status::status(session, args).await,
+            Command::Members(args) => status::members(session, args).await,
+            Command::Top(args) => top::top(session, args).await,
             Command::MoveLeader { store, member } => {
                 members::move_leader(session, store, member.as_deref()).await
             }

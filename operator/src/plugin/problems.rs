@@ -1,7 +1,7 @@
 //! Finds what is wrong with a store, and the command that helps.
 //!
 //! The operator's conditions hold most of it. The plugin adds what the operator cannot report: that
-//! it is not running.
+//! it is not running, and what follows from the members' current revision.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -9,13 +9,18 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use serde::Serialize;
 
+use super::live::Live;
 use super::output::note;
 use super::session::{Session, Store};
+use crate::agent::revision_floor;
+use crate::clock;
 use crate::crd::conditions::{self, BACKUP_READY, DEGRADED, NO_SPACE, READY, reason};
 use crate::objects::request;
 
 /// Selects the Deployment of the operator's chart.
 const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=ballast-operator";
+/// How late the clock of the user's machine may be.
+const CLOCK_SKEW_SECS: i64 = 600;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
@@ -66,6 +71,13 @@ fn with_command(store: &Store, condition: &Condition) -> Problem {
         _ => format!("; see `kubectl describe stc {name}`"),
     };
     Problem::new(&condition.reason, format!("{message}{advice}"))
+}
+
+pub(super) fn ahead_of_clock(live: &Live) -> Option<Problem> {
+    let floor = revision_floor(clock::at(clock::now().0.as_second() + CLOCK_SKEW_SECS).0);
+    let message = "the store's revision is higher than the one at which a restore would start now, \
+                   so a clock is or was wrong: restart all clients after the next restore";
+    (live.revision()? > floor).then(|| Problem::new("RevisionAheadOfClock", message.to_owned()))
 }
 
 fn unobserved(store: &Store) -> Option<Problem> {

@@ -37,6 +37,9 @@ pub(super) struct RestoreArgs {
     /// Image of the new store.
     #[arg(long)]
     image: Option<String>,
+    /// Also copy spec.backup if that shares the other store's bucket or claim. Not for a drill.
+    #[arg(long)]
+    with_backups: bool,
     /// Print the StoreCluster instead of creating it.
     #[arg(long)]
     dry_run: bool,
@@ -62,6 +65,9 @@ struct BucketArgs {
     /// The Secret whose ca.crt signed the service's certificate.
     #[arg(long)]
     ca_secret: Option<String>,
+    /// URL of the HTTP proxy through which the restore pod reaches the service.
+    #[arg(long)]
+    proxy: Option<String>,
 }
 
 pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result<Output> {
@@ -112,7 +118,7 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
     let mut spec = Value::from(match (original, &args.like) {
         (Some(original), _) => copied(&original.data["spec"]),
         (None, Some(like)) => bail!("--like: StoreCluster {like} does not exist"),
-        (None, None) if args.size.is_some() => minimal(backup),
+        (None, None) if args.size.is_some() => minimal(backup.clone()),
         (None, None) => {
             bail!("there is no store to copy the spec from: give --size, or --like STORE")
         }
@@ -122,6 +128,9 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
         None => json!({ "backupRef": { "name": args.from } }),
     };
     spec["bootstrap"] = json!({ "restore": source });
+    if !args.with_backups {
+        drop_shared_backups(&mut spec, backup.as_ref());
+    }
     let copied_replicas = spec["replicas"].as_u64().filter(|count| *count > 0);
     spec["replicas"] = json!(
         args.replicas
@@ -147,6 +156,11 @@ async fn usable_backup(session: &Session<'_>, args: &RestoreArgs) -> Result<Stor
         "the flags for a bucket need --from s3://BUCKET/KEY"
     );
     let name = &args.from;
+    ensure!(
+        !name.contains(['/', ':']),
+        "--from takes the name of a StoreBackup or s3://BUCKET/KEY: upload a local file to a \
+         bucket first, and give a service's URL as --endpoint"
+    );
     let backup: StoreBackup = session.existing(name).await?;
     ensure!(!is_terminating(&backup), "backup {name} is being deleted");
     ensure!(
@@ -169,6 +183,42 @@ fn copied(original: &Value) -> Fields {
     spec
 }
 
+/// Keeps the new store out of the other store's bucket or claim. What the restore pod would have
+/// taken from `spec.backup` is set elsewhere.
+fn drop_shared_backups(spec: &mut Value, source: Option<&StoreBackup>) {
+    const ROOM: &str = "ephemeral-storage";
+    let storage = &spec["backup"]["storage"];
+    if storage["s3"].is_null() && storage["pvc"]["claimName"].is_null() {
+        return;
+    }
+    let Some(backup) = spec.as_object_mut().and_then(|spec| spec.remove("backup")) else {
+        return;
+    };
+    note(
+        "spec.backup is not copied, so that a drill writes nothing beside the real backups; \
+          give --with-backups if the new store replaces the old one",
+    );
+    for kind in ["requests", "limits"] {
+        if let Some(room) = backup["resources"][kind].get(ROOM)
+            && !spec["resources"]["limits"][ROOM].is_null()
+        {
+            spec["resources"][kind][ROOM] = room.clone();
+        }
+    }
+    // The settings that the StoreBackup recorded may name a Secret that has been replaced.
+    let current = &backup["storage"]["s3"];
+    if let Some(artifact) = source.and_then(|backup| backup.status.as_ref()?.artifact.as_ref())
+        && source.and_then(StoreBackup::outcome) == Some(true)
+        && let (recorded, Some(key)) = (json!(artifact.s3), &artifact.key)
+        && ["endpoint", "bucket"]
+            .iter()
+            .all(|field| recorded[field] == current[field])
+        && recorded != *current
+    {
+        spec["bootstrap"]["restore"] = json!({ "s3": current, "key": key });
+    }
+}
+
 /// A spec with the user and the placement that can read the backup.
 fn minimal(backup: Option<StoreBackup>) -> Fields {
     let mut spec = fields(
@@ -179,8 +229,8 @@ fn minimal(backup: Option<StoreBackup>) -> Fields {
     // They are those of the backup pod.
     spec.remove("resources");
     spec.insert("version".to_owned(), json!(env!("CARGO_PKG_VERSION")));
-    // The default quota could be smaller than the data.
-    spec.insert("quota".to_owned(), json!("60%"));
+    // The default quota could be smaller than the data. This one leaves room to defragment.
+    spec.insert("quota".to_owned(), json!("45%"));
     spec
 }
 
@@ -202,6 +252,7 @@ fn object_source(path: &str, inherited: &Value, args: &BucketArgs) -> Result<Val
         "region": args.region,
         "serviceAccountName": args.service_account,
         "credentialsSecretRef": args.credentials_secret.as_ref().map(secret),
+        "proxy": args.proxy.as_ref().map(|url| json!({ "url": url })),
         "caSecretRef": args.ca_secret.as_ref().map(secret),
     }));
     s3.extend(given.into_iter().filter(|(_, value)| !value.is_null()));

@@ -1,5 +1,6 @@
 //! Reads stores, records requests and waits for the operator, for all of the plugin's commands.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -20,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Session<'a> {
     pub objects: Objects<'a>,
     pub options: &'a Options,
+    pub kubectl: &'a Path,
 }
 
 /// A StoreCluster, with an empty status if it has none yet.

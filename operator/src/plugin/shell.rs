@@ -5,23 +5,21 @@
 
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use clap::Args;
-use tokio::io::{self, AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::forward::{self, LOOPBACK};
 use super::output::note;
 use super::session::Session;
-use crate::cluster::build::secret::credentials;
-use crate::cluster::names::{CLIENT_PORT, url};
+use crate::cluster::names::url;
 
-const LOOPBACK: &str = "127.0.0.1";
+const CERTIFICATE_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
@@ -42,7 +40,7 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
     let store = session.store(&args.store).await?;
     let member = args.member.as_ref().or(store.status.leader.as_ref());
     let member = store.member(member.context("the store has no leader: name a member")?)?;
-    let tls = member.endpoint.starts_with("https:");
+    let client = forward::client_credentials(session, &store, args.secret.as_ref()).await?;
     let login_shell = env::var_os("SHELL").unwrap_or_else(|| "sh".into());
     let (program, rest) = args.command.split_first().unwrap_or((&login_shell, &[]));
     let mut command = Command::new(program);
@@ -56,13 +54,10 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
     let folder = tempfile::Builder::new()
         .permissions(fs::Permissions::from_mode(0o700))
         .tempdir()?;
-    if tls {
-        let secret = args
-            .secret
-            .as_ref()
-            .or(store.status.client_secret_name.as_ref());
-        let secret = secret.context("the store has no client Secret: give --secret")?;
-        add_certificate(session, secret, folder.path(), &mut command).await?;
+    let files = client.iter().flat_map(|client| forward::files(client));
+    for ((file, pem), variable) in files.zip(CERTIFICATE_VARIABLES) {
+        fs::write(folder.path().join(file), pem)?;
+        command.env(variable, folder.path().join(file));
     }
     let (forwarder, port) = forward(session, &member.name, 0).await?;
     if args.command.is_empty() {
@@ -73,7 +68,10 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
     }
     command
         .args(rest)
-        .env("ETCDCTL_ENDPOINTS", url(tls, LOOPBACK, port))
+        .env(
+            "ETCDCTL_ENDPOINTS",
+            url(client.is_some(), &LOOPBACK.to_string(), port),
+        )
         .kill_on_drop(true);
     let mut child = command
         .spawn()
@@ -87,61 +85,11 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
     Ok(code.map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)))
 }
 
-async fn add_certificate(
-    session: &Session<'_>,
-    secret: &str,
-    folder: &Path,
-    command: &mut Command,
-) -> Result<()> {
-    let client = credentials(&session.existing(secret).await?);
-    for (variable, file, pem) in [
-        ("ETCDCTL_CACERT", "ca.crt", client.trust),
-        ("ETCDCTL_CERT", "tls.crt", client.certificate),
-        ("ETCDCTL_KEY", "tls.key", client.key),
-    ] {
-        ensure!(
-            !pem.is_empty(),
-            "Secret {secret} has no {file}: name another with --secret"
-        );
-        fs::write(folder.join(file), pem)?;
-        command.env(variable, folder.join(file));
-    }
-    Ok(())
-}
-
-/// Forwards a local port to the member, and returns that port. Port 0 selects a free one.
 async fn forward(session: &Session<'_>, pod: &str, port: u16) -> Result<(Child, u16)> {
-    let mut child = Command::new("kubectl")
-        .args(session.cluster_flags())
-        .args([
-            "port-forward",
-            "-n",
-            session.objects.namespace,
-            "--address",
-            LOOPBACK,
-        ])
-        .args([format!("pod/{pod}"), format!("{port}:{CLIENT_PORT}")])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        // Out of the reach of Ctrl-C.
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .context("cannot run kubectl")?;
-    let mut output = BufReader::new(child.stdout.take().expect("stdout is piped"));
-    let mut line = String::new();
-    tokio::time::timeout(FORWARD_TIMEOUT, output.read_line(&mut line))
-        .await
-        .context("kubectl port-forward did not start")??;
-    // "Forwarding from 127.0.0.1:40123 -> 2379"
-    let port = line
-        .split_once(':')
-        .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
-    tokio::spawn(async move { io::copy(&mut output, &mut io::sink()).await });
-    Ok((
-        child,
-        port.with_context(|| format!("cannot forward a port to {pod}"))?,
-    ))
+    let mut kubectl = forward::command(session, pod, port);
+    // Out of the reach of Ctrl-C.
+    let started = forward::start(kubectl.process_group(0), FORWARD_TIMEOUT).await;
+    started.with_context(|| format!("cannot forward a port to {pod}"))
 }
 
 /// kubectl exits when the member restarts or resets a connection.

@@ -1,19 +1,53 @@
 //! The `status` and `members` commands.
 
-use anyhow::Result;
-use serde_json::json;
+use std::collections::BTreeSet;
 
+use anyhow::Result;
+use clap::Args;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::live::Live;
 use super::output::{Output, relative, table};
 use super::problems;
 use super::session::{Session, Store, list};
+use crate::cluster::build::CLUSTER_LABEL;
+use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
-use crate::crd::{MemberStatus, StoreClusterStatus, StoreSizes};
+use crate::crd::{LastBackup, MemberStatus, StoreBackup, StoreClusterStatus, StoreSizes};
+use crate::objects::is_terminating;
 use crate::quantity::human;
+use crate::store::MemberReport;
 
-pub(super) async fn status(session: &Session<'_>, name: &str) -> Result<Output> {
-    let store = session.store(name).await?;
+/// Explains the mark on sizes that no member has just reported.
+const RECORDED: &str =
+    "* Not current: the operator recorded it at the last change of 1 MiB and 5%.";
+
+#[derive(Debug, Args)]
+pub(super) struct StatusArgs {
+    store: String,
+    /// The Secret with the certificate for asking the members. Defaults to STORE-client.
+    #[arg(long)]
+    secret: Option<String>,
+}
+
+/// A label and its value. A row without a value is left out.
+type Row = (&'static str, Option<String>);
+
+/// A backup that can be restored, and the URI of its folder.
+type Kept = (LastBackup, String);
+
+pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<Output> {
+    let (name, store) = (&args.store, session.store(&args.store).await?);
     let (status, namespace) = (&store.status, session.objects.namespace);
-    let problems = problems::find(session, &store).await;
+    let live = Live::ask(session, &store, args.secret.as_ref()).await;
+    let kept = kept_backups(session, name).await;
+    let mut problems = problems::find(session, &store).await;
+    problems.extend(problems::ahead_of_clock(&live));
+    let rows = [
+        store_rows(namespace, &store, &live),
+        backup_rows(status, &live, &kept),
+    ];
     let operations = status.operations.iter().filter(|o| {
         !problems
             .iter()
@@ -38,9 +72,9 @@ pub(super) async fn status(session: &Session<'_>, name: &str) -> Result<Output> 
                 .iter()
                 .map(|p| format!("{}: {}", p.reason, p.message)),
         ),
-        Some(summary(namespace, &store)),
+        Some(summary(rows.concat())),
         section("In progress", operations),
-        (!status.members.is_empty()).then(|| member_table(&store)),
+        (!status.members.is_empty()).then(|| member_table(&store, &live)),
         certificate_table(status),
     ];
     let text = sections
@@ -48,18 +82,54 @@ pub(super) async fn status(session: &Session<'_>, name: &str) -> Result<Output> 
         .flatten()
         .collect::<Vec<_>>()
         .join("\n\n");
-    let data =
-        json!({ "name": name, "namespace": namespace, "problems": problems, "status": status });
+    let backups = kept.ok().map(|kept| {
+        let data = |(b, folder): &Kept| {
+            json!({ "name": b.name, "time": b.time, "revision": b.revision, "folder": folder })
+        };
+        kept.iter().map(data).collect::<Value>()
+    });
+    let data = json!({
+        "name": name,
+        "namespace": namespace,
+        "problems": problems,
+        "status": status,
+        "revision": live.revision(),
+        "members": member_data(&store, &live),
+        "backups": backups,
+    });
     Ok(Output::new(text, data))
 }
 
-pub(super) async fn members(session: &Session<'_>, name: &str) -> Result<Output> {
-    let store = session.store(name).await?;
+pub(super) async fn members(session: &Session<'_>, args: &StatusArgs) -> Result<Output> {
+    let store = session.store(&args.store).await?;
     problems::warn_of_operator(session).await;
+    let live = Live::ask(session, &store, args.secret.as_ref()).await;
     Ok(Output::new(
-        member_table(&store),
-        json!(store.status.members),
+        member_table(&store, &live),
+        member_data(&store, &live),
     ))
+}
+
+/// The successful backups of the stores of this name, oldest first.
+async fn kept_backups(session: &Session<'_>, name: &str) -> Result<Vec<Kept>> {
+    let selector = format!("{CLUSTER_LABEL}={name}");
+    let all = session.objects.list::<StoreBackup>(&selector).await?;
+    let usable = all
+        .iter()
+        .filter(|b| b.outcome() == Some(true) && !is_terminating(*b));
+    let describe = |backup: &StoreBackup| {
+        let status = backup.status.as_ref()?;
+        let uri = BackupFile::recorded(status)?.uri();
+        let described = LastBackup {
+            name: backup.name_any(),
+            time: status.completion_time.clone()?,
+            revision: status.revision?,
+        };
+        Some((described, uri[..=uri.rfind('/')?].to_owned()))
+    };
+    let mut kept: Vec<_> = usable.filter_map(describe).collect();
+    kept.sort_by(|a, b| a.0.time.cmp(&b.0.time));
+    Ok(kept)
 }
 
 fn section(title: &str, lines: impl Iterator<Item = String>) -> Option<String> {
@@ -67,32 +137,52 @@ fn section(title: &str, lines: impl Iterator<Item = String>) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{title}:\n  {}", lines.join("\n  ")))
 }
 
-fn summary(namespace: &str, store: &Store) -> String {
+fn summary(rows: Vec<Row>) -> String {
+    let lines = rows
+        .into_iter()
+        .filter_map(|(label, value)| Some(format!("{label:16}{}", value?)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// The sizes that a member has just reported, or else the recorded ones with their mark.
+fn sizes(
+    report: Option<&MemberReport>,
+    recorded: Option<&StoreSizes>,
+) -> Option<(StoreSizes, &'static str)> {
+    let Some(report) = report else {
+        return Some((recorded?.clone(), "*"));
+    };
+    let sizes = StoreSizes {
+        db_size: report.db_size,
+        db_size_in_use: report.db_size_in_use,
+        quota: report.quota,
+    };
+    Some((sizes, ""))
+}
+
+fn store_rows(namespace: &str, store: &Store, live: &Live) -> Vec<Row> {
     let status = &store.status;
     let condition = |type_| conditions::get(&status.conditions, type_);
     let ready = condition(READY).map_or("Unknown", |c| &c.status);
-    let sizes = status.sizes.as_ref().map(|s| {
-        format!(
-            "{} of {} quota, {} in use",
-            human(s.db_size),
-            human(s.quota),
-            human(s.db_size_in_use)
-        )
+    let (members, replicas) = (status.ready_replicas, store.object.spec.replicas);
+    let largest = live.reports().max_by_key(|report| report.db_size);
+    let database = sizes(largest, status.sizes.as_ref()).map(|(s, mark)| {
+        let [size, quota, used] = [s.db_size, s.quota, s.db_size_in_use].map(human);
+        format!("{size}{mark} of {quota} quota, {used}{mark} in use, compressed")
     });
-    let backup = status
-        .last_backup
-        .as_ref()
-        .map(|b| format!("{}, revision {}, {}", b.name, b.revision, relative(&b.time)));
-    let rows = [
+    let lag = live.reports().map(|report| live.lag(report)).max();
+    let revision = match live.revision().zip(lag) {
+        Some((revision, lag)) => format!("{revision}, largest lag {lag}"),
+        None => "unknown: no member answered".to_owned(),
+    };
+    vec![
         ("Store:", Some(format!("{namespace}/{}", store.name))),
         (
             "Ready:",
-            Some(format!(
-                "{ready}, {}/{} members",
-                status.ready_replicas, store.object.spec.replicas
-            )),
+            Some(format!("{ready}, {members}/{replicas} members")),
         ),
         ("Leader:", Some(list(status.leader.iter().cloned()))),
+        ("Revision:", Some(revision)),
         ("Cluster ID:", status.cluster_id.clone()),
         ("Image:", status.image.clone()),
         ("Endpoint:", status.endpoint.clone()),
@@ -101,13 +191,44 @@ fn summary(namespace: &str, store: &Store) -> String {
             "Encryption:",
             condition(ENCRYPTED).map(|c| c.reason.clone()),
         ),
-        ("Database:", sizes),
+        ("Database:", database),
         ("Alarms:", Some(list(status.alarms.iter().cloned()))),
-        (
-            "Backups:",
-            condition(BACKUP_READY).map(|c| c.reason.clone()),
-        ),
-        ("Last backup:", backup),
+    ]
+}
+
+fn backup_rows(status: &StoreClusterStatus, live: &Live, kept: &Result<Vec<Kept>>) -> Vec<Row> {
+    let describe =
+        |b: &LastBackup| format!("{}, revision {}, {}", b.name, b.revision, relative(&b.time));
+    let last = status.last_backup.as_ref().map(|last| {
+        let lag = live
+            .revision()
+            .map(|revision| match revision - last.revision {
+                lag @ 0.. => format!(", {lag} revisions behind"),
+                lag => format!(", {} revisions ahead of the members that answered", -lag),
+            });
+        describe(last) + &lag.unwrap_or_default()
+    });
+    let count = match kept {
+        Ok(kept) if kept.is_empty() => "none".to_owned(),
+        Ok(kept) => {
+            let folders: BTreeSet<_> = kept.iter().map(|(_, folder)| folder.clone()).collect();
+            format!("{} in {}", kept.len(), list(folders.into_iter()))
+        }
+        Err(error) => format!("unknown: {error}"),
+    };
+    let oldest = kept.iter().flatten().next();
+    let versioned = status
+        .bucket_check
+        .as_ref()
+        .filter(|check| check.versioned == Some(true));
+    let versions = "keeps versions: a deleted backup stays until a lifecycle rule removes it";
+    let ready = conditions::get(&status.conditions, BACKUP_READY);
+    vec![
+        ("Backups:", ready.map(|c| c.reason.clone())),
+        ("Backups kept:", Some(count)),
+        ("Bucket:", versioned.map(|_| versions.to_owned())),
+        ("Oldest backup:", oldest.map(|(backup, _)| describe(backup))),
+        ("Last backup:", last),
         (
             "Next backup:",
             status.next_backup_time.as_ref().map(relative),
@@ -116,14 +237,10 @@ fn summary(namespace: &str, store: &Store) -> String {
             "Restored from:",
             status.restore.as_ref().map(|r| r.backup_name.clone()),
         ),
-    ];
-    let lines = rows
-        .into_iter()
-        .filter_map(|(label, value)| Some(format!("{label:16}{}", value?)));
-    lines.collect::<Vec<_>>().join("\n")
+    ]
 }
 
-fn member_table(store: &Store) -> String {
+fn member_table(store: &Store, live: &Live) -> String {
     let row = |member: &MemberStatus| {
         let state = match (member.ready, member.up_to_date) {
             (true, true) => "Ready",
@@ -131,13 +248,21 @@ fn member_table(store: &Store) -> String {
             _ if store.fenced().contains(&member.name) => "Fenced",
             _ => "NotReady",
         };
-        let size = |pick: fn(&StoreSizes) -> i64| member.sizes.as_ref().map(pick).map(human);
+        let report = live.report(&member.name);
+        let sizes = sizes(report, member.sizes.as_ref());
+        let size = |pick: fn(&StoreSizes) -> i64| {
+            sizes
+                .as_ref()
+                .map(|(sizes, mark)| human(pick(sizes)) + mark)
+        };
         [
             Some(member.name.clone()),
             member.id.clone(),
             member.role.clone(),
             Some(state.to_owned()),
             member.release.clone(),
+            report.map(|report| report.revision.to_string()),
+            report.map(|report| live.lag(report).to_string()),
             size(|sizes| sizes.db_size),
             size(|sizes| sizes.db_size_in_use),
             Some(member.alarms.join(",")),
@@ -146,9 +271,25 @@ fn member_table(store: &Store) -> String {
         .map(Option::unwrap_or_default)
     };
     let header = [
-        "MEMBER", "ID", "ROLE", "STATE", "RELEASE", "SIZE", "IN USE", "ALARMS", "NODE",
+        "MEMBER", "ID", "ROLE", "STATE", "RELEASE", "REVISION", "LAG", "SIZE", "IN USE", "ALARMS",
+        "NODE",
     ];
-    table(header, store.status.members.iter().map(row))
+    let mut lines = vec![table(header, store.status.members.iter().map(row))];
+    if lines[0].contains('*') || live.revision().is_none() && store.status.sizes.is_some() {
+        lines.push(RECORDED.to_owned());
+    }
+    lines.extend(live.failures());
+    lines.join("\n")
+}
+
+/// The members of the status, each with its response as `live`.
+fn member_data(store: &Store, live: &Live) -> Value {
+    let with_live = |member: &MemberStatus| {
+        let mut data = json!(member);
+        data["live"] = live.data(&member.name);
+        data
+    };
+    store.status.members.iter().map(with_live).collect()
 }
 
 fn certificate_table(status: &StoreClusterStatus) -> Option<String> {

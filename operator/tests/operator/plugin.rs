@@ -1,5 +1,9 @@
 //! Tests `kubectl ballast` against the in-memory API server, with and without the operator.
 
+mod live;
+mod proxy;
+
+use std::path::Path;
 use std::time::Duration;
 
 use ballast_operator::plugin::Cli;
@@ -11,6 +15,10 @@ use crate::support::world::{BACKUPS, CLUSTERS, PODS, World};
 
 /// The command's output or its error, while the operator does nothing.
 async fn run(world: &World, line: &str) -> Result<String, String> {
+    run_with(world, Path::new("/nonexistent/kubectl"), line).await
+}
+
+async fn run_with(world: &World, kubectl: &Path, line: &str) -> Result<String, String> {
     let cli = Cli::try_parse_from(
         ["kubectl-ballast"]
             .into_iter()
@@ -18,7 +26,7 @@ async fn run(world: &World, line: &str) -> Result<String, String> {
     )
     .unwrap();
     let mut out = Vec::new();
-    cli.run(&world.kube.client(), &mut out)
+    cli.run(&world.kube.client(), kubectl, &mut out)
         .await
         .map_err(|error| error.to_string())?;
     Ok(String::from_utf8(out).unwrap())
@@ -100,6 +108,7 @@ async fn a_mistake_is_named_and_changes_nothing() {
         ("move-leader sample", "no ready follower"),
         ("backup sample", "set spec.backup"),
         ("restore new --from typo", "StoreBackup typo does not exist"),
+        ("restore new --from ./x.db", "upload a local file"),
         ("restore new --from bad", "backup bad failed"),
         ("restore new --from s3://b/k", "give --size"),
         ("restore new --from s3://b/ --size 1Gi", "one object"),
@@ -182,6 +191,70 @@ async fn restore_copies_the_spec_but_not_what_stops_a_store() {
     assert_has(
         &run(world, "restore sample --from b").await.unwrap_err(),
         "needs a new name",
+    );
+}
+
+/// The spec of the store that `restore` would create.
+async fn restored_spec(world: &World, flags: &str) -> Value {
+    let printed = run(world, &format!("restore new --dry-run {flags}")).await;
+    serde_yaml_ng::from_str::<Value>(&printed.unwrap()).unwrap()["spec"].take()
+}
+
+fn bucket(secret: &str) -> Value {
+    json!({ "bucket": "b", "endpoint": "http://s3.test", "credentialsSecretRef": { "name": secret } })
+}
+
+#[tokio::test]
+async fn a_drill_shares_neither_the_bucket_nor_the_claim_of_the_real_backups() {
+    for (storage, shared) in [
+        (json!({ "pvc": null, "s3": bucket("s3") }), true),
+        (json!({ "pvc": { "size": null, "claimName": "all" } }), true),
+        (json!({ "pvc": { "size": "1Gi" } }), false),
+    ] {
+        let world = &World::new();
+        world.apply(json!({ "backup": { "schedule": "@hourly", "storage": storage } }));
+        world
+            .kube
+            .put(BACKUPS, json!(backup("b", "uid", Some(true))));
+        assert_eq!(
+            restored_spec(world, "--from b").await["backup"].is_null(),
+            shared
+        );
+        let replacement = restored_spec(world, "--from b --with-backups").await;
+        assert_eq!(replacement["backup"], world.cluster()["spec"]["backup"]);
+    }
+}
+
+#[tokio::test]
+async fn a_drill_reads_with_the_current_secret_and_has_a_backups_room() {
+    let world = &World::new();
+    let room = |size| json!({ "limits": { "ephemeral-storage": size } });
+    world.apply(json!({
+        "resources": room("256Mi"),
+        "backup": { "resources": room("8Gi"), "storage": { "pvc": null, "s3": bucket("new") } },
+    }));
+    for (recorded, source) in [
+        ("new", json!({ "backupRef": { "name": "new" } })),
+        ("old", json!({ "s3": bucket("new"), "key": "k" })),
+    ] {
+        let mut object = json!(backup(recorded, "uid", Some(true)));
+        object["status"]["artifact"] =
+            json!({ "uri": "s3://b/k", "s3": bucket(recorded), "key": "k" });
+        world.kube.put(BACKUPS, object);
+        let spec = restored_spec(world, &format!("--from {recorded}")).await;
+        assert_eq!(spec["bootstrap"]["restore"], source);
+        assert_eq!(spec["resources"], room("8Gi"));
+    }
+}
+
+#[tokio::test]
+async fn a_store_without_a_model_gets_a_quota_that_leaves_room_to_defragment() {
+    let flags = "--from s3://b/k --size 8Gi --credentials-secret s3 --proxy http://proxy.test";
+    let spec = restored_spec(&World::new(), flags).await;
+    assert_eq!(spec["quota"], "45%");
+    assert_eq!(
+        spec["bootstrap"]["restore"]["s3"]["proxy"]["url"],
+        "http://proxy.test"
     );
 }
 

@@ -54,6 +54,7 @@ fn keep_vanished_members(status: &mut StoreClusterStatus, view: &View) {
                 role: None,
                 ready: false,
                 node: None,
+                sizes: None,
                 ..old.clone()
             });
         }
@@ -94,6 +95,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
             .client_url(slot.ordinal, view.clients_use_tls()),
         node: slot.pod.as_ref().and_then(|pod| pod.node.clone()),
         volume: slot.volume.as_ref().map(|volume| volume.name.clone()),
+        sizes: earlier.sizes.filter(|_| slot.volume.is_some()),
         ..earlier
     };
     if let Some(group) = &view.group {

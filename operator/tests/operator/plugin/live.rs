@@ -1,0 +1,220 @@
+//! Tests the commands that ask members, with a script for kubectl and gRPC servers on loopback.
+
+use std::fs;
+use std::process::Command;
+
+use axum::extract::Request;
+use axum::response::IntoResponse;
+use ballast_api::ballast::v1::{PrefixUsage, UsageResponse, Writer, WritersResponse};
+use ballast_api::etcdserverpb::{ResponseHeader, StatusResponse};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tonic_prost::ProstCodec;
+
+use super::{assert_has, run, run_with};
+use crate::support::backup;
+use crate::support::world::{BACKUPS, CLAIMS, PODS, World};
+
+/// Forwards to the port in the file that is named after the pod.
+const KUBECTL: &str = r#"#!/bin/sh
+port=$(cat "$(dirname "$0")/${6#pod/}") || { echo 'error: pod is not running' >&2; exit 1; }
+echo "Forwarding from 127.0.0.1:$port -> 2379"
+"#;
+
+/// A store of three members in plain text, of which none is reachable yet.
+struct Store {
+    world: World,
+    folder: TempDir,
+}
+
+impl Store {
+    async fn new() -> Self {
+        let folder = TempDir::new().unwrap();
+        fs::write(folder.path().join("script"), KUBECTL).unwrap();
+        // A file that this process had open for writing could be "busy" when it is run.
+        let mut install = Command::new("install");
+        let installed = install
+            .args(["script", "kubectl"])
+            .current_dir(&folder)
+            .status();
+        assert!(installed.unwrap().success());
+        let world = World::replicated(json!({ "tls": { "mode": "Disabled" } })).await;
+        Self { world, folder }
+    }
+
+    async fn serve(&self, member: &str, cluster_id: u64, revision: i64) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        fs::write(self.folder.path().join(member), port.to_string()).unwrap();
+        let header = ResponseHeader {
+            cluster_id,
+            revision,
+            ..ResponseHeader::default()
+        };
+        let router = axum::Router::new().fallback(move |request| answer(header, request));
+        tokio::spawn(async { axum::serve(listener, router).await });
+    }
+
+    async fn run(&self, line: &str) -> Result<String, String> {
+        let output = run_with(&self.world, &self.folder.path().join("kubectl"), line).await?;
+        let line = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n";
+        Ok(output.lines().map(line).collect())
+    }
+}
+
+async fn answer(header: ResponseHeader, request: Request) -> axum::response::Response {
+    let (header, window_seconds) = (Some(header), 2.0);
+    match request.uri().path() {
+        "/etcdserverpb.Maintenance/Status" => {
+            let status = StatusResponse {
+                header,
+                db_size: 5 << 10,
+                db_size_in_use: 3 << 10,
+                db_size_quota: 1 << 30,
+                ..StatusResponse::default()
+            };
+            respond(request, status).await
+        }
+        "/ballast.v1.Insight/Usage" => {
+            let events = PrefixUsage {
+                prefix: "/events\n/".into(),
+                bytes: 2 << 20,
+                keys: 7,
+                revisions: 900,
+                writes: 10,
+                ..PrefixUsage::default()
+            };
+            let (total, prefixes) = (Some(events.clone()), vec![events]);
+            respond(
+                request,
+                UsageResponse {
+                    header,
+                    total,
+                    prefixes,
+                    omitted: 0,
+                    window_seconds,
+                },
+            )
+            .await
+        }
+        _ => {
+            let writer = |name: &str, bytes| Writer {
+                host: "10.0.0.1".to_owned(),
+                common_name: name.to_owned(),
+                requests: 4,
+                bytes,
+                ..Writer::default()
+            };
+            let writers = vec![writer("runaway", 2048), writer("calm", 10)];
+            respond(
+                request,
+                WritersResponse {
+                    header,
+                    writers,
+                    others: None,
+                    window_seconds,
+                },
+            )
+            .await
+        }
+    }
+}
+
+async fn respond<M>(request: Request, message: M) -> axum::response::Response
+where
+    M: prost::Message + Clone + 'static,
+{
+    let service = tower::service_fn(move |_: tonic::Request<()>| {
+        std::future::ready(Ok::<_, tonic::Status>(tonic::Response::new(
+            message.clone(),
+        )))
+    });
+    let mut grpc = tonic::server::Grpc::new(ProstCodec::<M, ()>::default());
+    grpc.unary(service, request).await.into_response()
+}
+
+#[tokio::test]
+async fn status_shows_the_revisions_lag_and_sizes_that_the_members_report_now() {
+    let store = Store::new().await;
+    store.serve("sample-0", 0xabc, 1200).await;
+    store.serve("sample-1", 0xabc, 1170).await;
+    let uid = store.world.cluster()["metadata"]["uid"].take();
+    let uid = uid.as_str().unwrap();
+    for (name, day, succeeded) in [("a", 3, true), ("b", 2, true), ("c", 1, false)] {
+        let mut object = json!(backup(name, uid, Some(succeeded)));
+        object["status"]["completionTime"] = json!(format!("2026-03-0{day}T00:00:00Z"));
+        store.world.kube.put(BACKUPS, object);
+    }
+    store.world.settle().await;
+    let status = store.run("status sample").await.unwrap();
+    for fragment in [
+        "Revision: 1200, largest lag 30\n",
+        "Database: 5.0 KiB of 1.0 GiB quota, 3.0 KiB in use",
+        &format!("Backups kept: 2 in pvc://sample-backup/{uid}/\n"),
+        "Oldest backup: b, revision 1000",
+        "200 revisions behind",
+        " 1200 0 5.0 KiB 3.0 KiB ",
+        " 1170 30 5.0 KiB 3.0 KiB ",
+        " - - 200.0 MiB* 190.0 MiB* ",
+        "* Not current",
+        "No figures from sample-2: error: pod is not running",
+    ] {
+        assert_has(&status, fragment);
+    }
+    let members = store.run("members sample -o json").await.unwrap();
+    let members: Value = serde_json::from_str(&members).unwrap();
+    assert_eq!(members[1]["live"]["lag"], 30);
+}
+
+#[tokio::test]
+async fn status_ignores_another_clusters_revision_and_reports_one_ahead_of_the_clock() {
+    let store = Store::new().await;
+    store.serve("sample-0", 0xdef, 1 << 60).await;
+    let status = store.run("status sample").await.unwrap();
+    assert_has(&status, "Revision: unknown");
+    assert_has(&status, "Database: 200.0 MiB*");
+    assert_has(&status, "sample-0: it has the data of another cluster");
+    assert!(!status.contains("RevisionAheadOfClock"));
+    store.serve("sample-0", 0xabc, 1 << 60).await;
+    assert_has(
+        &store.run("status sample").await.unwrap(),
+        "RevisionAheadOfClock",
+    );
+}
+
+#[tokio::test]
+async fn a_member_without_a_volume_has_no_sizes() {
+    let world = &World::replicated(json!({})).await;
+    world.store.set_report(None);
+    world.kube.force_delete(PODS, "sample-1");
+    world.kube.force_delete(CLAIMS, "data-sample-1");
+    world.settle().await;
+    let members = run(world, "members sample").await.unwrap();
+    let has_sizes = members
+        .lines()
+        .skip(1)
+        .take(3)
+        .map(|row| row.contains("MiB"));
+    assert!(has_sizes.eq([true, false, true]), "{members}");
+}
+
+#[tokio::test]
+async fn top_shows_the_prefixes_once_and_adds_up_the_writers_of_all_members() {
+    let store = Store::new().await;
+    assert_has(
+        &store.run("top sample").await.unwrap_err(),
+        "no member answered",
+    );
+    store.serve("sample-0", 0xabc, 7).await;
+    store.serve("sample-2", 0xabc, 7).await;
+    let top = store.run("top sample").await.unwrap();
+    assert_has(
+        &top,
+        "PREFIX\n2.0 MiB 0 B 7 900 5.0 0 B /events\\n/\n2.0 MiB",
+    );
+    assert_has(
+        &top,
+        "WRITER\n4.0 2.0 KiB 10.0.0.1 cn=runaway\n4.0 10 B 10.0.0.1 cn=calm\n",
+    );
+}
