@@ -201,6 +201,7 @@ const SUITES: &[Suite] = &[
     test("kube_compaction", Group::Kube, 400),
     test("kube_leader_kill", Group::Kube, 400),
     test("kube_pods", Group::Kube, 400),
+    full_only(test("kube_restores", Group::Kube, 400)),
     test("operator_storecluster", Group::Kube, 1_000),
     test("operator_scenarios", Group::Kube, 1_200),
     Suite {

@@ -8,19 +8,18 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
+use ballast_e2e::command;
+use ballast_e2e::kubernetes::loopback;
 use ballast_e2e::kubernetes::pki::Pki;
-use ballast_e2e::store_server::{MemberConfig, Program, StoreServer, free_port};
+use ballast_e2e::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
-use ballast_e2e::{command, tools};
 use ballast_testkit::client::refused;
 use ballast_testkit::dynamic::Session;
-use ballast_testkit::process::ServerProcess;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams, PostParams, ResourceExt as _};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
 
 /// The tenant's user, role, certificate and prefix.
@@ -191,53 +190,25 @@ async fn copy_tenant(from: &Session, to: &Session) -> Result<()> {
 
 /// The tenant's kube-apiserver, killed when dropped.
 struct ApiServer {
-    process: ServerProcess,
+    server: loopback::ApiServer,
     maps: Api<ConfigMap>,
 }
 
 impl ApiServer {
     async fn start(store: &Store<'_>) -> Result<Self> {
-        let (pki, urls, port) = (store.pki, store.urls(), free_port());
-        let mut command = Command::new(tools::path("kube-apiserver")?);
-        command.args([
-            &format!("--etcd-servers={}", urls.join(",")),
-            &format!("--etcd-servers-overrides=/events#{}", urls.join(";")),
-            &format!("--etcd-prefix=/{TENANT}"),
-            "--etcd-compaction-interval=0",
-            &file_flag(pki, "etcd-cafile", "ca.crt"),
-            &file_flag(pki, "etcd-certfile", &format!("{TENANT}.crt")),
-            &file_flag(pki, "etcd-keyfile", &format!("{TENANT}.key")),
-            &format!("--secure-port={port}"),
-            "--bind-address=127.0.0.1",
-            "--advertise-address=127.0.0.1",
-            "--endpoint-reconciler-type=none",
-            "--authorization-mode=RBAC",
-            "--service-account-issuer=tenant",
-            &file_flag(pki, "service-account-key-file", "sa.pub"),
-            &file_flag(pki, "service-account-signing-key-file", "sa.key"),
-            &file_flag(pki, "tls-cert-file", "server.crt"),
-            &file_flag(pki, "tls-private-key-file", "server.key"),
-            &file_flag(pki, "client-ca-file", "ca.crt"),
-        ]);
-        let config =
-            Kubeconfig::from_yaml(&pki.kubeconfig("admin", &format!("https://127.0.0.1:{port}"))?)?;
-        let config =
-            kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
-        let server = Self {
-            process: ServerProcess::spawn(&mut command)?,
-            maps: Api::namespaced(config.try_into()?, "default"),
-        };
-        server.wait_ready().await?;
-        Ok(server)
-    }
-
-    async fn wait_ready(&self) -> Result<()> {
-        let client = self.maps.clone().into_client();
-        let ready = wait_for("the API server", TIMEOUT, || async {
-            let request = http::Request::get("/readyz").body(Vec::new())?;
-            Ok(Some(client.request_text(request).await?))
-        });
-        ready.await.map(drop).with_context(|| self.process.log())
+        let (pki, urls) = (store.pki, store.urls());
+        let flags = [
+            format!("--etcd-servers={}", urls.join(",")),
+            format!("--etcd-servers-overrides=/events#{}", urls.join(";")),
+            format!("--etcd-prefix=/{TENANT}"),
+            "--etcd-compaction-interval=0".to_owned(),
+            file_flag(pki, "etcd-cafile", "ca.crt"),
+            file_flag(pki, "etcd-certfile", &format!("{TENANT}.crt")),
+            file_flag(pki, "etcd-keyfile", &format!("{TENANT}.key")),
+        ];
+        let server = loopback::ApiServer::start(pki, &flags).await?;
+        let maps = Api::namespaced(server.client.clone(), "default");
+        Ok(Self { server, maps })
     }
 
     /// Creates an object, and returns its name and UID.
@@ -304,7 +275,7 @@ async fn a_tenant_outlives_every_member_and_moves_to_another_store() -> Result<(
             assert_refused(&session, "KV/Range", prefix(other), Error::PermissionDenied).await;
         }
     }
-    api.wait_ready().await?;
+    api.server.wait_ready().await?;
     api.ensure_has(&written).await?;
     drop(api);
 

@@ -31,7 +31,8 @@ use tonic::transport::Channel;
 
 const TIMEOUT: Duration = Duration::from_secs(900);
 const MINUTE: Duration = Duration::from_secs(60);
-const BUMP: i64 = 1_000_000_000;
+/// A restored store starts at a revision that follows the clock, and has had 14 digits since 2024.
+const RESTORED_REVISIONS: std::ops::Range<i64> = 10_i64.pow(13)..10_i64.pow(14);
 /// Number of 100 KiB values to write and delete: enough to exceed `minSize`, 16 MiB.
 const FILLED: i32 = 240;
 
@@ -400,7 +401,7 @@ async fn a_restored_store_holds_the_same_at_a_later_revision(world: &World) -> R
         "the restored store holds other data"
     );
     ensure!(
-        after.revision >= revision + BUMP,
+        RESTORED_REVISIONS.contains(&after.revision),
         "the restored store is at {}, the backup at {revision}",
         after.revision
     );

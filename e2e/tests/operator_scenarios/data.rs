@@ -108,7 +108,8 @@ pub(crate) fn restore_from_s3(store: &Store<'_>) -> Result<()> {
             then.count
         );
         let (old, new) = then.header.zip(now.header).context("no header")?;
-        ensure!(new.revision >= revision + 1_000_000_000);
+        // It follows the clock.
+        ensure!(new.revision.to_string().len() == 14 && new.revision > old.revision);
         ensure!(new.cluster_id != old.cluster_id);
     }
     store

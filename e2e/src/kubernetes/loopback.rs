@@ -1,0 +1,59 @@
+//! Runs a kube-apiserver by itself on loopback, for tests that manage its store themselves.
+
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+use ballast_testkit::process::ServerProcess;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+
+use super::pki::Pki;
+use crate::store_server::free_port;
+use crate::tools;
+use crate::wait::{TIMEOUT, wait_for};
+
+/// A kube-apiserver, killed when dropped.
+pub struct ApiServer {
+    process: ServerProcess,
+    pub client: kube::Client,
+}
+
+impl ApiServer {
+    /// Returns when it is ready. `pki` must have the API server's extras, and the certificates
+    /// `server` and `admin`.
+    pub async fn start(pki: &Pki, store_flags: &[String]) -> Result<Self> {
+        let port = free_port();
+        let file = |flag: &str, name: &str| format!("--{flag}={}", pki.file(name).display());
+        let mut command = Command::new(tools::path("kube-apiserver")?);
+        command.args(store_flags).args([
+            &format!("--secure-port={port}"),
+            "--bind-address=127.0.0.1",
+            "--advertise-address=127.0.0.1",
+            "--endpoint-reconciler-type=none",
+            "--authorization-mode=RBAC",
+            "--service-account-issuer=tenant",
+            &file("service-account-key-file", "sa.pub"),
+            &file("service-account-signing-key-file", "sa.key"),
+            &file("tls-cert-file", "server.crt"),
+            &file("tls-private-key-file", "server.key"),
+            &file("client-ca-file", "ca.crt"),
+        ]);
+        let config =
+            Kubeconfig::from_yaml(&pki.kubeconfig("admin", &format!("https://127.0.0.1:{port}"))?)?;
+        let config =
+            kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await?;
+        let server = Self {
+            process: ServerProcess::spawn(&mut command)?,
+            client: config.try_into()?,
+        };
+        server.wait_ready().await?;
+        Ok(server)
+    }
+
+    pub async fn wait_ready(&self) -> Result<()> {
+        let ready = wait_for("the API server", TIMEOUT, || async {
+            let request = http::Request::get("/readyz").body(Vec::new())?;
+            Ok(Some(self.client.request_text(request).await?))
+        });
+        ready.await.map(drop).with_context(|| self.process.log())
+    }
+}
