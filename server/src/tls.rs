@@ -165,11 +165,10 @@ impl Tls {
 
     /// Whether this side accepts the certificates of `other`'s clients, whatever their names.
     pub fn accepts_clients_of(&self, other: &Self) -> bool {
+        let verifies = |tls: &Self| tls.options.can_serve() && tls.options.requires_certificates();
         let options = &self.options;
-        if !(options.can_serve() && options.requires_certificates())
-            || !(other.options.can_serve() && other.options.requires_certificates())
-            || !(options.allowed_cns.is_empty() && options.allowed_hostnames.is_empty())
-        {
+        let any_name = options.allowed_cns.is_empty() && options.allowed_hostnames.is_empty();
+        if !(any_name && verifies(self) && verifies(other)) {
             return false;
         }
         let [own, others] = [self, other].map(|tls| Arc::clone(&tls.current.lock().verifier));
