@@ -1,8 +1,9 @@
-//! Founds a cluster from DNS SRV records.
+//! Founds a cluster from DNS SRV records, and lets a tool find it there.
 //!
 //! The members and the test's DNS server run in a network namespace that has only loopback.
 
 use std::net::{Ipv4Addr, UdpSocket};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,17 +18,18 @@ use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
 /// Member `n` is `mN.store.test`, at 127.0.0.N. Member 3 uses TLS.
 fn records(name: &str, kind: RecordType) -> Option<Vec<RData>> {
-    let srv = |host: &str| {
+    let srv = |host: &str, port| {
         Some(RData::SRV(SRV::new(
             0,
             0,
-            2380,
+            port,
             format!("{host}.store.test.").parse().ok()?,
         )))
     };
     match name.strip_suffix(".store.test.")? {
-        "_etcd-server-blue._tcp" => Some(vec![srv("m2")?, srv("M1")?]),
-        "_etcd-server-ssl-blue._tcp" => Some(vec![srv("m3")?]),
+        "_etcd-server-blue._tcp" => Some(vec![srv("m2", 2380)?, srv("M1", 2380)?]),
+        "_etcd-server-ssl-blue._tcp" => Some(vec![srv("m3", 2380)?]),
+        "_etcd-client-blue._tcp" => Some(vec![srv("m2", 2379)?]),
         host => {
             let address = Ipv4Addr::new(127, 0, 0, host.strip_prefix('m')?.parse().ok()?);
             Some(Vec::from_iter(
@@ -61,6 +63,43 @@ fn serve_dns(socket: &UdpSocket, healthy: &AtomicBool) -> Result<()> {
     }
 }
 
+/// The binary under test, with the `resolv.conf` in `folder`.
+fn ballast(folder: &Path) -> Result<Command> {
+    let script = r#"mount --bind resolv.conf /etc/resolv.conf && exec "$@""#;
+    let mut command = Command::new("unshare");
+    command
+        .current_dir(folder)
+        .args(["--mount", "sh", "-c", script, "sh"])
+        .arg(Program::under_test()?.path);
+    Ok(command)
+}
+
+fn assert_tools_use_the_records(folder: &Path) -> Result<()> {
+    for (flag, expected) in [
+        ("--insecure-discovery", "Snapshot saved"),
+        ("--insecure-discovery=false", "list no member with TLS"),
+        (
+            "--discovery-srv=other.test",
+            "_tcp.other.test list no member",
+        ),
+        ("--endpoints=127.0.0.9:1", "connect to http://127.0.0.9:1"),
+    ] {
+        let output = ballast(folder)?
+            .env("ETCDCTL_DISCOVERY_SRV", "store.test")
+            .args([
+                "snapshot",
+                "save",
+                "s.db",
+                "--discovery-srv-name=blue",
+                flag,
+            ])
+            .output()?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(printed.contains(expected), "{flag}: {printed}");
+    }
+    Ok(())
+}
+
 fn found_and_restart() -> Result<()> {
     let folder = tempfile::tempdir()?;
     std::fs::write(folder.path().join("resolv.conf"), "nameserver 127.0.0.1\n")?;
@@ -76,16 +115,7 @@ fn found_and_restart() -> Result<()> {
             if n == 3 { "https" } else { "http" }
         );
         ServerProcess::spawn(
-            Command::new("unshare")
-                .current_dir(&folder)
-                .args([
-                    "--mount",
-                    "sh",
-                    "-c",
-                    r#"mount --bind resolv.conf /etc/resolv.conf && exec "$@""#,
-                    "sh",
-                ])
-                .arg(Program::under_test()?.path)
+            ballast(folder.path())?
                 .args([
                     format!("--name=m{n}"),
                     format!("--initial-advertise-peer-urls={peer}"),
@@ -118,6 +148,7 @@ fn found_and_restart() -> Result<()> {
             "{list}"
         );
     }
+    assert_tools_use_the_records(folder.path())?;
     start(4)?.wait_for_log_blocking("cannot find local etcd member")?;
 
     // A member with data does not need the records.

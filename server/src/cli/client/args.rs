@@ -5,6 +5,7 @@
 //!
 //! etcd: etcdctl/ctlv3/ctl.go, etcdctl/ctlv3/command/global.go.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +29,8 @@ pub(in crate::cli) struct ClientArgs {
     #[arg(long, env = if_set("ETCDCTL_ENDPOINTS"), hide_env = true)]
     #[arg(default_value = "127.0.0.1:2379", value_delimiter = ',')]
     endpoints: Vec<String>,
-    /// A domain whose SRV records list the endpoints.
-    #[arg(short, long, env = if_set("ETCDCTL_DISCOVERY_SRV"), hide_env = true)]
+    /// A domain whose SRV records list the endpoints, in place of --endpoints.
+    #[arg(short, long, env = discovery_variable(), hide_env = true)]
     discovery_srv: Option<String>,
     /// The suffix of those records' service name.
     #[arg(long, env = if_set("ETCDCTL_DISCOVERY_SRV_NAME"), hide_env = true)]
@@ -106,6 +107,12 @@ pub(in crate::cli) struct ClientArgs {
 fn if_set(variable: &'static str) -> Option<&'static str> {
     let value = std::env::var_os(variable)?;
     (!value.is_empty()).then_some(variable)
+}
+
+/// A variable must not lead a command to another store than the one on its command line.
+fn discovery_variable() -> Option<&'static str> {
+    let is_endpoints = |word: OsString| word.as_encoded_bytes().starts_with(b"--endpoints");
+    if_set("ETCDCTL_DISCOVERY_SRV").filter(|_| !std::env::args_os().any(is_endpoints))
 }
 
 fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {

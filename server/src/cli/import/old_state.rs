@@ -97,7 +97,9 @@ impl OldState {
 
     fn add(&mut self, node: Node) {
         if let Some(children) = node.children {
-            children.into_values().for_each(|child| self.add(child));
+            for child in children.into_values() {
+                self.add(child);
+            }
             return;
         }
         // Go writes "never" as the year 1, which does not fit.
