@@ -59,6 +59,24 @@
   labels: {severity: warning}
   annotations:
     summary: Store {{ $labels.namespace }}/{{ $labels.name }} has a certificate that expires soon.
+- alert: BallastClientRestartNeeded
+  expr: max by (namespace, name) (ballast_operator_cluster_client_restart_needed) == 1
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      Clients of store {{ $labels.namespace }}/{{ $labels.name }} must restart to load a new
+      certificate authority.
+- alert: BallastMemberDataNearlyFull
+  expr: |-
+    ballast_data_bytes{job=~"ballast-etcd/.*"}
+    / (ballast_data_limit_bytes{job=~"ballast-etcd/.*"} > 0) > 0.8
+  for: 10m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      Member {{ $labels.namespace }}/{{ $labels.instance }} holds over 80% of its limit of
+      uncompressed data. Raise the quota, compact, or delete keys.
 - alert: BallastMemberNoLeader
   expr: etcd_server_has_leader{job=~"ballast-etcd/.*"} == 0
   for: 1m

@@ -83,6 +83,10 @@ tests:
     values: -3600x30
   - series: ballast_operator_cluster_certificate_expiry_timestamp_seconds{name="old"}
     values: 600000x30
+  - series: ballast_operator_cluster_client_restart_needed{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_client_restart_needed{name="rotating"}
+    values: 1x30
   - series: ballast_operator_cluster_last_backup_timestamp_seconds{name="hibernated"}
     values: -3600x30
   - series: ballast_operator_cluster_voters{name="hibernated"}
@@ -93,6 +97,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="BallastBackupTooOld", name="old"}', value: 1}
     - {labels: '{alertname="BallastCertificateExpiring", name="old"}', value: 1}
+    - {labels: '{alertname="BallastClientRestartNeeded", name="rotating"}', value: 1}
 - name: members
   interval: 1m
   input_series:
@@ -114,6 +119,18 @@ tests:
     values: 0+100x30
   - series: etcd_disk_wal_fsync_duration_seconds_bucket{job="ballast-etcd/a/b", instance="ill", le="+Inf"}
     values: 0+100x30
+  - series: ballast_data_bytes{job="ballast-etcd/a/b", instance="well"}
+    values: 79x30
+  - series: ballast_data_limit_bytes{job="ballast-etcd/a/b", instance="well"}
+    values: 100x30
+  - series: ballast_data_bytes{job="ballast-etcd/a/b", instance="ill"}
+    values: 81x30
+  - series: ballast_data_limit_bytes{job="ballast-etcd/a/b", instance="ill"}
+    values: 100x30
+  - series: ballast_data_bytes{job="ballast-etcd/a/b", instance="unlimited"}
+    values: 81x30
+  - series: ballast_data_limit_bytes{job="ballast-etcd/a/b", instance="unlimited"}
+    values: 0x30
   - series: etcd_server_has_leader{job="etcd", instance="foreign"}
     values: 0x30
   promql_expr_test:
@@ -122,6 +139,7 @@ tests:
     exp_samples:
     - {labels: '{alertname="BallastMemberNoLeader", instance="ill"}', value: 1}
     - {labels: '{alertname="BallastMemberSlowDisk", instance="ill"}', value: 1}
+    - {labels: '{alertname="BallastMemberDataNearlyFull", instance="ill"}', value: 1}
 - name: operator
   interval: 1m
   input_series:
