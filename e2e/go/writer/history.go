@@ -8,6 +8,7 @@ import (
 	"log"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,6 +37,9 @@ type report struct {
 	Failed       int       `json:"failed"`
 	GapSeconds   []float64 `json:"gapSeconds,omitempty"`
 	LastError    string    `json:"lastError"`
+	Watches      int       `json:"watches"`
+	// The watches that reached a learner.
+	RefusedWatches int `json:"refusedWatches"`
 }
 
 type verdict struct {
@@ -65,6 +69,16 @@ func (h *history) record(key string, response *clientv3.PutResponse, err error) 
 	h.report.Acknowledged++
 	h.revisions[key] = response.Header.Revision
 	h.clusterIDs[response.Header.ClusterId] = true
+}
+
+func (h *history) recordWatch(first clientv3.WatchResponse) {
+	h.mutex.Lock()
+	defer h.mutex.Unlock()
+	if err := first.Err(); err != nil && strings.Contains(err.Error(), "learner") {
+		h.report.RefusedWatches++
+	} else if first.Created {
+		h.report.Watches++
+	}
 }
 
 // takeReport returns the current report and starts the next. A gap is reported when it has ended.

@@ -2,7 +2,8 @@
 //
 //	writer DIRECTORY    the mounted Secret <name>-client, which is reloaded when it changes
 //
-// Writes start on schedule whether or not earlier ones have returned. On port 8080:
+// Writes start on schedule whether or not earlier ones have returned. Beside them it keeps
+// opening watches, to find an endpoint that leads to a learner. On port 8080:
 //
 //	/report    the writes and the gaps between acknowledgements since the previous report
 //	/verify    checks every acknowledged write on every endpoint
@@ -15,11 +16,14 @@ import (
 	"net/http"
 	"os"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 const (
 	writeInterval = time.Second / 200
 	writeTimeout  = 5 * time.Second
+	watchInterval = time.Second / 20
 )
 
 func main() {
@@ -40,6 +44,7 @@ func main() {
 	}()
 	history := newHistory()
 	go write(store, history)
+	go watch(store, history)
 
 	http.HandleFunc("/report", func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(history.takeReport())
@@ -53,6 +58,17 @@ func main() {
 		_ = json.NewEncoder(w).Encode(verdict)
 	})
 	log.Fatal(http.ListenAndServe(":8080", nil))
+}
+
+// watch uses a new stream for each watch, so that the client takes its endpoints in turn.
+func watch(store *store, history *history) {
+	for range time.Tick(watchInterval) {
+		ctx, cancel := context.WithTimeout(context.Background(), writeTimeout)
+		watcher := clientv3.NewWatcher(store.current.Load().client)
+		history.recordWatch(<-watcher.Watch(ctx, prefix, clientv3.WithCreatedNotify()))
+		cancel()
+		_ = watcher.Close()
+	}
 }
 
 func write(store *store, history *history) {

@@ -37,6 +37,8 @@ pub(crate) struct Report {
     #[serde(default)]
     gap_seconds: Vec<f64>,
     last_error: String,
+    watches: u64,
+    refused_watches: u64,
 }
 
 impl<'a> Writer<'a> {
@@ -48,6 +50,7 @@ impl<'a> Writer<'a> {
     }
 
     /// What happened since the last report. It waits for further writes, so that no gap is open.
+    /// Fails if a watch reached a learner, of which every repair and scale-up has one.
     pub(crate) fn report(&self) -> Result<Report> {
         let mut total = Report::default();
         let mut at_first = None;
@@ -56,17 +59,25 @@ impl<'a> Writer<'a> {
                 serde_json::from_value(self.0.get("pods/writer:8080/proxy/report")?)?;
             total.acknowledged += part.acknowledged;
             total.failed += part.failed;
+            total.watches += part.watches;
+            total.refused_watches += part.refused_watches;
             total.gap_seconds.extend(part.gap_seconds);
             if part.failed > 0 {
                 total.last_error = part.last_error;
             }
             ensure!(
                 total.acknowledged > *at_first.get_or_insert(total.acknowledged)
-                    && part.failed == 0,
+                    && part.failed == 0
+                    && total.watches > 0,
                 "{total}"
             );
             Ok(())
         })?;
+        ensure!(
+            total.refused_watches == 0,
+            "the published endpoints led {} watches to a learner",
+            total.refused_watches
+        );
         Ok(total)
     }
 
