@@ -49,7 +49,11 @@ pub async fn up(options: UpOptions) -> Result<()> {
             store_members: 1,
             nodes: 2,
             api_servers: 1,
-            api_flags: Vec::new(),
+            // Injects sidecars without a webhook. Kubernetes 1.34 has it off by default.
+            api_flags: vec![
+                "--feature-gates=MutatingAdmissionPolicy=true".to_owned(),
+                "--runtime-config=admissionregistration.k8s.io/v1beta1=true".to_owned(),
+            ],
         };
         Cluster::up(cluster, &progress).await?
     };
