@@ -36,7 +36,8 @@ pub fn ready_transition(pod: &Pod) -> Option<i64> {
 }
 
 /// When the container started, if it has passed its startup probe. None on a node that has stopped
-/// reporting: Kubernetes then marks the pod as not ready, and leaves the container's status as it was.
+/// reporting: Kubernetes then marks the pod as not ready, and leaves the container's status as it
+/// was.
 pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
     let status = statuses(pod).find(|c| c.name == name)?;
     let is_stale = status.ready && !is_ready(pod);

@@ -1,7 +1,7 @@
 //! Reads the files of a zip archive, one at a time, through its central directory.
 //!
-//! Go's writer, which k3s and RKE use, leaves the sizes out of each file's own header. Checksums are
-//! not compared: a snapshot has a hash of its own.
+//! Go's writer, which k3s and RKE use, leaves the sizes out of each file's own header. Checksums
+//! are not compared: a snapshot has a hash of its own.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};

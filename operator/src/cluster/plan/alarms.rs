@@ -48,8 +48,8 @@ pub fn has_too_much_data(report: &MemberReport) -> bool {
     (report.data_limit.zip(report.data_bytes)).is_some_and(|(limit, n)| !has_headroom(limit, n))
 }
 
-/// Reports a volume on which NOSPACE could not be ended: a defragmentation writes a copy of the data
-/// in use, beside a database that has reached its quota.
+/// Reports a volume on which NOSPACE could not be ended: a defragmentation writes a copy of the
+/// data in use, beside a database that has reached its quota.
 pub(super) fn low_disk_space(view: &View) -> Option<Step> {
     let (slot, report) = view.voters().find_map(|slot| {
         let report = slot.report()?;

@@ -150,11 +150,11 @@ fn is_waiting(view: &View, slot: &Slot) -> bool {
         && !quorum::majority_runs_since(view, view.now - DOWN_AFTER_SECS)
 }
 
-/// Whether `other` was given the spec's inputs and has not come up with them, so that they should not
-/// replace those of `pod` yet.
+/// Whether `other` was given the spec's inputs and has not come up with them, so that they should
+/// not replace those of `pod` yet.
 ///
-/// Without a quorum no member can answer, and each may need the others to come up. Then only a crash
-/// that the new inputs may have caused speaks against them.
+/// Without a quorum no member can answer, and each may need the others to come up. Then only a
+/// crash that the new inputs may have caused speaks against them.
 fn is_trying_spec(view: &View, other: &Slot, pod: &MemberPod) -> bool {
     if view.is_fenced(other) || repair::evidence(view, other).is_some() {
         return false;

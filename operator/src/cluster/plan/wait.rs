@@ -48,10 +48,9 @@ reasons! {
         WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority;
     WithSpec: Paused, Hibernated, Fenced;
     ByIntervention: InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
-        LowDiskSpace,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
-        ReplicasNotSupported;
+        ReplicasNotSupported, LowDiskSpace;
 }
 
 /// Why the store is not in its desired state, and what the user can do about it.

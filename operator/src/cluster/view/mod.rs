@@ -188,8 +188,8 @@ impl View {
     }
 
     /// The store's cluster ID, from the status or else from the claims. A restore takes the ID of
-    /// volumes that an earlier store left only if that store came from the same backup: the manifest
-    /// then describes this store's past, and the volumes hold newer data than the backup.
+    /// volumes that an earlier store left only if that store came from the same backup: the
+    /// manifest then describes this store's past, and the volumes hold newer data than the backup.
     pub fn cluster_id(&self) -> Option<u64> {
         if let Some(recorded) = &self.last_status.cluster_id {
             return u64::from_str_radix(recorded, 16).ok();
@@ -325,8 +325,9 @@ impl View {
         })
     }
 
-    /// The size of a new claim. Claims may have been expanded beyond the spec, and a quota in percent
-    /// follows the smallest. Only a smaller `storage.size` than they were given asks for less.
+    /// The size of a new claim. Claims may have been expanded beyond the spec, and a quota in
+    /// percent follows the smallest. Only a smaller `storage.size` than they were given asks for
+    /// less.
     pub fn new_volume_bytes(&self) -> i64 {
         let wanted = self.desired.storage_bytes;
         let size = |volume: &Volume| match volume.marks.size {

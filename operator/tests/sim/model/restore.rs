@@ -48,8 +48,8 @@ impl World {
         self.restore.as_mut().unwrap().object.status = serde_json::from_value(status).unwrap();
     }
 
-    /// Deletes the StoreCluster with `Retain` and applies it again, as a GitOps program may. A backup
-    /// program that hands back the StoreCluster with its claims leaves the same.
+    /// Deletes the StoreCluster with `Retain` and applies it again, as a GitOps program may. A
+    /// backup program that hands back the StoreCluster with its claims leaves the same.
     pub(crate) fn recreate(&mut self) {
         self.log(format_args!("THE STORE IS DELETED AND APPLIED AGAIN"));
         for ordinal in self.pods.keys().copied().collect::<Vec<_>>() {
