@@ -76,7 +76,12 @@ fn data_volume(desired: &Desired) -> PersistentVolumeClaim {
         transport: Some(Transport::Tls),
         ..VolumeMarks::default()
     };
-    build_data_volume(desired, desired.volume_name(0, 1), &marks)
+    build_data_volume(
+        desired,
+        desired.volume_name(0, 1),
+        desired.storage_bytes,
+        &marks,
+    )
 }
 
 fn restore() -> RestoreSource {

@@ -77,7 +77,9 @@ impl Applier<'_> {
 
             Step::CreateVolume(ordinal, marks) => {
                 let name = view.next_volume_name(*ordinal);
-                self.create(&build_data_volume(desired, name, marks)).await
+                let bytes = view.new_volume_bytes();
+                self.create(&build_data_volume(desired, name, bytes, marks))
+                    .await
             }
             Step::MarkVolume(ordinal, marks) => {
                 self.annotate(self.claim(*ordinal)?, json!(volume_annotations(marks)))

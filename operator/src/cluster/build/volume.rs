@@ -21,6 +21,7 @@ use crate::quantity;
 pub fn build_data_volume(
     desired: &Desired,
     name: String,
+    bytes: i64,
     marks: &VolumeMarks,
 ) -> PersistentVolumeClaim {
     let mut metadata = owned(desired, name);
@@ -32,12 +33,14 @@ pub fn build_data_volume(
     if desired.storage.when_deleted == WhenDeleted::Retain {
         metadata.owner_references = None;
     }
+    let size = if bytes == desired.storage_bytes {
+        desired.storage.size.clone()
+    } else {
+        Quantity(bytes.to_string())
+    };
     PersistentVolumeClaim {
         metadata,
-        spec: Some(claim(
-            &desired.storage.size,
-            desired.storage.storage_class_name.clone(),
-        )),
+        spec: Some(claim(&size, desired.storage.storage_class_name.clone())),
         status: None,
     }
 }
