@@ -179,6 +179,7 @@ const SUITES: &[Suite] = &[
     long("fault_lease_storm", "fault_lease_storm", 300),
     test("fault_log_tail", Group::Wire, 240),
     test("fault_one_member", Group::Wire, 400),
+    test("operator_model", Group::Wire, 400),
     test("fault_disk", Group::Wire, 400),
     long("fault_disk_long", "fault_disk", 900),
     test("fault_flip", Group::Wire, 300),
