@@ -20,7 +20,7 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='Ready')].status
       name: Ready
       type: string
-    - jsonPath: .status.message
+    - jsonPath: .status.columns.status
       name: Status
       type: string
     - jsonPath: .status.columns.members
@@ -63,6 +63,10 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.message
+      name: Message
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -1042,11 +1046,12 @@ spec:
                 default: 2Gi
                 description: |-
                   Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
-                  share of the volume such as `60%`. If the volume is too small for the default, 60% is used.
+                  share of the volume. Up to `45%` always leaves room to defragment. If the volume is too
+                  small for the default, 60% is used.
                 maxLength: 32
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:
-                - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space, or a share of the volume such as 60%
+                - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space, or a share of the volume such as 45%
                   rule: string(self).matches('^[1-9][0-9]?%$') || (isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0)
               repair:
                 description: When members are replaced.
@@ -1463,6 +1468,9 @@ spec:
                   release:
                     description: Tag of the running image.
                     type: string
+                  status:
+                    description: '`message` in a few words: the reason of the condition that it is taken from.'
+                    type: string
                 type: object
               compactedRevision:
                 description: The revision to which the operator last compacted the store, to end NOSPACE.
@@ -1754,7 +1762,7 @@ spec:
         - message: spec.security.runAsUser and spec.security.user must not change, since the store's files belong to that user
           rule: (has(oldSelf.status) && oldSelf.status.readyReplicas == 0 && oldSelf.spec.replicas > 0) || (self.spec.security.runAsUser == oldSelf.spec.security.runAsUser && (has(self.spec.security.user) && self.spec.security.user == 'Platform') == (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))
         - message: spec.bootstrap must not be removed before the store has started
-          rule: has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.clusterID))
+          rule: has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && (has(oldSelf.status.clusterID) || (has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.reason == 'VolumeNotEmpty'))))
         - message: spec.compaction.retention must be a number in mode Revision, and a duration such as 30m or 1h30m in mode Periodic
           rule: '!has(self.spec.compaction) || has(self.status) || (self.spec.compaction.mode == ''Revision'' ? self.spec.compaction.retention.matches(''^[0-9]+$'') : self.spec.compaction.retention.matches(''^([0-9]{1,3}|([0-9]+([.][0-9]+)?[smh])+)$''))'
         - message: spec.compaction.retention must be a number in mode Revision, and a duration such as 30m or 1h30m in mode Periodic

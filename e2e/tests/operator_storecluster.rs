@@ -98,7 +98,7 @@ async fn run() -> Result<()> {
     an_emptied_store_is_defragmented(&world)
         .await
         .context("defragmentation")?;
-    a_lowered_quota_shows_as_no_space(&world)
+    a_full_quota_shows_as_no_space_and_is_not_lowered(&world)
         .await
         .context("quota")?;
     a_restored_store_holds_the_same_at_a_later_revision(&world)
@@ -107,7 +107,7 @@ async fn run() -> Result<()> {
     an_update_that_cannot_run_keeps_the_pod(&world)
         .await
         .context("updates")?;
-    a_restore_refuses_a_retained_volume(&world)
+    a_retained_volume_wins_over_a_restore(&world)
         .await
         .context("retained volume")?;
     a_refused_spec_says_why(&world)?;
@@ -322,36 +322,43 @@ async fn an_emptied_store_is_defragmented(world: &World) -> Result<()> {
     Ok(())
 }
 
-async fn a_lowered_quota_shows_as_no_space(world: &World) -> Result<()> {
-    let kv = KvClient::new(world.connect("life").await?);
-    fill(&kv, "live", 80).await?;
-    world.patch(json!({ "quota": "4Mi" })).await?;
+async fn a_full_quota_shows_as_no_space_and_is_not_lowered(world: &World) -> Result<()> {
+    world.patch(json!({ "quota": "8Mi" })).await?;
     let what = "the store runs with the lower quota";
+    let runs_lower = |object: &DynamicObject| {
+        condition(object, "Ready", "True") && object.data["status"]["sizes"]["quota"] == 8 << 20
+    };
     world
-        .wait_status("life", what, 2 * MINUTE, |object| {
-            condition(object, "Ready", "True") && object.data["status"]["sizes"]["quota"] == 4 << 20
-        })
+        .wait_status("life", what, 2 * MINUTE, runs_lower)
         .await?;
-    let refused = wait_for("a write is refused with NOSPACE", MINUTE, || async {
-        match put(&mut kv.clone(), "one/more", noise()).await {
-            Ok(()) => bail!("the write was accepted"),
-            Err(status) if status.code() == tonic::Code::ResourceExhausted => Ok(Some(status)),
-            Err(status) => Err(status.into()),
-        }
+    let (kv, round) = (
+        KvClient::new(world.connect("life").await?),
+        AtomicU32::new(0),
+    );
+    // The operator ends the alarm for as long as a defragmentation makes room.
+    let (refused, status) = wait_for("NOSPACE is visible", 2 * MINUTE, || async {
+        let prefix = format!("live/{}", round.fetch_add(1, Ordering::Relaxed));
+        let Err(refused) = fill(&kv, &prefix, 16).await else {
+            bail!("the writes were accepted");
+        };
+        let object = world.kubectl("get storecluster life -o json")?;
+        let object: DynamicObject = serde_json::from_str(&object)?;
+        let status = object.data["status"].clone();
+        let is_visible =
+            condition(&object, "NoSpace", "True") && status["alarms"] == json!(["NOSPACE"]);
+        Ok(is_visible.then_some((refused, status)))
     })
     .await?;
     ensure!(
-        refused.message().contains("database space exceeded"),
-        "{refused}"
+        refused.to_string().contains("database space exceeded"),
+        refused
     );
-    let status = world
-        .wait_status("life", "NOSPACE is visible", MINUTE, |object| {
-            condition(object, "NoSpace", "True")
-                && object.data["status"]["alarms"] == json!(["NOSPACE"])
-        })
-        .await?;
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(message.contains("NOSPACE"), "kubectl shows {message:?}");
+
+    world.patch(json!({ "quota": "4Mi" })).await?;
+    world.wait_degraded("life", "is too small").await?;
+    world.wait_status("life", what, MINUTE, runs_lower).await?;
 
     world.patch(json!({ "quota": "128Mi" })).await?;
     world
@@ -478,17 +485,24 @@ async fn an_update_that_cannot_run_keeps_the_pod(world: &World) -> Result<()> {
     Ok(())
 }
 
-async fn a_restore_refuses_a_retained_volume(world: &World) -> Result<()> {
+async fn a_retained_volume_wins_over_a_restore(world: &World) -> Result<()> {
     // The quota is invalid, which must not prevent `Retain` from taking effect.
     let retain = r#"{"spec":{"quota":"9Gi","storage":{"whenDeleted":"Retain"}}}"#;
     world.kubectl(&format!(
         "patch storecluster again --type=merge -p {retain}"
     ))?;
+    let cluster_id = || world.kubectl("get storecluster again -o jsonpath={.status.clusterID}");
+    let before = cluster_id()?;
     world.kubectl("delete storecluster again --timeout=120s")?;
-    addons::apply(&world.cluster.kubeconfig(0), RESTORED)?;
-    world.wait_degraded("again", "holds another store").await?;
-    world.kubectl("delete pvc data-again-0 --wait=false")?;
-    operator::wait_cluster_ready(&world.client, "again", 3 * MINUTE).await
+    let other = RESTORED.replace("by-hand", "pruned");
+    addons::apply(&world.cluster.kubeconfig(0), &other)?;
+    world
+        .wait_degraded("again", "holds an earlier store")
+        .await?;
+    world.kubectl(r#"patch storecluster again --type=merge -p {"spec":{"bootstrap":null}}"#)?;
+    operator::wait_cluster_ready(&world.client, "again", 3 * MINUTE).await?;
+    ensure!(cluster_id()? == before, "the store did not keep its data");
+    Ok(())
 }
 
 fn a_store_is_scaled_by_the_admin_of_its_namespace(world: &World) -> Result<()> {

@@ -90,7 +90,7 @@ fn explained(store: &Store<'_>) -> Result<()> {
     store.say(text(&status["message"]));
     until("all three commands explain it", || {
         for output in [
-            store.kubectl("get stc")?,
+            store.kubectl("get stc -o wide")?,
             store.kubectl("describe stc store")?,
             store.plugin("status store")?,
         ] {

@@ -33,6 +33,11 @@ const USER_RULE: &str = "(has(oldSelf.status) && oldSelf.status.readyReplicas ==
     (has(self.spec.security.user) && self.spec.security.user == 'Platform') == \
     (has(oldSelf.spec.security.user) && oldSelf.spec.security.user == 'Platform'))";
 
+/// Forbids removing `bootstrap` while that would start an empty store in place of the backup.
+const BOOTSTRAP_RULE: &str = "has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || \
+    (has(oldSelf.status) && (has(oldSelf.status.clusterID) || (has(oldSelf.status.conditions) && \
+    oldSelf.status.conditions.exists(c, c.reason == 'VolumeNotEmpty'))))";
+
 /// Requires the compaction retention to match its mode, unless `exempt` holds. One instance checks
 /// new objects and one checks changed values, so a stored object that violates it stays writable.
 fn retention_rule(exempt: &str) -> kube::core::Rule {
@@ -54,7 +59,7 @@ fn quota_rule() -> kube::core::Rule {
     ))
     .message(
         "must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space, \
-         or a share of the volume such as 60%",
+         or a share of the volume such as 45%",
     )
 }
 
@@ -75,12 +80,12 @@ fn quota_rule() -> kube::core::Rule {
     validation = Rule::new("self.metadata.name.size() <= 40").message("metadata.name must be no longer than 40 characters, since the names of pods and backups are made from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')").message("metadata.name must be a DNS label that begins with a letter, since Services are named after it"),
     validation = Rule::new(USER_RULE).message("spec.security.runAsUser and spec.security.user must not change, since the store's files belong to that user"),
-    validation = Rule::new("has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || (has(oldSelf.status) && has(oldSelf.status.clusterID))").message("spec.bootstrap must not be removed before the store has started"),
+    validation = Rule::new(BOOTSTRAP_RULE).message("spec.bootstrap must not be removed before the store has started"),
     validation = retention_rule("has(self.status)"),
     validation = retention_rule("(has(oldSelf.spec.compaction) && oldSelf.spec.compaction == self.spec.compaction)"),
     scale(spec_replicas_path = ".spec.replicas", status_replicas_path = ".status.replicas", label_selector_path = ".status.selector"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type=='Ready')].status"),
-    printcolumn(name = "Status", type_ = "string", json_path = ".status.message"),
+    printcolumn(name = "Status", type_ = "string", json_path = ".status.columns.status"),
     printcolumn(name = "Members", type_ = "string", json_path = ".status.columns.members"),
     printcolumn(name = "Desired", type_ = "integer", json_path = ".spec.replicas", priority = 1),
     printcolumn(name = "Leader", type_ = "string", json_path = ".status.leader", priority = 1),
@@ -91,7 +96,8 @@ fn quota_rule() -> kube::core::Rule {
     printcolumn(name = "DB-Size", type_ = "string", json_path = ".status.columns.dbSize", priority = 1),
     printcolumn(name = "Quota", type_ = "string", json_path = ".status.columns.quota", priority = 1),
     printcolumn(name = "No-Space", type_ = "string", json_path = ".status.conditions[?(@.type=='NoSpace')].status", priority = 1),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(name = "Message", type_ = "string", json_path = ".status.message", priority = 1)
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
@@ -128,7 +134,8 @@ pub struct StoreClusterSpec {
     pub storage: StorageSpec,
 
     /// Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
-    /// share of the volume such as `60%`. If the volume is too small for the default, 60% is used.
+    /// share of the volume. Up to `45%` always leaves room to defragment. If the volume is too
+    /// small for the default, 60% is used.
     #[serde(default = "default_quota")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = quota_rule())]

@@ -210,6 +210,10 @@ pub struct Operation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Columns {
+    /// `message` in a few words: the reason of the condition that it is taken from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
+
     /// Ready and desired members, such as `1/1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<String>,

@@ -38,7 +38,7 @@ fn valid_specs_are_accepted() {
 fn invalid_specs_are_rejected_with_a_clear_message() {
     for (change, fragment) in [
         (json!({ "version": null }), "must set version or image"),
-        (json!({ "quota": "100%" }), "such as 60%"),
+        (json!({ "quota": "100%" }), "such as 45%"),
         (json!({ "version": "latest" }), "such as 0.1.0"),
         (json!({ "quota": "512MB" }), "such as 8Gi"),
         (json!({ "storage": { "size": "8gi" } }), "such as 8Gi"),
@@ -130,6 +130,24 @@ fn changes_to_immutable_fields_are_rejected() {
                 assert!(message.contains(fragment), "{old} -> {new}: {message:?}");
             }
         }
+    }
+}
+
+#[test]
+fn bootstrap_may_be_removed_to_keep_the_data_of_a_retained_volume() {
+    let restore = json!({ "bootstrap": { "restore": { "backupRef": { "name": "b" } } } });
+    for (reason, allowed) in [("VolumeNotEmpty", true), ("PodFailing", false)] {
+        let mut old = cluster_with(restore.clone());
+        old.status = serde_json::from_value(json!({ "conditions": [{
+            "type": "Degraded",
+            "status": "True",
+            "reason": reason,
+            "message": "",
+            "lastTransitionTime": "2026-03-01T00:00:00Z",
+        }] }))
+        .unwrap();
+        let verdict = cluster_with(json!({})).validate_cel_update(&old);
+        assert_eq!(verdict.is_ok(), allowed, "{reason}: {verdict:?}");
     }
 }
 

@@ -38,6 +38,7 @@ pub fn unreadable(old: &Value, generation: Option<i64>, error: &str, now: i64) -
     status["conditions"] = json!(all);
     status["observedGeneration"] = json!(generation);
     status["message"] = json!(message);
+    status["columns"]["status"] = json!(reason::INVALID_SPEC);
     status
 }
 
@@ -52,7 +53,9 @@ pub(super) fn record(
     let degraded = degraded(status, view, decision, attempts);
     let progressing = progressing(view, decision, attempts);
     let no_space = no_space(view);
-    status.message = Some(message(&ready, &progressing, &degraded, &no_space, view));
+    let (short, message) = summary(&ready, &progressing, &degraded, &no_space, view);
+    status.columns.get_or_insert_default().status = Some(short);
+    status.message = Some(message);
 
     // Until the members match the spec, Ready keeps its generation, so `kubectl wait` still waits.
     let all = &mut status.conditions;
@@ -262,14 +265,14 @@ fn degraded(
     )
 }
 
-/// The summary that `kubectl get` prints.
-fn message(
+/// The state in a few words for `kubectl get`, and in a sentence.
+fn summary(
     ready: &ConditionState,
     progressing: &ConditionState,
     degraded: &ConditionState,
     no_space: &ConditionState,
     view: &View,
-) -> String {
+) -> (String, String) {
     let by_priority = [
         (degraded, degraded.status == Status::True),
         (ready, ready.status != Status::True),
@@ -277,20 +280,26 @@ fn message(
         (progressing, progressing.reason != reason::UP_TO_DATE),
     ];
     if let Some((state, _)) = by_priority.iter().find(|(_, notable)| *notable) {
-        return state.message.clone();
+        let short = match state.reason.as_str() {
+            reason::ALARM_RAISED => "NOSPACE",
+            reason => reason,
+        };
+        return (short.to_owned(), state.message.clone());
     }
+    let with = |short: &str, detail: String| (short.to_owned(), format!("{short}{detail}"));
     let backups = backup_ready(view);
     if backups.status == Status::False
         && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&backups.reason.as_str())
     {
-        return format!("ready, but backups fail: {}", backups.message);
-    }
-    match active_backup(view) {
-        Some(backup) => format!("ready, taking backup {}", backup.name_any()),
-        None if is_defragmenting(view) => "ready, defragmenting".to_owned(),
-        None => certificates::warning(view).map_or_else(
-            || "ready".to_owned(),
-            |it| format!("ready, but {}", it.message),
-        ),
+        with("ready, but backups fail", format!(": {}", backups.message))
+    } else if let Some(backup) = active_backup(view) {
+        with("ready, taking backup", format!(" {}", backup.name_any()))
+    } else if is_defragmenting(view) {
+        with("ready, defragmenting", String::new())
+    } else if let Some(warning) = certificates::warning(view) {
+        let but = |what| format!("ready, but {what}");
+        (but(warning.reason), but(warning.message))
+    } else {
+        with("ready", String::new())
     }
 }

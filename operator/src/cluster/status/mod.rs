@@ -62,6 +62,8 @@ fn columns(status: &StoreClusterStatus, replicas: u32) -> Columns {
             .find_map(|member| member.release.as_deref())
     };
     Columns {
+        // `conditions::record` sets it.
+        status: None,
         members: Some(format!("{}/{replicas}", status.ready_replicas)),
         release: status
             .image

@@ -48,6 +48,8 @@ fn a_restarted_survivor_is_not_called_down_and_gets_no_unchecked_spec() {
     world.degrade("QuorumLost");
     world.assert_steps("");
     world.assert(!message(&world).contains("s-0 is down"));
+    let columns = world.status.columns.unwrap();
+    assert_eq!(columns.status.unwrap(), "QuorumLost");
 }
 
 #[test]
