@@ -1,9 +1,11 @@
 //! Tests when backups start and expire, and what waits for them.
 
 use ballast_operator::clock;
+use ballast_operator::cluster::build::backup::build_survivor_backup;
 use ballast_operator::cluster::plan::{Step, plan};
-use ballast_operator::cluster::view::{Presence, View};
-use ballast_operator::crd::StoreBackup;
+use ballast_operator::cluster::view::{Presence, Response, View};
+use ballast_operator::crd::{MemberStatus, StoreBackup};
+use ballast_operator::store::MemberReport;
 use serde_json::{Value, json};
 
 use super::bucket::spec;
@@ -12,7 +14,7 @@ use super::{
     with_running_backup,
 };
 use crate::support::fake_store::StoreReport;
-use crate::support::world::{BACKUPS, CLUSTERS, PODS, World};
+use crate::support::world::{BACKUPS, CLAIMS, PODS, SERVICES, World};
 use crate::support::{CREATED, NOW, UID, backup, desired, desired_with, healthy, merge, report};
 
 fn pending<T>(view: &View, pick: impl Fn(Step) -> Option<T>) -> Option<T> {
@@ -74,10 +76,8 @@ async fn a_store_that_is_applied_again_on_its_volumes_goes_on_with_its_backups()
         world.kube.change(BACKUPS, name, change);
     }
     world.kube.force_delete(PODS, "sample-0");
-    for service in world.kube.names(crate::support::world::SERVICES) {
-        world
-            .kube
-            .force_delete(crate::support::world::SERVICES, &service);
+    for service in world.kube.names(SERVICES) {
+        world.kube.force_delete(SERVICES, &service);
     }
     world.apply(retain);
     world.converge().await;
@@ -201,9 +201,7 @@ async fn without_quorum(change: Value) -> World {
     let world = World::replicated(change).await;
     world.store.state().leader = 0;
     world.kube.force_delete(PODS, "sample-0");
-    world
-        .kube
-        .force_delete(crate::support::world::CLAIMS, "data-sample-0");
+    world.kube.force_delete(CLAIMS, "data-sample-0");
     for pod in ["sample-1", "sample-2"] {
         let status = json!({ "conditions": [{ "type": "Ready", "status": "False" }] });
         world.kube.change(PODS, pod, json!({ "status": status }));
@@ -242,7 +240,7 @@ async fn a_survivor_is_saved_at_once_and_the_advice_names_its_file() {
         assert!(advice.contains("pvc://sample-backup/"), "{advice}");
         assert_eq!(world.kube.names(BACKUPS).len(), 2);
     }
-    assert!(world.kube.get(CLUSTERS, "sample").unwrap()["status"]["lastBackup"].is_null());
+    assert!(world.cluster()["status"]["lastBackup"].is_null());
 }
 
 #[tokio::test]
@@ -251,4 +249,54 @@ async fn without_backup_storage_the_advice_says_how_to_save_the_survivor() {
     let advice = world.condition("Degraded")["message"].to_string();
     assert!(advice.contains("etcdctl snapshot save"), "{advice}");
     assert!(world.kube.names(BACKUPS).is_empty());
+}
+
+#[test]
+fn the_survivor_is_the_voter_of_this_cluster_that_has_applied_the_most() {
+    let mut view = healthy(&desired_with(json!({ "replicas": 5 })));
+    view.slots.clear();
+    let answers = [(20, 0xabc), (30, 0xabc), (10, 0xabc), (40, 0xdef)];
+    for (ordinal, (applied, cluster_id)) in (0..).zip(answers) {
+        view.slot_mut(ordinal).response = Response::Report(MemberReport {
+            applied,
+            cluster_id,
+            ..report().of_member(ordinal.into(), 0)
+        });
+        view.last_status.members.push(MemberStatus {
+            name: view.desired.member_name(ordinal),
+            id: Some(ordinal.to_string()),
+            ..MemberStatus::default()
+        });
+    }
+    view.slot_mut(0).volume = healthy(&desired()).slot_mut(0).volume.take();
+    view.set_group(None);
+    let chosen = pending(&view, |step| match step {
+        Step::SaveSurvivor { ordinal, .. } => Some(ordinal),
+        _ => None,
+    });
+    assert_eq!(chosen, Some(1));
+}
+
+#[test]
+fn retention_keeps_three_of_the_operators_backups_without_a_quorum_and_all_of_a_users() {
+    let mut view = healthy(&desired());
+    for n in 1..=4 {
+        let mut backup = build_survivor_backup(&view.desired, &format!("saved-{n}"), 0);
+        backup.status = ended_at("", true, NOW - 10 + n).status;
+        view.backups.all.push(backup);
+    }
+    assert_eq!(expired(&view).unwrap(), "saved-1");
+    view.backups.all[0].metadata.labels = None;
+    assert_eq!(expired(&view), None);
+}
+
+#[test]
+fn hibernation_gives_a_new_backup_a_moment_to_start() {
+    let mut view = healthy(&desired_with(json!({ "replicas": 0 })));
+    view.backups.all = vec![backup("b", UID, None)];
+    for (age, want) in [(29, "WaitingForBackup"), (30, "Hibernation")] {
+        view.now = CREATED + 60 + age;
+        let pending = format!("{:?}", plan(&view).pending);
+        assert!(pending.contains(want), "{pending}");
+    }
 }
