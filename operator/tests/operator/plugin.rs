@@ -201,7 +201,8 @@ async fn restored_spec(world: &World, flags: &str) -> Value {
 }
 
 fn bucket(secret: &str) -> Value {
-    json!({ "bucket": "b", "endpoint": "http://s3.test", "credentialsSecretRef": { "name": secret } })
+    let secret = json!({ "name": secret });
+    json!({ "bucket": "b", "endpoint": "http://s3.test", "credentialsSecretRef": secret })
 }
 
 #[tokio::test]
