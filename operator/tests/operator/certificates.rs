@@ -69,7 +69,7 @@ async fn converge_undisturbed(world: &World) {
 }
 
 fn can_connect(world: &World, client: &Credentials, name: &str) -> bool {
-    let member = world.credentials("sample-1-tls");
+    let member = world.credentials("sample-0-tls");
     let client = Credentials {
         trust: member.trust.clone(),
         ..client.clone()
@@ -84,12 +84,12 @@ fn goes_on(world: &World, client: &Credentials) -> bool {
     members.all(|(host, member)| handshake(client, "root", member, host).is_ok())
 }
 
-/// A store of three members that the operator has not seen yet.
+/// A store with TLS that the operator has not seen yet.
 fn new_store(spec: impl FnOnce(&World) -> Value) -> World {
     let world = World::new();
     world.apply(spec(&world));
     let update = json!({ "soakSeconds": 0 });
-    world.edit(json!({ "replicas": 3, "version": "0.2.0", "backup": null, "update": update }));
+    world.edit(json!({ "version": "0.2.0", "backup": null, "update": update }));
     world.store.set_report(Some(report()));
     world
 }

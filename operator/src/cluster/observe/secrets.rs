@@ -170,10 +170,10 @@ impl Secrets {
             self.refreshed(desired, holder, &supply),
         );
         // A Secret from before a rotation has a certificate that no member accepts.
-        let is_accepted = |chain: Chain| chain.is_trusted || self.is_supplied(holder, &held);
-        let is_usable = Chain::of(&held.certificate, &self.in_use).is_some_and(is_accepted)
-            && tls::has_matching_key(&held);
-        let validity = tls::validity(&held.certificate).filter(|_| is_usable);
+        let mut chain = Chain::of(&held.certificate, &self.in_use).filter(|chain| {
+            (chain.is_trusted || self.is_supplied(holder, &held)) && tls::has_matching_key(&held)
+        });
+        let validity = tls::validity(&held.certificate).filter(|_| chain.is_some());
         let due = validity.is_none_or(|validity| {
             if self.supplied.contains_key(holder) {
                 return !self.is_supplied(holder, &held);
@@ -181,8 +181,9 @@ impl Secrets {
             view.now >= validity.renew_at
                 || annotation(own, secret::SUBJECT) != Some(hash(&subject(desired, holder)))
         });
-        let authorities = format!("{}{}", self.in_use, self.roots);
-        let chain = validity.and_then(|_| Chain::of(&held.certificate, &authorities));
+        if chain.is_some() && !self.roots.is_empty() {
+            chain = Chain::of(&held.certificate, &format!("{}{}", self.in_use, self.roots));
+        }
         let has_switched = annotation(own, secret::AUTHORITY) == Some(tls::digest(&self.signers));
         Leaf {
             presence: presence(desired, self.found.get(&name), |secret| {

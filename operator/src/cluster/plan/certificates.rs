@@ -36,7 +36,12 @@ pub(super) fn are_ready(view: &View, slot: &Slot) -> bool {
 
 pub(super) fn plan(view: &View) -> Vec<Step> {
     let all = &view.certificates;
-    let mut steps = Vec::from_iter(all.surplus.iter().cloned().map(Step::DeleteSecret));
+    let mut steps: Vec<_> = all
+        .surplus
+        .iter()
+        .cloned()
+        .map(Step::DeleteSecret)
+        .collect();
     steps.extend(all.authority.as_ref().and_then(|a| authority(view, a)));
     for (holder, leaf) in &all.leaves {
         steps.extend(supply(holder, leaf));

@@ -24,14 +24,17 @@ pub(super) fn client_restart_needed(view: &View) -> Option<ConditionState> {
     if authority.clients? == Clients::LockedOut {
         return lost(view);
     }
-    if clients.any(|(_, leaf)| leaf.presence == Presence::Differs) {
+    let deadline = switch_time(view, authority);
+    // The user's own `ca.crt` may keep the old authority, and then no step ends the rotation.
+    let is_over = !authority.overlapping && view.now >= deadline;
+    if is_over || clients.any(|(_, leaf)| leaf.presence == Presence::Differs) {
         return None;
     }
     let message = format!(
         "the store's authority changes at {}: before then, restart the clients that read ca.crt \
          only at startup, such as kube-apiserver, and then run \
          `kubectl annotate secret {} {RESTART_CLIENTS}-`",
-        clock::at(switch_time(view, authority)).0,
+        clock::at(deadline).0,
         view.desired.authority_secret()
     );
     let reason = Reason::RotatingAuthority.name();

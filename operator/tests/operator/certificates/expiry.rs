@@ -6,12 +6,16 @@ use serde_json::{Value, json};
 
 use super::issuers::{Ca, DAY};
 use super::{CERTIFICATES, acknowledge, converge_undisturbed, goes_on, is_set, let_pass};
-use super::{metric, new_store, now};
+use super::{metric, new_store, now, provide};
 use crate::support::world::{CLUSTERS, SECRETS, World};
 
 async fn with_cert_manager(ca: &Ca, day: i64) -> World {
+    with_members(1, ca, day).await
+}
+
+async fn with_members(replicas: usize, ca: &Ca, day: i64) -> World {
     let tls = json!({ "issuerRef": { "name": "own" }, "overlapSeconds": 60 });
-    let world = new_store(|_| json!({ "tls": tls }));
+    let world = new_store(|_| json!({ "replicas": replicas, "tls": tls }));
     ca.converge(&world, day).await;
     world
 }
@@ -58,7 +62,7 @@ async fn a_certificate_that_outlives_its_chain_is_reported_at_once_and_degrades_
     ] {
         let world = new_store(|world| ca.provide_all(world));
         world.converge().await;
-        assert_eq!(days_left(&world), [days; 7]);
+        assert_eq!(days_left(&world), [days; 5]);
         assert_eq!(
             world.status_and_reason("CertificateWarning"),
             "True OutlivesAuthority"
@@ -71,8 +75,8 @@ async fn a_certificate_that_outlives_its_chain_is_reported_at_once_and_degrades_
 #[tokio::test]
 async fn cert_managers_renewed_authority_comes_into_use_in_time_with_one_restart_of_a_client() {
     let old = Ca::root([-62, 28]);
-    for new in [Ca::root([-2, 88]), old.redated([-2, 88])] {
-        let world = with_cert_manager(&old, -62).await;
+    for (replicas, new) in [(3, Ca::root([-2, 88])), (1, old.redated([-2, 88]))] {
+        let world = with_members(replicas, &old, -62).await;
         let (pods, running) = (world.pod_uids(), world.credentials("sample-client"));
         assert!(!new.serve(&world, -3), "the authority was not renewed yet");
         assert!(!is_set(&world, "ClientRestartNeeded"));
@@ -88,21 +92,21 @@ async fn cert_managers_renewed_authority_comes_into_use_in_time_with_one_restart
                 .contains(&"RotatingAuthority".to_owned())
         );
         assert_eq!(metric(&world), 1);
-        let served = world.credentials("sample-1-tls");
+        let served = world.credentials("sample-0-tls");
         let_pass(&world, 20);
         converge_undisturbed(&world).await;
-        assert_eq!(world.credentials("sample-1-tls"), served);
+        assert_eq!(world.credentials("sample-0-tls"), served);
         assert!(goes_on(&world, &running));
 
         let restarted = world.credentials("sample-client");
         let_pass(&world, 2);
         converge_undisturbed(&world).await;
-        assert_ne!(world.credentials("sample-1-tls"), served);
+        assert_ne!(world.credentials("sample-0-tls"), served);
         assert!(goes_on(&world, &restarted));
         let_pass(&world, 1);
         converge_undisturbed(&world).await;
         world.assert_up_to_date();
-        assert_eq!(days_left(&world), [88; 7]);
+        assert_eq!(days_left(&world), vec![88; replicas + 4]);
         assert_eq!((metric(&world), world.pod_uids()), (0, pods));
     }
 }
@@ -111,24 +115,24 @@ async fn cert_managers_renewed_authority_comes_into_use_in_time_with_one_restart
 async fn a_renewal_goes_on_once_the_user_says_that_clients_have_restarted() {
     let world = with_cert_manager(&Ca::root([-62, 28]), -62).await;
     Ca::root([-2, 88]).converge(&world, 0).await;
-    let running = world.credentials("sample-1-tls");
+    let running = world.credentials("sample-0-tls");
     acknowledge(&world);
     let_pass(&world, 1);
     converge_undisturbed(&world).await;
-    assert_ne!(world.credentials("sample-1-tls"), running);
+    assert_ne!(world.credentials("sample-0-tls"), running);
     assert!(!is_set(&world, "ClientRestartNeeded"));
 }
 
 #[tokio::test]
 async fn a_change_of_issuer_takes_only_the_overlap() {
     let world = with_cert_manager(&Ca::root([-1, 3650]), 0).await;
-    let running = world.credentials("sample-1-tls");
+    let running = world.credentials("sample-0-tls");
     world.edit(json!({ "tls": { "issuerRef": { "name": "other" } } }));
     Ca::root([-1, 3650]).converge(&world, 0).await;
-    assert_eq!(world.credentials("sample-1-tls").key, running.key);
+    assert_eq!(world.credentials("sample-0-tls").key, running.key);
     let_pass(&world, 1);
     converge_undisturbed(&world).await;
-    assert_ne!(world.credentials("sample-1-tls").key, running.key);
+    assert_ne!(world.credentials("sample-0-tls").key, running.key);
 }
 
 #[tokio::test]
@@ -156,6 +160,18 @@ async fn a_store_whose_authority_has_ended_takes_a_new_one_without_an_overlap() 
 }
 
 #[tokio::test]
+async fn a_certificate_from_a_clock_that_is_slightly_ahead_is_waited_for() {
+    let ca = Ca::root([-1, 3650]);
+    let world = new_store(|world| ca.provide_all(world));
+    for (ahead_secs, degraded) in [(590, "False AsExpected"), (DAY, "True CertificateInvalid")] {
+        provide(&world, "c", &ca.issue("root", &[], now() + ahead_secs));
+        world.converge().await;
+        assert_eq!(world.status_and_reason("Degraded"), degraded);
+        assert!(world.kube.get(SECRETS, "sample-client").is_none());
+    }
+}
+
+#[tokio::test]
 async fn deleted_copies_of_cert_managers_secrets_alarm_nobody() {
     let world = with_cert_manager(&Ca::root([-1, 3650]), 0).await;
     let client = world.credentials("sample-client");
@@ -179,7 +195,7 @@ async fn cert_managers_objects_go_with_their_holder_their_issuer_and_their_store
         None,
     ] {
         let world = with_cert_manager(&ca, 0).await;
-        for (clients, objects) in [(json!([{ "name": "a" }]), 14), (Value::Null, 12)] {
+        for (clients, objects) in [(json!([{ "name": "a" }]), 10), (Value::Null, 8)] {
             world.edit(json!({ "clients": clients }));
             ca.converge(&world, 0).await;
             assert_eq!(issued(&world).len(), objects);

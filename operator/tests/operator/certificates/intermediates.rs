@@ -64,10 +64,10 @@ async fn an_existing_store_keeps_trusting_the_root_with_a_warning_until_its_owne
     let change = json!({ "metadata": { "annotations": unknown } });
     world.kube.change(SECRETS, "sample-ca", change);
     world.edit(json!({ "tls": { "trust": null } }));
-    let member = world.credentials("sample-1-tls");
+    let member = world.credentials("sample-0-tls");
     converge_undisturbed(&world).await;
     world.assert_up_to_date();
-    assert_eq!(world.credentials("sample-1-tls"), member);
+    assert_eq!(world.credentials("sample-0-tls"), member);
     assert!(accepts_clients_of(&world, &other));
     assert_eq!(
         world.status_and_reason("CertificateWarning"),

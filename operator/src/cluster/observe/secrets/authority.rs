@@ -111,7 +111,8 @@ impl Secrets {
         let inner = holders.iter().filter(|holder| !holder.is_client());
         let held = inner.filter_map(|holder| {
             let files = credentials(self.own(desired, &desired.secret(holder))?);
-            let is_covered = self.is_supplied(holder, &files)
+            let is_covered = files.trust == *trust
+                || self.is_supplied(holder, &files)
                 || Chain::of(&files.certificate, trust)?.is_trusted;
             Some((files.trust, is_covered))
         });

@@ -12,10 +12,12 @@ use crate::cluster::validate::tls::Source;
 use crate::cluster::view::{Expiry, Presence, Supply, View};
 use crate::crd::IssuerRef;
 use crate::objects::Objects;
-use crate::tls::{self, Chain, Credentials};
+use crate::tls::{self, Chain, Credentials, Link};
 
 /// A supplied certificate is near its end in the last tenth of its life, or else this long before.
 const NEAR_END_SECS_MAX: i64 = 30 * 86_400;
+/// cert-manager does not backdate, so a fresh certificate may start this much after a pass did.
+const EARLY_SECS_MAX: i64 = 300;
 
 /// Verified credentials from another issuer.
 pub struct Offer {
@@ -113,6 +115,9 @@ impl Secrets {
                     self.supplied.insert(holder.clone(), Offer { files, chain });
                     Supply::Ready
                 }
+                Err(_) if starts_soon(&files, view.now) => Supply::Pending(format!(
+                    "waiting for the certificate in Secret {name} to become valid"
+                )),
                 Err(why) => {
                     let remedy = match desired.tls.source {
                         Source::CertManager(_) => "correct the issuer, then run `cmctl renew",
@@ -160,6 +165,12 @@ impl Secrets {
         }
         left
     }
+}
+
+fn starts_soon(files: &Credentials, now: i64) -> bool {
+    let sent = Link::all(&files.certificate);
+    sent.first()
+        .is_some_and(|leaf| (1..=EARLY_SECS_MAX).contains(&(leaf.not_before - now)))
 }
 
 /// The Secret in which another issuer supplies the holder's certificate.
