@@ -1,5 +1,6 @@
 //! Injects faults, edits the spec, and deletes objects or hands them back.
 
+use ballast_operator::cluster::names::Holder;
 use ballast_operator::cluster::view::{PodState, Presence};
 use ballast_operator::store::{Alarm, AlarmType};
 use rand::prelude::*;
@@ -177,9 +178,22 @@ impl World {
         }
     }
 
+    /// Deletes the authority's Secret, a member's, both, or all Secrets.
+    fn delete_secrets(&mut self) {
+        let which = self.pick(&["s-ca", "s-0-tls", "s-ca and s-0-tls", "all Secrets"]);
+        self.log(format_args!("FAULT the user deletes {which}"));
+        let secrets = &mut self.secrets;
+        secrets.authority.take_if(|_| which != "s-0-tls");
+        secrets.leaves.retain(|holder, _| match which {
+            "all Secrets" => false,
+            "s-ca" => true,
+            _ => *holder != Holder::Member(0),
+        });
+    }
+
     /// Makes a move that concerns the whole store.
     fn disturb_store(&mut self) {
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..14) {
             0 => self.fragment(),
             1 => self.exhaust_quota(),
             2 => {
@@ -203,6 +217,7 @@ impl World {
                 self.hand_back_status();
             }
             9 | 10 => self.recreate(),
+            11 | 12 => self.delete_secrets(),
             _ => self.restore_in_its_place("second.db"),
         }
     }

@@ -106,13 +106,8 @@ impl World {
             Step::MoveLeader(n) => self.change(Change::MoveLeader(id(n)))?,
             Step::ConfirmLeader(n) => self.pod_mut(*n).facts.requests.lead = false,
 
-            Step::TrustAuthority => self
-                .secrets
-                .create_authority(desired.tls.authority_generation, now),
-            Step::RetireAuthority => {
-                let authority = self.secrets.authority.as_mut().unwrap();
-                authority.trust = authority.signer;
-            }
+            Step::TrustAuthority => self.secrets.trust_authority(view),
+            Step::RetireAuthority => self.secrets.retire_authority(),
             Step::IssueCertificate(holder) => {
                 let since = view.certificates.leaves[holder].switched_at.unwrap_or(now);
                 self.secrets
@@ -123,7 +118,7 @@ impl World {
                     self.secrets.authority.unwrap().trust;
             }
             Step::DeleteSecret(name) if *name == desired.authority_secret() => {
-                self.secrets.authority = None;
+                self.secrets.drop_authority();
             }
             Step::DeleteSecret(name) => self
                 .secrets

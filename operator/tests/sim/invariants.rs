@@ -1,5 +1,6 @@
 //! Judges the operator by the model's true state, without the planner's idea of health or quorum.
 
+use ballast_operator::cluster::names::Holder;
 use ballast_operator::cluster::plan::{Step, StopCause};
 use ballast_operator::cluster::view::{Transport, View};
 use ballast_operator::crd::WhenScaled;
@@ -129,6 +130,14 @@ impl World {
                     .leaves
                     .get(holder)
                     .is_some_and(|old| old.signer != signer);
+                let (now, overlap_secs) = (self.clock.now, self.desired.tls.overlap_secs);
+                let has_clients = |pod: &Pod| pod.facts.marks.serving && pod.files.signer != 0;
+                let mut pods = self.pods.iter();
+                let serves = pods.any(|(n, pod)| *holder == Holder::Member(*n) && has_clients(pod));
+                ensure(
+                    !serves || self.secrets.client_is_prepared(now, overlap_secs),
+                    "a client is locked out in silence",
+                )?;
                 let trusts = |pod: &Pod| pod.files.signer == 0 || pod.files.trust & signer != 0;
                 ensure(
                     !switches || self.running().all(|(pod, _)| trusts(pod)),

@@ -178,6 +178,8 @@ impl World {
                 trust: live.trust.to_string(),
                 extended_at: live.since,
                 overlapping: Some(live.trust) != signer,
+                is_new: signer.is_none(),
+                clients: live.clients,
                 ..Authority::default()
             });
             let occupied = view

@@ -43,7 +43,10 @@ impl World {
         for _ in 0..REMEDIES_MAX {
             let waits = self.operator.pending.iter().filter_map(Step::as_wait);
             let reasons: Vec<Reason> = waits.map(|wait| wait.reason).collect();
-            if !(self.raise_exhausted_quota() || reasons.into_iter().any(|r| self.remedy(r))) {
+            if !(self.secrets.restart_locked_out_client()
+                || self.raise_exhausted_quota()
+                || reasons.into_iter().any(|r| self.remedy(r)))
+            {
                 return;
             }
             self.run();
