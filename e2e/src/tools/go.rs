@@ -23,6 +23,12 @@ const COMMON_FLAGS: &[&str] = &["-trimpath", "-gcflags=all=-dwarf=false"];
 /// standard library. etcd and its benchmark are measured, so they keep every optimisation.
 const KUBERNETES_FLAGS: &[&str] = &["-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false"];
 
+/// Flags of the module `certmanager`, which is large and has little to do: no optimisation at all.
+const CERT_MANAGER_FLAGS: &[&str] = &[
+    "-gcflags=all=-dwarf=false -l -N",
+    "-gcflags=std=-dwarf=false",
+];
+
 fn go(module: &Path) -> Command {
     let mut command = Command::new("go");
     command
@@ -49,6 +55,7 @@ impl<'a> Build<'a> {
         let sources = paths::repository().join("e2e/go").join(tool.module);
         let flags = match tool.module {
             "kubernetes" => KUBERNETES_FLAGS,
+            "certmanager" => CERT_MANAGER_FLAGS,
             _ => &[],
         };
         let version = stdout(go(&sources).args(["env", "GOVERSION"]));

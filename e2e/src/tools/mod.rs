@@ -103,6 +103,7 @@ const TOOLS: &[Tool] = &[
         conda_packages: &["minio-server=2025.01.20.14.49.07"],
         ..tool("s3", "s3", &[("minio", ".")])
     },
+    tool("cert-manager", "certmanager", &[("cert-manager", ".")]),
     tool("writer", "writer", &[("writer", ".")]),
     tool("boltcheck", "boltcheck", &[("boltcheck", ".")]),
     tool("client", "client", &[("client", ".")]),

@@ -4,6 +4,7 @@
 //! since most of their time is waiting. `BALLAST_STEPS=a,b` selects scenarios or steps by name, and
 //! `BALLAST_E2E_CLUSTER=up` uses the running cluster of `make up`.
 
+mod cert_manager;
 mod certificates;
 mod crashes;
 mod data;
@@ -123,6 +124,17 @@ const SCENARIOS: &[Scenario] = &[
             ("recover", plugin::recover),
         ],
         load: false,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "cert-manager",
+        create: cert_manager::start,
+        steps: &[
+            ("intermediates", cert_manager::intermediates),
+            ("expiry", cert_manager::expiry),
+        ],
+        load: false,
+        full_only: true,
         ..DEFAULT
     },
     Scenario {
