@@ -139,6 +139,8 @@ const SUITES: &[Suite] = &[
     test("cases", Group::Wire, 240),
     test("cases_cluster", Group::Wire, 240),
     full_only(test("cluster_growth", Group::Wire, 300)),
+    // The timeout covers the first build of both earlier releases.
+    full_only(test("mixed_releases", Group::Wire, 3_600)),
     subcommand(
         "nemesis_short",
         Group::Wire,
