@@ -1,7 +1,7 @@
 //! Finds the process's memory limit and derives the `auto` cache and response sizes from it.
 //!
 //! The limit is the smallest of the machine's memory, the limits of the process's cgroup and its
-//! ancestors (cgroup v2 or v1), and `ulimit -d` and `-v`.
+//! ancestors (cgroup v2 or v1), and half of `ulimit -d` and `-v`.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ pub fn response_budget_default(limit: u64) -> u64 {
 
 /// The default of `--write-memory-bytes`. A member holds one such write at a time.
 pub fn write_default(limit: u64) -> u64 {
-    (limit / 3).max(64 * MIB)
+    (limit / 4).max(32 * MIB)
 }
 
 /// The default of `--connection-memory-bytes`. The floor is high, because exceeding it disconnects.
@@ -43,6 +43,8 @@ pub fn connections_default(limit: u64) -> u64 {
 pub fn limit() -> u64 {
     let ulimits = [Resource::Data, Resource::As].into_iter();
     let ulimits = ulimits.filter_map(|resource| getrlimit(resource).current);
+    // These count reserved address space, which is about twice the memory in use.
+    let ulimits = ulimits.map(|bytes| bytes / 2);
     ulimits.fold(limit_below(Path::new("/")), u64::min)
 }
 
@@ -180,5 +182,6 @@ mod tests {
         assert_eq!(value_cache_default(1 << 50), 192 * MIB);
         assert_eq!(response_budget_default(1 << 50), 4096 * MIB);
         assert_eq!(response_budget_default(0), 64 * MIB);
+        assert_eq!(write_default(0), 32 * MIB);
     }
 }

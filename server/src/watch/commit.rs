@@ -60,18 +60,17 @@ impl Commit {
     /// Groups events read from the store by revision.
     pub(crate) fn from_history(events: Vec<Event>) -> Vec<Arc<Self>> {
         let mut commits = Vec::new();
-        let mut current: Vec<Event> = Vec::new();
-        for event in events {
-            if let Some(last) = current.last()
-                && last.kv.mod_revision != event.kv.mod_revision
-            {
-                let done = std::mem::take(&mut current);
-                commits.push(Arc::new(Self::new(done[0].kv.mod_revision, done.into())));
-            }
-            current.push(event);
-        }
-        if let Some(first) = current.first() {
-            commits.push(Arc::new(Self::new(first.kv.mod_revision, current.into())));
+        let mut events = events.into_iter();
+        while let Some(first) = events.as_slice().first() {
+            let revision = first.kv.mod_revision;
+            let of_revision = |event: &Event| event.kv.mod_revision == revision;
+            let count = events.as_slice().partition_point(of_revision);
+            // With a known length, the events move into their place without a further copy.
+            let next = |_| events.next().expect("they were counted");
+            commits.push(Arc::new(Self::new(
+                revision,
+                (0..count).map(next).collect(),
+            )));
         }
         commits
     }

@@ -29,6 +29,9 @@ pub(super) fn batch_of(entries: &[Arc<Pending>]) -> Batch {
         .sum();
     let mut buffer = BytesMut::with_capacity(capacity);
     let mut batch = Batch::default();
+    let ops: usize = entries.iter().map(|entry| entry.op_count()).sum();
+    // Three more record the position.
+    batch.ops.reserve_exact(ops + 3);
     for entry in entries {
         for record in &entry.records {
             put_record_key(&mut buffer, record.revision, record.tombstone);

@@ -336,7 +336,6 @@ fn revision_of(keyspace: &Keyspace, asked: i64) -> Result<i64, MvccError> {
 }
 
 /// Reads a range of `keyspace`. `local` are records of a transaction that is not published yet.
-// Long because one pass over the index serves the limit, the size and the keys.
 pub(super) fn range(
     keyspace: &Keyspace,
     shared: &Shared,
@@ -357,11 +356,6 @@ pub(super) fn range(
             revision,
         });
     }
-    let limit = if options.limit == 0 {
-        usize::MAX
-    } else {
-        options.limit
-    };
     let mut found = Vec::new();
     let mut kvs = Vec::new();
     let mut all = true;
@@ -369,7 +363,7 @@ pub(super) fn range(
     let mut bytes = 0;
     let is_too_large = |bytes| options.bytes_max > 0 && bytes > options.bytes_max;
     for_each(keyspace, &span, at, |key, record| {
-        if seen == limit {
+        if options.limit > 0 && seen == options.limit {
             all = false;
             return false;
         }
@@ -406,16 +400,9 @@ pub(super) fn range(
     if !options.keys_only {
         let current = at == keyspace.revision;
         kvs.reserve_exact(found.len());
-        for (record, kv) in found.iter().zip(shared.fetch(local, &found, current)?) {
-            match kv {
-                Some(kv) => kvs.push(KeyValue::clone(&kv)),
-                None => {
-                    return Err(ReadStop::Missing {
-                        record: *record,
-                        at,
-                    });
-                }
-            }
+        for (&record, kv) in found.iter().zip(shared.fetch(local, &found, current)?) {
+            let kv = kv.ok_or(ReadStop::Missing { record, at })?;
+            kvs.push(KeyValue::clone(&kv));
         }
     }
     Ok(RangeResult {

@@ -1,13 +1,18 @@
 //! Small requests that would make a member hold much memory, or work for a long time.
 
+use std::process::Command;
+
 use ballast_api::etcdserverpb as pb;
-use ballast_testkit::client::refused;
+use ballast_testkit::client::{Client, refused};
+use ballast_testkit::ports::{free_port, local_url};
+use ballast_testkit::process::listen_flags;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
 use tonic::{Code, Status};
 
-use crate::harness::{Server, WatchStream, get, prefix, put};
+use crate::binary::ballast;
+use crate::harness::{Server, WatchStream, get, prefix, put, spawn_ready};
 
 /// Allows responses of 2 MiB.
 const SMALL_BUDGET: &str = "--response-memory-bytes=4194304";
@@ -155,6 +160,27 @@ async fn a_response_beyond_the_budget_is_refused_before_anything_changes() {
         };
         assert_eq!((range.kvs.len(), range.count), (2, 8));
     }
+}
+
+#[tokio::test]
+async fn the_default_budget_fits_a_ulimit() {
+    let (dir, url) = (tempfile::tempdir().unwrap(), local_url(free_port()));
+    let mut command = Command::new("/bin/sh");
+    command
+        .env_clear()
+        // Every thread's stack counts towards the limit.
+        .env("TOKIO_WORKER_THREADS", "2")
+        .args(["-c", r#"ulimit -d 409600 && exec "$0" "$@""#])
+        .arg(ballast().get_program())
+        .arg("--data-dir")
+        .arg(dir.path().join("data"))
+        .args(listen_flags(&url, &local_url(free_port())));
+    let _server = spawn_ready(command);
+    let mut kv = Client::connect(&url).await.unwrap().kv;
+    kv.put(put("k", vec![b'v'; LARGE_BYTES])).await.unwrap();
+    let reads = nested(vec![Request::RequestRange(get("k")); 120]);
+    let response = kv.txn(txn([reads])).await;
+    assert_exhausted(response, "would exceed 33554432 bytes");
 }
 
 #[tokio::test]
