@@ -212,27 +212,16 @@ impl Real {
     }
 
     async fn put(&self, key: usize, bytes: usize) -> Result<()> {
+        let mut value = vec![0; bytes];
+        rand::fill(value.as_mut_slice());
         let request = PutRequest {
             key: key.to_string().into(),
-            value: (0..bytes).map(|_| rand::random::<u8>()).collect(),
+            value: value.into(),
             ..PutRequest::default()
         };
         let mut kv = self.members.client(0)?.kv;
         tokio::time::timeout(PROBE_TIMEOUT, kv.put(request)).await??;
         Ok(())
-    }
-
-    /// Leaves the member's log no room, and writes until the member has noticed.
-    async fn fill_log(&self, index: usize) -> Result<()> {
-        let disk = &self.logs[index];
-        disk.ask(&format!("full {}", disk.stats()?.used_bytes))?;
-        wait::wait_for("the log is full", TIMEOUT, || async {
-            let written = self.put(0, 1 << 20).await;
-            let report = self.client.status(&self.target(index)?).await?;
-            ensure!(report.disk_full, "the last write: {written:?}");
-            Ok(Some(()))
-        })
-        .await
     }
 }
 
@@ -283,16 +272,26 @@ async fn learner(real: &mut Real) -> Result<()> {
 }
 
 async fn full_disks(real: &mut Real) -> Result<()> {
+    for disk in &real.logs[1..] {
+        disk.ask(&format!("full {}", disk.stats()?.used_bytes))?;
+    }
+    // A member notices when the segment that it has preallocated is nearly full.
+    let mut retry = Retry::new("the logs are full", 3 * TIMEOUT).without_backoff();
+    for index in [1, 2] {
+        while !real.client.status(&real.target(index)?).await?.disk_full {
+            retry.record(real.put(0, 1 << 20).await);
+            retry.sleep().await?;
+        }
+    }
     let full = [1, 2].map(|ordinal| (ordinal, Fault::Disk(Defect::Full)));
-    real.fill_log(1).await?;
-    real.agrees("a full disk", 1, &model_after(&full[..1]))
-        .await?;
-    real.fill_log(2).await?;
     real.agrees("a majority of full disks", 2, &model_after(&full))
         .await?;
-    for disk in &real.logs {
-        disk.ask("full max")?;
-    }
+    real.logs[2].ask("full max")?;
+    real.agrees("a disk that has grown", 2, &model_after(&full[..1]))
+        .await?;
+    real.agrees("one full disk", 1, &model_after(&full[..1]))
+        .await?;
+    real.logs[1].ask("full max")?;
     real.members.wait_healthy(TIMEOUT).await
 }
 
