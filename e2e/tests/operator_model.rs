@@ -117,7 +117,7 @@ fn modelled(world: &World, ordinal: u32) -> Answers {
         },
         started: pod.facts.started_at.is_some(),
         ready: pod.is_ready(),
-        tells_progress: world.progress(pod).is_some(),
+        tells_progress: pod.progress().is_some(),
         tells_group: status.as_ref().is_some_and(|s| s.has_leader && !s.learner),
         status,
     }

@@ -101,7 +101,7 @@ pub struct DesiredBackup {
 pub enum Destination {
     /// The claim's name, given or derived, and its spec.
     Claim(String, PvcTarget),
-    Bucket(S3Target),
+    Bucket(Box<S3Target>),
 }
 
 impl DesiredBackup {
@@ -282,7 +282,7 @@ pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
 fn backup(spec: &BackupSpec, name: &str, invalid: &mut Vec<String>) -> Option<DesiredBackup> {
     let destination = match (&spec.storage.pvc, &spec.storage.s3) {
         (Some(pvc), _) => Destination::Claim(backup_claim(name, pvc), pvc.clone()),
-        (None, Some(s3)) => Destination::Bucket(s3.clone()),
+        (None, Some(s3)) => Destination::Bucket(Box::new(s3.clone())),
         (None, None) => {
             invalid.push("backup.storage: this release supports only pvc and s3".to_owned());
             return None;

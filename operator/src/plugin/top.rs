@@ -64,7 +64,8 @@ enum Sort {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Prefix {
-    prefix: String,
+    #[serde(rename = "prefix")]
+    name: String,
     bytes: u64,
     live_bytes: u64,
     keys: u64,
@@ -76,7 +77,8 @@ struct Prefix {
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Writer {
-    writer: String,
+    #[serde(rename = "writer")]
+    name: String,
     requests_per_second: f64,
     written_bytes_per_second: f64,
 }
@@ -156,8 +158,8 @@ fn explain(status: &Status) -> anyhow::Error {
 
 /// The rows, and then their total.
 fn prefixes(usage: &UsageResponse) -> Vec<Prefix> {
-    let row = |row: &PrefixUsage, prefix: String| Prefix {
-        prefix,
+    let row = |row: &PrefixUsage, name: String| Prefix {
+        name,
         bytes: row.bytes,
         live_bytes: row.live_bytes,
         keys: row.keys,
@@ -195,7 +197,7 @@ fn writers<'a>(members: impl Iterator<Item = &'a WritersResponse>, args: &TopArg
         });
         for (name, one) in named.chain(others.map(|sum| ("(others)".to_owned(), sum))) {
             let sum = all.entry(name.clone()).or_default();
-            sum.writer = name;
+            sum.name = name;
             sum.requests_per_second += one.requests as f64 / response.window_seconds;
             sum.written_bytes_per_second += one.bytes as f64 / response.window_seconds;
         }
@@ -228,7 +230,7 @@ fn prefix_table(rows: &[Prefix]) -> String {
             row.revisions.to_string(),
             format!("{:.1}", row.writes_per_second),
             human(row.written_bytes_per_second as i64),
-            row.prefix.clone(),
+            row.name.clone(),
         ]
     };
     table(header, rows.iter().map(cells))
@@ -242,7 +244,7 @@ fn writer_table(rows: &[Writer]) -> String {
         [
             format!("{:.1}", row.requests_per_second),
             human(row.written_bytes_per_second as i64),
-            row.writer.clone(),
+            row.name.clone(),
         ]
     };
     table(

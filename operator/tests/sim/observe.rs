@@ -30,6 +30,16 @@ pub(crate) fn wanted_budget(view: &View) -> usize {
     min_available(view.voters().count(), view.desired.replicas)
 }
 
+impl Pod {
+    /// What the member's metrics say.
+    pub(crate) fn progress(&self) -> Option<Progress> {
+        self.process.map(|process| Progress {
+            applied: process.disk.applied,
+            receives_snapshot: false,
+        })
+    }
+}
+
 impl World {
     /// Moves the status into the view. The pass puts it back.
     pub(crate) fn observe(&mut self) -> View {
@@ -74,7 +84,7 @@ impl World {
         });
         view.set_group(group);
         for slot in view.slots.values_mut().filter(|slot| slot.is_catching_up()) {
-            slot.progress = self.progress(&self.pods[&slot.ordinal]);
+            slot.progress = self.pods[&slot.ordinal].progress();
         }
         view.check = self.observe_check(&view);
         view.certificates = self.observe_secrets(&view);
@@ -87,14 +97,6 @@ impl World {
             Presence::Current
         };
         view
-    }
-
-    /// What the member's metrics say.
-    pub(crate) fn progress(&self, pod: &Pod) -> Option<Progress> {
-        pod.process.map(|process| Progress {
-            applied: process.disk.applied,
-            receives_snapshot: false,
-        })
     }
 
     /// The member's answer to Status.

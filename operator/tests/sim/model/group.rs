@@ -50,6 +50,7 @@ pub(crate) struct Peer {
 
 /// A running member.
 #[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Process {
     pub id: u64,
     pub learner: bool,
