@@ -400,7 +400,13 @@ async fn the_kubectl_columns_are_human_readable() {
     assert_eq!(status["image"], "ballast:0.1.0");
     assert_eq!(
         status["columns"],
-        json!({ "members": "1/1", "release": "0.1.0", "dbSize": "200.0 MiB", "quota": "1.0 GiB" })
+        json!({
+            "status": "ready",
+            "members": "1/1",
+            "release": "0.1.0",
+            "dbSize": "200.0 MiB",
+            "quota": "1.0 GiB",
+        })
     );
 }
 
