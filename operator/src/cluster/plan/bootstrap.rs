@@ -19,11 +19,12 @@ pub(super) fn volume(view: &View) -> Option<Step> {
         return None;
     }
     match view.slots.get(&0).and_then(|slot| slot.volume.as_ref()) {
-        // A mistyped StorageClass leaves a claim that was never bound, and so holds nothing.
+        // A mistyped StorageClass leaves a claim that was never bound, and so holds nothing. One
+        // that a backup program has handed back is pending too, but has a cluster ID.
         Some(volume)
             if volume.pending
                 && volume.presence.is_usable()
-                && !volume.inherited
+                && volume.marks.cluster_id.is_none()
                 && volumes::is_unsuitable(view, volume) =>
         {
             Some(Step::DeleteVolume(volume.name.clone()))

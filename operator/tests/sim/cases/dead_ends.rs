@@ -4,7 +4,7 @@ use ballast_operator::cluster::view::Presence;
 use ballast_operator::crd::conditions::DEGRADED;
 use serde_json::{Value, json};
 
-use super::{running, store};
+use super::{created, running, store};
 use crate::adversary::Fault;
 use crate::model::kubelet::{Defect, MISSING_CLASS, Node};
 use crate::model::restore::bootstrap;
@@ -170,6 +170,15 @@ fn a_storage_class_that_does_not_exist_costs_no_member() {
             .iter()
             .all(|c| c.facts.presence == Presence::Current),
     );
+}
+
+#[test]
+fn a_retained_claim_that_was_never_bound_follows_a_corrected_storage_class() {
+    let mut world = created(json!({ "storage": { "storageClassName": MISSING_CLASS } }));
+    world.run_for(60);
+    world.recreate();
+    world.edit(json!({ "storage": { "storageClassName": "fast" } }));
+    world.converge();
 }
 
 #[test]
