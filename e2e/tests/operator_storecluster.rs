@@ -335,9 +335,10 @@ async fn a_full_quota_shows_as_no_space_and_is_not_lowered(world: &World) -> Res
         KvClient::new(world.connect("life").await?),
         AtomicU32::new(0),
     );
+    fill(&kv, "live", 32).await?;
     // The operator ends the alarm for as long as a defragmentation makes room.
     let (refused, status) = wait_for("NOSPACE is visible", 2 * MINUTE, || async {
-        let prefix = format!("live/{}", round.fetch_add(1, Ordering::Relaxed));
+        let prefix = format!("more/{}", round.fetch_add(1, Ordering::Relaxed));
         let Err(refused) = fill(&kv, &prefix, 16).await else {
             bail!("the writes were accepted");
         };
@@ -613,8 +614,8 @@ async fn read_contents(kv: &mut KvClient<Channel>) -> Result<Contents> {
         ("one/", "one0"),
         ("after/", "after0"),
         ("live/000", "live/001"),
-        ("live/040", "live/041"),
-        ("live/079", "live/080"),
+        ("live/016", "live/017"),
+        ("live/031", "live/032"),
     ] {
         let request = RangeRequest {
             key: from.into(),
