@@ -117,18 +117,23 @@ pub(crate) fn restore_from_s3(store: &Store<'_>) -> Result<()> {
         .map(drop)
 }
 
-/// Leaves no free byte on the leader's volume, and writes until that member stops serving.
-pub(crate) fn exhaust_volume(store: &Store<'_>) -> Result<()> {
-    let (leader, channel) = (store.leader()?, store.connect()?);
+/// The directory of a member's volume, on its node.
+fn volume_path(store: &Store<'_>, member: &Value) -> Result<String> {
     let claim = store.get(&format!(
         "persistentvolumeclaims/{}",
-        text(&leader["volume"])
+        text(&member["volume"])
     ))?;
     let volume = store.world.get(&format!(
         "/api/v1/persistentvolumes/{}",
         text(&claim["spec"]["volumeName"])
     ))?;
-    let path = text(&volume["spec"]["local"]["path"]);
+    Ok(text(&volume["spec"]["local"]["path"]).to_owned())
+}
+
+/// Leaves no free byte on the leader's volume, and writes until that member stops serving.
+pub(crate) fn exhaust_volume(store: &Store<'_>) -> Result<()> {
+    let (leader, channel) = (store.leader()?, store.connect()?);
+    let path = &volume_path(store, &leader)?;
     let node = store.world.cluster.node(text(&leader["node"]))?;
     node.run(&["mountpoint", path])
         .context("the volume has no size limit")?;
@@ -154,7 +159,15 @@ pub(crate) fn exhaust_volume(store: &Store<'_>) -> Result<()> {
 pub(crate) fn full_volume(store: &Store<'_>) -> Result<()> {
     let leader = store.leader()?;
     exhaust_volume(store)?;
-    store.change("storage: {size: 2Gi}")?;
+    store.patch("storage: {size: 2Gi}")?;
+    // The quota grows with the volume, of which the filler still takes half.
+    store.wait_status("all serve, and the lack of room is reported", |status| {
+        status["readyReplicas"] == 3 && status["columns"]["status"] == "LowDiskSpace"
+    })?;
+    let path = volume_path(store, &leader)?;
+    let node = store.world.cluster.node(text(&leader["node"]))?;
+    node.run(&["find", &path, "-name", "filler-*", "-delete"])?;
+    store.settle()?;
     store.member("id", text(&leader["id"])).map(drop)
 }
 
