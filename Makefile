@@ -91,7 +91,7 @@ build: packages ## the release builds of the server and the operator, and the ha
 	$(BUILD_PRODUCTS) --release
 	cargo build --locked --workspace
 
-# ---- package: see docs/install.md ----------------------------------------------------------------
+# ---- package: see docs/server/install.md ----------------------------------------------------------------
 
 OUT = $(BALLAST_CACHE)/packages
 
@@ -155,7 +155,7 @@ test-install: build ## the Debian package, the image archives and the chart
 
 # ---- measure -------------------------------------------------------------------------------------
 
-LATENCY_TABLE ?= --write docs/latency.md
+LATENCY_TABLE ?= --write docs/benchmarks/latency.md
 
 # The load generator shares the cores with the server, so it is optimised too.
 MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(CARGO_TARGET_DIR)/release/ballast-e2e
@@ -165,12 +165,12 @@ build-measure: packages
 	$(BUILD_PRODUCTS) --profile dist --bin ballast
 	cargo build --release --locked -p ballast-e2e
 
-bench: build-measure ## compare with etcd, to docs/bench*.md; takes ROUNDS, MEMBERS=3, ROWS=a,b
+bench: build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEMBERS=3, ROWS=a,b
 	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
 		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) $(if $(TOGETHER),--together) \
-		$(if $(ROWS)$(OTHER),,--write docs/bench$(if $(filter-out 1,$(MEMBERS)),-members).md)
+		$(if $(ROWS)$(OTHER),,--write docs/benchmarks/$(if $(filter-out 1,$(MEMBERS)),three-members,one-member).md)
 
-latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/latency.md
+latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
 
 shares: build-measure ## latency beside a flooding client, with and without --client-share
@@ -180,8 +180,8 @@ diff: build ## compare etcd and Ballast on SEEDS random scripts of OPS operation
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
 
 MINUTES ?= 10
-nemesis: build ## MINUTES of faults on three members under load, to docs/failure-modes.md
-	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report docs/failure-modes.md
+nemesis: build ## MINUTES of faults on three members under load, to docs/internals/failure-modes.md
+	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report docs/internals/failure-modes.md
 
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture \

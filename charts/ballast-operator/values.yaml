@@ -60,7 +60,7 @@ affinity: {}
 priorityClassName: ""
 
 # NetworkPolicies for the operator and the chart's Jobs, in a namespace that denies by default.
-# docs/samples/network-policy.yaml has those for a store.
+# docs/kubernetes/samples/network-policy.yaml has those for a store.
 networkPolicy:
   enabled: false
   # The ports of `kubectl get endpointslice kubernetes -n default`; 443 and 6443 when empty.

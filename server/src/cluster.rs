@@ -125,7 +125,8 @@ impl Cluster {
     }
 
     /// The storage version equals the cluster version, because all supported versions share one
-    /// disk format (docs/format.md). As in etcd, it is empty until the cluster version is decided.
+    /// disk format (docs/internals/format.md). As in etcd, it is empty until the cluster version is
+    /// decided.
     pub fn storage_version(&self) -> String {
         self.version_parsed()
             .map_or_else(String::new, |version| version.to_string())

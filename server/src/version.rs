@@ -1,7 +1,7 @@
 //! Parses and compares the versions that members agree on, which are etcd's API levels.
 //!
 //! Not here: deciding the cluster version (`jobs/cluster_version.rs`), and the formats on disk
-//! (docs/format.md).
+//! (docs/internals/format.md).
 
 use std::fmt;
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! Checks that `docs/log-messages.md` explains every `warn!` and `error!` message.
+//! Checks that `docs/reference/log-messages.md` explains every `warn!` and `error!` message.
 //!
 //! Texts that reach the log through a variable, such as the `error` field, are not checked.
 
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Relative to `server/`, where Cargo runs this test.
 const SOURCE_DIRS: [&str; 3] = ["src", "storage/src", "../operator/src"];
-const PAGE: &str = "../docs/log-messages.md";
+const PAGE: &str = "../docs/reference/log-messages.md";
 
 fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();

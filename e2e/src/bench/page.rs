@@ -1,4 +1,4 @@
-//! Renders docs/bench.md and docs/bench-members.md, with one section per benchmark.
+//! Renders the pages of docs/benchmarks, with one section per benchmark.
 //!
 //! Each section states its own conditions, so one row can be measured again without the others.
 

@@ -1,4 +1,4 @@
-//! Summarizes a nemesis run, as one line and as a section of docs/failure-modes.md.
+//! Summarizes a nemesis run, as one line and as a section of docs/internals/failure-modes.md.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -67,7 +67,7 @@ impl Network {
         let mut all = render(&format!(
             "--namespace {OPERATOR_NAMESPACE} --set networkPolicy.enabled=true {values}"
         ))?;
-        all.extend(read("docs/samples/network-policy.yaml")?);
+        all.extend(read("docs/kubernetes/samples/network-policy.yaml")?);
         let (policies, others) = all.into_iter().partition(|o| o["kind"] == "NetworkPolicy");
         Ok((Self(policies), others))
     }
@@ -125,7 +125,7 @@ fn operator(chart: &[Value]) -> Result<Value> {
 fn a_store_works_where_all_else_is_denied() -> Result<()> {
     let (network, chart) = Network::new("")?;
     let (operator, member) = (operator(&chart)?, golden("pod-new")?);
-    let client = pod_of(&read("docs/samples/apiserver.yaml")?[0]);
+    let client = pod_of(&read("docs/kubernetes/samples/apiserver.yaml")?[0]);
     let backup = golden("backup-pod-s3")?;
     let mut neighbour = member.clone();
     neighbour["metadata"]["labels"]["ballast.dev/cluster"] = json!("other");

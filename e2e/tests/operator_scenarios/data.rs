@@ -26,7 +26,7 @@ spec: {clusterRef: {name: store}}
 ";
 
 pub(crate) fn create_from_five_lines(store: &Store<'_>) -> Result<()> {
-    let manifest = include_str!("../../../docs/samples/minimal.yaml");
+    let manifest = include_str!("../../../docs/kubernetes/samples/minimal.yaml");
     ensure!(manifest.lines().count() <= 5);
     store.apply(manifest)?;
     store.settle()?;

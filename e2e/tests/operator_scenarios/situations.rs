@@ -1,4 +1,4 @@
-//! Provokes each broken StoreCluster of `docs/failure-modes.md`, and reads what a user would read.
+//! Provokes each broken StoreCluster that the manual lists, and reads what a user would read.
 //!
 //! The expected cause and command come from that page's table.
 
@@ -8,7 +8,7 @@ use crate::store::Store;
 use crate::world::{list, text, until};
 use crate::{Action, DEFAULT, Scenario, certificates, data, members, updates};
 
-const PAGE: &str = include_str!("../../../docs/failure-modes.md");
+const PAGE: &str = include_str!("../../../docs/internals/failure-modes.md");
 
 const SITUATIONS: [(&str, Action); 10] = [
     ("node-down", |store| {

@@ -1,6 +1,6 @@
 //! Defines the condition types and reasons, and reads and sets conditions.
 //!
-//! Types and reasons are API: `docs/operator.md` lists them, and none is ever removed or renamed.
+//! Types and reasons are API: the manual lists them, and none is ever removed or renamed.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 

@@ -2,7 +2,7 @@
 //!
 //! A row gives a flag its `ETCD_` variable, its option in configuration files and its line in
 //! `--help`. To use the value, add a field to `Config` and set it in `config/validate.rs`. Update
-//! docs/configuration.md too; a test compares it with this table.
+//! docs/reference/configuration.md too; a test compares it with this table.
 //!
 //! etcd: server/embed/config.go (AddFlags), server/etcdmain/config.go.
 

@@ -1,11 +1,11 @@
-//! Tests defaults and validation, and compares docs/configuration.md with the flag and gate tables.
+//! Tests defaults and validation, and compares the manual with the flag and gate tables.
 
 use std::collections::BTreeSet;
 
 use super::flags::{Effect, FLAGS, OBSOLETE};
 use super::*;
 
-const MANUAL: &str = include_str!("../../../docs/configuration.md");
+const MANUAL: &str = include_str!("../../../docs/reference/configuration.md");
 
 pub(super) fn config(line: &str) -> Result<Config, String> {
     let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -235,7 +235,7 @@ fn the_manual_lists_every_flag_with_its_default_and_effect() {
     }
     assert!(
         undocumented.is_empty(),
-        "add {undocumented:?} to docs/configuration.md"
+        "add {undocumented:?} to docs/reference/configuration.md"
     );
 }
 

@@ -12,7 +12,7 @@
 //!
 //! The upper four bits of the kind are the format version, starting at 0. An entry with an unknown
 //! format, kind, field or command is rejected when it is read, and no later entry is applied.
-//! docs/format.md says how entries may change.
+//! docs/internals/format.md says how entries may change.
 //!
 //! openraft's indexes start at 0. The WAL's start at 1, as etcd's do, and are the ones used outside
 //! this folder.

@@ -12,7 +12,7 @@
 //!     'A' | name                         -> see the `auth` constants
 //!     'U' | user name, 'R' | role name   -> authpb.User, authpb.Role
 //!
-//! See also docs/format.md.
+//! See also docs/internals/format.md.
 
 use bytes::Bytes;
 

@@ -56,7 +56,7 @@ fn write_log(dir: &Path) -> Vec<WalEntry> {
     entries[2..].to_vec()
 }
 
-/// Recomputes the chain of checksums (docs/format.md), so that a mutation reaches the decoder.
+/// Recomputes the chain of checksums (docs/internals/format.md), so that a mutation gets decoded.
 fn repair_checksums(mut segment: &mut [u8]) -> Option<()> {
     let mut crc = 0;
     while *segment.get(4)? != 0 {
