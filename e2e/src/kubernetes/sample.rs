@@ -38,7 +38,9 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
 }
 
 fn apply(cluster: &Cluster, file: &str) -> Result<()> {
-    let path = paths::repository().join("docs/kubernetes/samples").join(file);
+    let path = paths::repository()
+        .join("docs/kubernetes/samples")
+        .join(file);
     let manifest = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     addons::apply(&cluster.kubeconfig(0), &manifest)
 }

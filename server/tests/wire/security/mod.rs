@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use crate::authority::Authority;
 use crate::harness::Server;
 
-const PAGE: &str = include_str!("../../../docs/reference/permissions.md");
+const PAGE: &str = include_str!("../../../../docs/reference/permissions.md");
 const USERS: [&str; 5] = ["user", "READ", "WRITE", "READWRITE", "root"];
 const LIMITED: [&str; 2] = ["maintenance", "backup"];
 const REFUSALS: [Error; 3] = [

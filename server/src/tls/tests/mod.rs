@@ -7,7 +7,7 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 pub(crate) use authority::Authority;
 
-#[path = "../../tests/common/authority.rs"]
+#[path = "../../../tests/common/authority.rs"]
 mod authority;
 mod certificates;
 
