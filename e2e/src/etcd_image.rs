@@ -8,8 +8,8 @@ use std::path::Path;
 use anyhow::Result;
 use ballast_api::API_VERSION;
 
+use crate::host::tools;
 use crate::image::Image;
-use crate::tools;
 
 /// kubeadm's `imageRepository`, to which it appends `/etcd`.
 pub const REGISTRY: &str = "ballast.dev";

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::command;
+use crate::host::command;
 
 /// The default user and group.
 const NONROOT_ID: u64 = 65532;

@@ -7,9 +7,10 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use sha2::{Digest as _, Sha256};
 
+use crate::etcd_image;
+use crate::host::{command, paths, tools};
 use crate::image::Image;
 use crate::progress::Progress;
-use crate::{command, etcd_image, paths, tools};
 
 /// Holds a pod's namespaces.
 pub const PAUSE: &str = "ballast.dev/e2e/pause:1";

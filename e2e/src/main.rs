@@ -5,12 +5,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use ballast_e2e::faults::power_cut_fs;
+use ballast_e2e::host::{packages, paths, tools};
 use ballast_e2e::kubernetes::control_plane::StoreKind;
 use ballast_e2e::kubernetes::{forward, node_init, provisioner};
-use ballast_e2e::progress::Progress;
+use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::up::{self, UpOptions};
-use ballast_e2e::{bench, diff, lossy, nemesis, peers, planted};
-use ballast_e2e::{images, packages, paths, suites, tools};
+use ballast_e2e::{bench, diff, nemesis, planted, upstream};
+use ballast_e2e::{images, suites};
 use clap::{Parser, Subcommand};
 
 /// Runs Ballast's test cluster, suites and benchmarks on one machine.
@@ -51,7 +53,7 @@ enum Command {
     /// Run the suites beyond `cargo test`.
     Test(suites::Args),
     /// Run another project's suite against the server under test.
-    Peers(peers::Args),
+    Peers(upstream::Args),
     /// Run the same random scripts on real etcd and on the server under test.
     Diff(diff::Args),
     /// Plant the bugs of `e2e/planted`, one at a time, and report which tests catch them.
@@ -74,7 +76,7 @@ enum Command {
     Images { directory: PathBuf },
     /// Mount a file system that can drop unsynced writes.
     #[command(hide = true)]
-    Lossy(lossy::Args),
+    PowerCutFs(power_cut_fs::Args),
     #[command(hide = true)]
     NodeInit { spec: PathBuf },
     #[command(hide = true)]
@@ -94,7 +96,7 @@ fn main() -> ExitCode {
     match run(Arguments::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            up::say(&format!("ballast-e2e: {error:#}"));
+            say(&format!("ballast-e2e: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -126,7 +128,7 @@ fn run(command: Command) -> Result<()> {
         Command::Down { name } => up::down(&name),
         Command::Status { name } => up::status(&name),
         Command::Test(arguments) => suites::run(&arguments),
-        Command::Peers(arguments) => peers::run(&arguments),
+        Command::Peers(arguments) => upstream::run(&arguments),
         Command::Diff(arguments) => tokio::runtime::Runtime::new()?.block_on(diff::run(&arguments)),
         Command::Planted(arguments) => planted::run(&arguments),
         Command::Nemesis(arguments) => nemesis::run(&arguments),
@@ -149,11 +151,11 @@ fn run(command: Command) -> Result<()> {
         Command::Prepare => up::prepare(&Progress::new()),
         Command::Images { directory } => {
             for archive in images::export(&directory)? {
-                up::say(&archive.display().to_string());
+                say(&archive.display().to_string());
             }
             Ok(())
         }
-        Command::Lossy(arguments) => lossy::run(&arguments),
+        Command::PowerCutFs(arguments) => power_cut_fs::run(&arguments),
         Command::NodeInit { spec } => node_init::run(&spec),
         Command::Provision(provisioner) => {
             tracing_subscriber::fmt()

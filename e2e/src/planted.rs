@@ -22,9 +22,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::progress::Progress;
-use crate::up::say;
-use crate::{paths, suites, tools, wait};
+use crate::host::{paths, tools};
+use crate::progress::{Progress, say};
+use crate::{suites, wait};
 
 /// The number of random scripts that `diff` runs, and their length.
 const DIFF_SEEDS: &str = "10";

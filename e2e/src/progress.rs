@@ -1,4 +1,4 @@
-//! Prints what the harness is waiting for, and for how long.
+//! Prints results, and what the harness is waiting for.
 
 use std::io::Write as _;
 use std::sync::Mutex;
@@ -11,6 +11,12 @@ use crate::wait::now;
 
 /// How often a long step reports that it is still running.
 const REMINDER_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Prints a line to standard output.
+pub fn say(text: &str) {
+    // A closed standard output is no reason to fail.
+    let _ = writeln!(std::io::stdout(), "{text}");
+}
 
 /// Prints stages and their durations to standard error.
 pub struct Progress {

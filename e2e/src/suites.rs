@@ -15,10 +15,10 @@ use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 
+use crate::host::{command, debian, packages, paths, tools};
 use crate::kubernetes::cluster::Cluster;
-use crate::progress::Progress;
-use crate::up::say;
-use crate::{command, debian, packages, paths, tools, up, wait};
+use crate::progress::{Progress, say};
+use crate::{up, wait};
 
 /// Which part of the product a suite needs running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

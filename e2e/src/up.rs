@@ -1,14 +1,12 @@
 //! Implements `up`, `down` and `status`: a test cluster that keeps running for interactive use.
 
-use std::io::Write as _;
-
 use anyhow::Result;
 
+use crate::host::{packages, paths, process, tools};
 use crate::kubernetes::cluster::{Cluster, Options};
 use crate::kubernetes::control_plane::{self, StoreKind};
 use crate::kubernetes::{operator, sample};
-use crate::progress::Progress;
-use crate::{packages, paths, process, tools};
+use crate::progress::{Progress, say};
 
 /// The arguments of `up`.
 pub struct UpOptions {
@@ -16,12 +14,6 @@ pub struct UpOptions {
     pub store: StoreKind,
     /// Install the operator and the sample too.
     pub operator: bool,
-}
-
-/// Prints a line to standard output.
-pub fn say(text: &str) {
-    // A closed standard output is no reason to fail.
-    let _ = writeln!(std::io::stdout(), "{text}");
 }
 
 /// Installs the Debian packages and the tools that [`up`] needs, both at the same time.

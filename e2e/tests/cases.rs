@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::slow_reader::SlowReader;
-use ballast_e2e::store_server::{Client, Program, StoreServer};
-use ballast_e2e::up::say;
+use ballast_e2e::faults::slow_reader::SlowReader;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;

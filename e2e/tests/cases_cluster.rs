@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::lab::{Lab, Links};
-use ballast_e2e::members::{Members, Setup};
+use ballast_e2e::faults::network::{Links, Network};
+use ballast_e2e::faults::slow_reader::SlowReader;
+use ballast_e2e::host::packages;
 use ballast_e2e::nemesis::traffic::keep_alive;
-use ballast_e2e::packages;
-use ballast_e2e::slow_reader::SlowReader;
-use ballast_e2e::store_server::{Client, Program};
-use ballast_e2e::up::say;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::{Client, Program};
 use ballast_e2e::wait::{self, wait_for};
 use pb::watch_request::RequestUnion;
 use puts::{put, put_many};
@@ -320,7 +320,7 @@ fn isolate(members: &Members, member: usize, others: &[usize]) -> Result<()> {
     for &index in others {
         links.cut_both(number, members.all[index].number()?);
     }
-    members.lab()?.set(&links)
+    members.network()?.set(&links)
 }
 
 /// etcd-io/etcd#15247, #12528: the leader is paused while clients renew a lease through the other
@@ -328,9 +328,9 @@ fn isolate(members: &Members, member: usize, others: &[usize]) -> Result<()> {
 #[test]
 fn p15_a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<()> {
     const TTL: i64 = 6;
-    Lab::run(|lab| async move {
+    Network::run(|network| async move {
         let mut setup = Setup::new(Program::chosen()?, &[]);
-        setup.lab = Some(lab);
+        setup.network = Some(network);
         let mut members = Members::start(setup, 3).await?;
         let leader = members.leader().await?;
         let others: Vec<usize> = (0..3).filter(|&index| index != leader).collect();
@@ -379,7 +379,7 @@ fn p15_a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<(
             !matches!(read, Ok(Ok(_))),
             "a partitioned leader served a linearizable read: {read:?}"
         );
-        members.lab()?.set(&Links::default())?;
+        members.network()?.set(&Links::default())?;
         // Recovery may take longer than the TTL, so the renewals continue.
         tokio::select! {
             healthy = members.wait_healthy(TIMEOUT) => healthy?,

@@ -12,12 +12,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::command::stdout;
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::{packages, paths, tools};
 use ballast_e2e::kubernetes::pki::Pki;
 use ballast_e2e::progress::Progress;
-use ballast_e2e::store_server::{Program, etcdctl_at, free_port};
+use ballast_e2e::servers::store_server::{Program, etcdctl_at, free_port};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
-use ballast_e2e::{packages, paths, tools};
 use ballast_testkit::process::{READY, ServerProcess, listen_flags};
 use serde_json::{Value, json};
 

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::members::{Members, Setup};
-use ballast_e2e::store_server::{Client, Program};
-use ballast_e2e::up::say;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::{Client, Program};
 use ballast_e2e::wait::{self, wait_for};
 use pb::watch_request::RequestUnion;
 use tokio::task::JoinSet;

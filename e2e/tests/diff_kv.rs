@@ -1,7 +1,7 @@
 //! Compares the server with real etcd on a few short scripts. `make diff` runs longer ones.
 
 use ballast_e2e::diff;
-use ballast_e2e::store_server::Program;
+use ballast_e2e::servers::store_server::Program;
 
 const OPS: usize = 250;
 /// Fixed seeds, for repeatable coverage.

@@ -8,9 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{
     DefragmentRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
 };
-use ballast_e2e::packages;
-use ballast_e2e::store_server::{Client, Program, StoreServer};
-use ballast_e2e::up::say;
+use ballast_e2e::host::packages;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
 
 const TTL_SECS: i64 = 12;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::PutRequest;
-use ballast_e2e::kill_history::Attempt;
-use ballast_e2e::store_server::{Program, StoreServer};
-use ballast_e2e::storm::{Counts, Storm, Witness};
+use ballast_e2e::faults::crash_rounds::{Counts, MixedLoad, Witness};
+use ballast_e2e::faults::kill_history::Attempt;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use ballast_e2e::up::say;
 use ballast_e2e::wait;
 
 /// Enough data for a conversion to outlast some rounds.
@@ -71,14 +71,14 @@ async fn conversions(program: &Program, rounds: usize) -> Result<()> {
     let (mut converted, mut interrupted) = (0, 0);
     for number in 0..rounds {
         let round = async {
-            let storm = Storm::start(&server, &format!("r{number}"), witness.checked, &counts)?;
+            let mixed = MixedLoad::start(&server, &format!("r{number}"), witness.checked, &counts)?;
             if number % 3 == 2 {
                 wait_converted(&server, wanted).await?;
             } else {
-                storm.run().await;
+                mixed.run().await;
             }
             server.kill()?;
-            let attempts = storm.end().await?;
+            let attempts = mixed.end().await?;
             if engine(&server)? == wanted {
                 converted += 1;
                 wanted = if wanted == "redb" { "sled" } else { "redb" };

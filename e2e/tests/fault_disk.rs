@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{DefragmentRequest, PutRequest, RangeRequest};
 use ballast_api::supervision::exit;
-use ballast_e2e::lossy::{Lossy, Names};
-use ballast_e2e::members::{Members, Setup};
-use ballast_e2e::store_server::{Client, Program, StoreServer};
+use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use ballast_e2e::up::say;
 use ballast_e2e::wait;
 use ballast_testkit::http;
 use tonic::Code;
@@ -25,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a member on a disk whose faults the test controls.
-async fn start(flags: &[&str]) -> Result<(Lossy, StoreServer)> {
-    let disk = Lossy::start(Names::Journal)?;
+async fn start(flags: &[&str]) -> Result<(PowerCutFs, StoreServer)> {
+    let disk = PowerCutFs::start(Names::Journal)?;
     let mut server = StoreServer::prepare(&Program::under_test()?, flags)?;
     server.set_data_dir(disk.path().join("data"));
     server.restart().await?;
@@ -249,7 +249,7 @@ fn large_value() -> Result<Vec<u8>> {
 
 /// Puts until the disk is this full, or until a put is refused.
 async fn fill(
-    (disk, client): (&Lossy, &Client),
+    (disk, client): (&PowerCutFs, &Client),
     used_bytes: u64,
     acknowledged: &mut Acknowledged,
 ) -> Result<Option<tonic::Status>> {
@@ -344,7 +344,7 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
         put(&client, &format!("k{number}"), &value).await?;
     }
     let learner = members.add_unstarted(true).await?;
-    let disk = Lossy::start(Names::Journal)?;
+    let disk = PowerCutFs::start(Names::Journal)?;
     disk.ask(&format!("full {DISK_BYTES}"))?;
     let server = &mut members.all[learner].server;
     server.set_data_dir(disk.path().join("data"));

@@ -13,10 +13,10 @@ use ballast_api::etcdserverpb::{
     LeaseLeasesRequest, PutRequest, RangeRequest, SnapshotRequest,
 };
 use ballast_api::mvccpb::KeyValue;
-use ballast_e2e::kill_history::{Change, history};
-use ballast_e2e::store_server::{Client, Program, StoreServer};
+use ballast_e2e::faults::kill_history::{Change, history};
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use ballast_e2e::up::say;
 use ballast_e2e::wait;
 use bytes::Bytes;
 use rand::Rng as _;

@@ -1,10 +1,10 @@
 //! Kills a member under load: it must restart with no lost write and no torn transaction.
 
 use anyhow::Result;
-use ballast_e2e::store_server::{Program, StoreServer};
-use ballast_e2e::storm::crash_rounds;
+use ballast_e2e::faults::crash_rounds::crash_rounds;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use ballast_e2e::up::say;
 
 async fn kills(engine: &str, rounds: usize) -> Result<()> {
     let mut server = StoreServer::start(&Program::under_test()?, &[engine]).await?;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, PutRequest, RangeRequest};
 use ballast_e2e::bench::load::{Kind, Measured, Plan, run};
-use ballast_e2e::store_server::{Client, Program, StoreServer};
-use ballast_e2e::up::say;
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait::{self, wait_for};
 
 /// The number of leases, if the machine can grant them in time. All expire in the same second.

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::PutRequest;
-use ballast_e2e::lab::{Lab, Links};
-use ballast_e2e::lossy::{Lossy, Names};
-use ballast_e2e::members::{Members, Setup};
-use ballast_e2e::store_server::{Client, Program};
-use ballast_e2e::up::say;
+use ballast_e2e::faults::network::{Links, Network};
+use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::{Client, Program};
 use ballast_e2e::wait;
 use ballast_testkit::http;
 
@@ -27,8 +27,8 @@ async fn put(client: &Client, key: usize, bytes: usize) -> Result<()> {
 }
 
 /// Starts three members. The first has its log on the returned disk.
-async fn start_with_lossy_disk() -> Result<(Lossy, Members)> {
-    let disk = Lossy::start(Names::Journal)?;
+async fn start_on_power_cut_fs() -> Result<(PowerCutFs, Members)> {
+    let disk = PowerCutFs::start(Names::Journal)?;
     let mut members = Members::prepare(Setup::new(Program::under_test()?, &[]), 3)?;
     let wal = format!("--wal-dir={}", disk.path().join("wal").display());
     members.all[0].server.set_flags(&[&wal]);
@@ -76,7 +76,7 @@ async fn wait_for_readyz(members: &Members, status: u16, line: &str) -> Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_fails() -> Result<()>
 {
-    let (disk, members) = start_with_lossy_disk().await?;
+    let (disk, members) = start_on_power_cut_fs().await?;
     make_first_member_leader(&members).await?;
     disk.ask(&format!("full {}", disk.stats()?.used_bytes + (1 << 20)))?;
     let slowest = write_through_the_handover(&members, 256 << 10).await?;
@@ -106,10 +106,10 @@ async fn a_leader_whose_log_disk_fills_and_later_hangs_hands_over_and_no_write_f
 /// On this link, HTTP/2 pings queue behind the data for longer than an election timeout.
 #[test]
 fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
-    Lab::run(|lab| async move {
+    Network::run(|network| async move {
         let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
         let mut setup = Setup::new(Program::under_test()?, &flags);
-        setup.lab = Some(lab);
+        setup.network = Some(network);
         let mut members = Members::start(setup, 1).await?;
         let client = members.client(0)?;
         for key in 0..200 {
@@ -117,7 +117,7 @@ fn a_learner_on_a_slow_link_catches_up_by_snapshot_and_by_log() -> Result<()> {
         }
         let mut links = Links::default();
         links.kilobits.insert(members.all[0].number()?, 4_000);
-        members.lab()?.set(&links)?;
+        members.network()?.set(&links)?;
         let learner = members.add(true).await?;
         let caught_up = || async {
             let last = members.status(0).await?.raft_applied_index;

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use ballast_e2e::lossy::{Lossy, Names};
-use ballast_e2e::store_server::{Program, StoreServer};
-use ballast_e2e::storm::{Witness, crash_rounds};
+use ballast_e2e::faults::crash_rounds::{Witness, crash_rounds};
+use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use ballast_e2e::up::say;
 use rand::Rng as _;
 
 const REDB: &str = "--storage-engine=redb";
@@ -40,7 +40,7 @@ async fn cuts(plan: Plan) -> Result<()> {
         rounds,
         as_published,
     } = plan;
-    let disk = Lossy::start(names)?;
+    let disk = PowerCutFs::start(names)?;
     let flags = [&FLAGS, &[engine][..]].concat();
     let mut server = StoreServer::prepare(&Program::under_test()?, &flags)?;
     if as_published {
@@ -109,7 +109,7 @@ async fn a_member_starts_after_a_power_cut_during_its_first_start() -> Result<()
             let mut random = rand::rng();
             (random.random(), random.random_range(0..300))
         };
-        let disk = Lossy::start(names)?;
+        let disk = PowerCutFs::start(names)?;
         let mut server = StoreServer::prepare(&program, &[engine])?;
         server.set_data_dir(disk.path().join("data"));
         server.spawn()?;

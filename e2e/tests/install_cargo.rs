@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::Result;
-use ballast_e2e::debian::Debian;
-use ballast_e2e::paths;
+use ballast_e2e::host::debian::Debian;
+use ballast_e2e::host::paths;
 
 #[test]
 fn a_server_from_cargo_install_runs_without_the_repository() -> Result<()> {

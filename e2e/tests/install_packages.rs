@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use ballast_e2e::command::stdout;
-use ballast_e2e::debian::Debian;
-use ballast_e2e::{etcd_image, images, paths};
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::debian::Debian;
+use ballast_e2e::host::paths;
+use ballast_e2e::{etcd_image, images};
 use serde_json::Value;
 
 #[test]

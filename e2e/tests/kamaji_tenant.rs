@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
-use ballast_e2e::command;
+use ballast_e2e::host::command;
 use ballast_e2e::kubernetes::loopback;
 use ballast_e2e::kubernetes::pki::Pki;
-use ballast_e2e::store_server::{MemberConfig, Program, StoreServer};
+use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::client::refused;
 use ballast_testkit::dynamic::Session;
@@ -266,7 +266,7 @@ async fn a_tenant_outlives_every_member_and_moves_to_another_store() -> Result<(
         tokio::try_join!(writes, replacement)?;
         let write = || async { api.create().await.map(Some) };
         written.extend([wait_for("a write", TIMEOUT, write).await?]);
-        ballast_e2e::up::say(&format!(
+        ballast_e2e::progress::say(&format!(
             "replaced m{index} under {} writes",
             written.len() - before
         ));

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::{command, paths};
 use ballast_e2e::kubernetes::loopback::ApiServer;
 use ballast_e2e::kubernetes::pki::Pki;
-use ballast_e2e::store_server::{Program, StoreServer, etcdctl};
+use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
-use ballast_e2e::{command, paths};
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams, Patch, PatchParams, ResourceExt as _, WatchEvent, WatchParams};

@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::PutRequest;
-use ballast_e2e::lab::{Lab, Links};
-use ballast_e2e::lossy::{Lossy, Names};
-use ballast_e2e::members::{Members, Setup};
-use ballast_e2e::store_server::Program;
-use ballast_e2e::up::say;
+use ballast_e2e::faults::network::{Links, Network};
+use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
+use ballast_e2e::progress::say;
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::Program;
 use ballast_e2e::wait::{self, Retry};
 use ballast_operator::cluster::names::METRICS_PORT;
 use ballast_operator::cluster::view::{PodState, Response};
@@ -126,17 +126,17 @@ fn modelled(world: &World, ordinal: u32) -> Answers {
 /// Real members, asked through the operator's own client.
 struct Real {
     members: Members,
-    logs: Vec<Lossy>,
+    logs: Vec<PowerCutFs>,
     client: GrpcStoreClient,
 }
 
 impl Real {
     /// Three members, with their logs on disks that can be filled.
     async fn start(mut setup: Setup) -> Result<Self> {
-        setup.lossy = true;
+        setup.power_cut_fs = true;
         let (mut members, mut logs) = (Members::prepare(setup, 3)?, Vec::new());
         for member in &mut members.all {
-            let disk = Lossy::start(Names::Journal)?;
+            let disk = PowerCutFs::start(Names::Journal)?;
             let wal = format!("--wal-dir={}", disk.path().join("wal").display());
             member.server.set_flags(&[&FLAGS[..], &[&wal]].concat());
             member.server.spawn()?;
@@ -249,7 +249,7 @@ async fn learner(real: &mut Real) -> Result<()> {
     for member in &real.members.all {
         slow.kilobits.insert(member.number()?, 1_000);
     }
-    real.members.lab()?.set(&slow)?;
+    real.members.network()?.set(&slow)?;
     let index = real.members.add(true).await?;
     let metrics = real.metrics(index)?;
     wait::wait_for("the learner reports its snapshot", TIMEOUT, || async {
@@ -260,7 +260,7 @@ async fn learner(real: &mut Real) -> Result<()> {
     let behind = model_with_learner(Some(Defect::Slow));
     real.agrees("a learner that is behind", index, &behind)
         .await?;
-    real.members.lab()?.set(&Links::default())?;
+    real.members.network()?.set(&Links::default())?;
     real.agrees(
         "a learner that has caught up",
         index,
@@ -310,9 +310,9 @@ async fn lost_quorum(real: &mut Real) -> Result<()> {
 
 #[test]
 fn the_members_of_the_model_answer_as_real_members_do() -> Result<()> {
-    Lab::run(|lab| async move {
+    Network::run(|network| async move {
         let mut setup = Setup::new(Program::under_test()?, &FLAGS);
-        setup.lab = Some(lab);
+        setup.network = Some(network);
         let mut real = Real::start(setup).await?;
         wait::wait_for("the first member leads", TIMEOUT, || async {
             real.members.move_leader(0).await.map(Some)

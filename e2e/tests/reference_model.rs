@@ -3,7 +3,7 @@
 //! A failure names its seed; `BALLAST_SEED=n` runs one again, `BALLAST_OPS=n` makes scripts longer.
 
 use ballast_e2e::diff;
-use ballast_e2e::store_server::Program;
+use ballast_e2e::servers::store_server::Program;
 
 const OPS: usize = 200;
 

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::{CompactionRequest, SnapshotRequest};
-use ballast_e2e::progress::Progress;
-use ballast_e2e::store_server::{Client, Program, StoreServer};
-use ballast_e2e::storm::{Counts, Hash, Storm, hash};
+use ballast_e2e::faults::crash_rounds::{Counts, Hash, MixedLoad, hash};
+use ballast_e2e::host::tools;
+use ballast_e2e::progress::{Progress, say};
+use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;
-use ballast_e2e::tools;
-use ballast_e2e::up::say;
 
 /// A snapshot is retaken if a concurrent compaction makes its hash incomparable.
 const ATTEMPTS_MAX: usize = 20;
@@ -125,9 +124,9 @@ async fn snapshots_under_load_pass_bbolt_and_restore_to_the_same_hash() -> Resul
     let count = rounds(3, 100);
     let server = StoreServer::start(&Program::under_test()?, &[]).await?;
     let counts = Arc::new(Counts::default());
-    let storm = Storm::start(&server, "s", 1, &counts)?;
+    let mixed = MixedLoad::start(&server, "s", 1, &counts)?;
     let taken = snapshots(&server, count).await;
-    let attempts = storm.end().await?;
+    let attempts = mixed.end().await?;
     taken?;
     say(&format!(
         "{count} snapshots beside {} writes",

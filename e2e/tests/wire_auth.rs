@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::store_server::{Program, StoreServer, etcdctl};
-use ballast_e2e::{command, tools, wait};
+use ballast_e2e::host::{command, tools};
+use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
+use ballast_e2e::wait;
 use ballast_testkit::dynamic::{Session, password};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
-use ballast_e2e::netns::NetworkNamespace;
-use ballast_e2e::store_server::{Program, etcdctl_at};
+use ballast_e2e::host::netns::NetworkNamespace;
+use ballast_e2e::servers::store_server::{Program, etcdctl_at};
 use ballast_testkit::process::{READY, ServerProcess, listen_flags};
 use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::rdata::SRV;

@@ -9,8 +9,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::store_server::{Answer, Program, StoreServer, etcdctl};
-use ballast_e2e::tools;
+use ballast_e2e::host::tools;
+use ballast_e2e::servers::store_server::{Answer, Program, StoreServer, etcdctl};
 use serde_json::Value;
 
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::store_server::{Program, StoreServer};
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use serde_json::Value;
 
 /// A path and a body on each line.

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_e2e::store_server::{Program, StoreServer, etcdctl};
+use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_testkit::http;
 
 /// Ballast's own service, and the two that etcd does not list before their first call.

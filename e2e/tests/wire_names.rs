@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::members::{Hosts, Members, Setup};
-use ballast_e2e::store_server::Program;
+use ballast_e2e::servers::members::{Hosts, Members, Setup};
+use ballast_e2e::servers::store_server::Program;
 use ballast_e2e::wait::wait_for;
 use tokio::time::timeout;
 

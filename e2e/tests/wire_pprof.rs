@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use ballast_e2e::command::stdout;
-use ballast_e2e::store_server::{Program, StoreServer};
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 
 #[tokio::test]
 async fn go_tool_pprof_reads_the_cpu_and_heap_profiles() -> Result<()> {

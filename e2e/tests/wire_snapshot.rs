@@ -19,9 +19,10 @@ use ballast_api::etcdserverpb::{
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, SnapshotRequest,
     TxnRequest, WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
+use ballast_e2e::host::tools;
 use ballast_e2e::progress::Progress;
-use ballast_e2e::store_server::{Answer, Client, Program, StoreServer, etcdctl};
-use ballast_e2e::{tools, wait};
+use ballast_e2e::servers::store_server::{Answer, Client, Program, StoreServer, etcdctl};
+use ballast_e2e::wait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 

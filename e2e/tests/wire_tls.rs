@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::pki::Pki;
-use ballast_e2e::store_server::{
+use ballast_e2e::servers::store_server::{
     Answer, MemberConfig, Program, StoreServer, etcdctl_at, free_port,
 };
 

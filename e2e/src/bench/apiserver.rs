@@ -20,9 +20,8 @@ use crate::diff::prefix_end;
 use crate::kubernetes::cluster::{Cluster, Guard, Options};
 use crate::kubernetes::control_plane::{self, StoreKind};
 use crate::kubernetes::forward;
-use crate::progress::Progress;
-use crate::store_server::{Client, Program};
-use crate::up::say;
+use crate::progress::{Progress, say};
+use crate::servers::store_server::{Client, Program};
 use crate::wait;
 
 /// Describes the row `apiserver-list` on the results page.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::store_server::StoreServer;
+use crate::servers::store_server::StoreServer;
 
 /// Bytes in a MiB.
 pub const MIB: f64 = 1_048_576.0;

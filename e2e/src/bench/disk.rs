@@ -13,7 +13,7 @@ use super::apiserver;
 use super::cost::{database_mib, settle};
 use super::requests::{defragment, key, random_bytes, write_all};
 use super::table::{Metric, Results, Samples};
-use crate::store_server::{Program, StoreServer};
+use crate::servers::store_server::{Program, StoreServer};
 
 /// Describes the row `disk-values` on the results page.
 pub const VALUES_METHOD: &str = "\

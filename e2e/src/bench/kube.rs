@@ -14,7 +14,7 @@ use super::load::{Load, Measured, closed_loop, load_during, milliseconds, quanti
 use super::requests::{compact, current_revision, defragment, fill, key, snapshot, value};
 use super::table::{Metric, Results, Samples};
 use crate::diff::prefix_end;
-use crate::store_server::{Client, Program, StoreServer};
+use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
 
 /// Describes the row `kube` on the results page.

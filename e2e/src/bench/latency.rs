@@ -21,11 +21,10 @@ use super::load::{Load, Measured, load_during, milliseconds};
 use super::machine;
 use super::requests::{NO_AUTO_DEFRAG, compact, current_revision, defragment, fill};
 use super::table::figure;
+use crate::host::tools;
 use crate::markdown::wrap;
-use crate::progress::Progress;
-use crate::store_server::{Client, Program, StoreServer};
-use crate::tools;
-use crate::up::say;
+use crate::progress::{Progress, say};
+use crate::servers::store_server::{Client, Program, StoreServer};
 
 const PREFIX: &str = "/registry/pods/ns/";
 const LOAD_INTERVAL: Duration = Duration::from_millis(1);

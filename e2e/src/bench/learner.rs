@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::load::{self, Kind, Plan};
 use super::requests;
 use super::table::{Metric, Samples};
-use crate::members::Members;
+use crate::servers::members::Members;
 use crate::wait;
 
 /// Describes the row `learner-catch-up` on the results page.

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::requests::{key, value};
-use crate::store_server::Client;
-use crate::up::say;
+use crate::progress::say;
+use crate::servers::store_server::Client;
 use crate::wait;
 
 /// In-flight requests of a closed loop.

@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use super::cost::{MIB, number_after};
-use crate::command;
-use crate::store_server::Program;
+use crate::host::command;
+use crate::servers::store_server::Program;
 
 /// Describes the server's build, its extra flags and this machine, as part of a sentence.
 pub fn describe(server: &Program, flags: &[String]) -> Result<String> {

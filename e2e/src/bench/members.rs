@@ -14,8 +14,8 @@ use super::learner;
 use super::load::milliseconds;
 use super::table::{Metric, Results, Samples};
 use super::tool::{self, Workload};
-use crate::members::Members;
-use crate::store_server::Client;
+use crate::servers::members::Members;
+use crate::servers::store_server::Client;
 use crate::wait;
 
 /// Describes the row `range-linearizable-followers` on the results page.

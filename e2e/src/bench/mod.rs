@@ -32,11 +32,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use self::table::{Results, Table, figure};
 use self::tool::Workload;
-use crate::members::{Members, Setup};
-use crate::progress::Progress;
-use crate::store_server::Program;
-use crate::up::say;
-use crate::{markdown, tools, wait};
+use crate::host::tools;
+use crate::progress::{Progress, say};
+use crate::servers::members::{Members, Setup};
+use crate::servers::store_server::Program;
+use crate::{markdown, wait};
 
 /// Arguments of `ballast-e2e bench`.
 #[derive(Debug, clap::Args)]

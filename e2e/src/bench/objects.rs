@@ -20,7 +20,7 @@ use super::load::{closed_loop, milliseconds, quantile};
 use super::requests::{key, value};
 use super::table::{Metric, Results, Samples};
 use crate::diff::prefix_end;
-use crate::store_server::{Client, Program, StoreServer};
+use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
 
 /// Describes the row `objects` on the results page.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::cost::Cost;
 use super::load::{self, Kind, Plan};
 use super::table::{Metric, Samples};
-use crate::store_server::{Program, StoreServer};
+use crate::servers::store_server::{Program, StoreServer};
 
 /// Describes the rows on the results page.
 pub const METHOD: &str = "\

@@ -13,7 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rand::RngCore as _;
 use tonic::Code;
 
-use crate::store_server::{Client, StoreServer};
+use crate::servers::store_server::{Client, StoreServer};
 
 /// Turns off automatic defragmentation, so that only requested ones are measured.
 pub const NO_AUTO_DEFRAG: &str = "--auto-defrag=off";

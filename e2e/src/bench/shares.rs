@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use super::load::{Load, load_during, milliseconds};
 use super::machine;
 use super::requests::{NO_AUTO_DEFRAG, fill, key, value};
-use crate::store_server::{Client, Program, StoreServer};
-use crate::up::say;
+use crate::progress::say;
+use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
 
 const FLOOD_PREFIX: &str = "/flood/";

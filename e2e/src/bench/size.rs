@@ -14,8 +14,8 @@ use super::load::closed_loop;
 use super::requests::{compact, current_revision, key, random_bytes, snapshot, write_all};
 use super::table::{Metric, Results, Samples};
 use crate::diff::prefix_end;
-use crate::store_server::{Client, Program, StoreServer};
-use crate::up::say;
+use crate::progress::say;
+use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
 
 /// Describes the row `size` on the results page.

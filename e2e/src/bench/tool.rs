@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 
 use super::cost::{Cost, MIB};
 use super::table::{Metric, Results, Samples};
-use crate::store_server::{Program, StoreServer};
-use crate::tools;
+use crate::host::tools;
+use crate::servers::store_server::{Program, StoreServer};
 
 /// Describes the row `memory-after-all` on the results page.
 pub const MEMORY_METHOD: &str = "\

@@ -25,10 +25,9 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use tokio::time::timeout;
 
-use crate::progress::Progress;
-use crate::store_server::{Client, Program, StoreServer};
-use crate::tools;
-use crate::up::say;
+use crate::host::tools;
+use crate::progress::{Progress, say};
+use crate::servers::store_server::{Client, Program, StoreServer};
 use crate::wait;
 
 pub use counts::Counts;

@@ -20,7 +20,7 @@ use tonic::{Response, Status};
 
 use super::op::Op;
 use super::watch::{self, Plan};
-use crate::store_server::Client;
+use crate::servers::store_server::Client;
 use crate::wait;
 
 /// After this time a short lease may have expired, so its revocation may fail.

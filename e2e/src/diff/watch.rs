@@ -21,7 +21,7 @@ use tonic::Streaming;
 
 use super::op::{Op, Step};
 use super::perform::{self, Answer, Comparable as _};
-use crate::store_server::Client;
+use crate::servers::store_server::Client;
 
 /// How long to wait for responses that the server already owes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);

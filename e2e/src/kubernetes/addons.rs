@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::{command, tools};
+use crate::host::{command, tools};
 
 pub const STORAGE_CLASS: &str = include_str!("manifests/storage-class.yaml");
 pub const COREDNS: &str = include_str!("manifests/coredns.yaml");

@@ -18,11 +18,12 @@ use super::network::{self, NODES_MAX};
 use super::node::{Node, NodeId, NodeOptions};
 use super::pki::Pki;
 use super::{addons, forward};
-use crate::netns::NetworkNamespace;
-use crate::process::{self, Process};
+use crate::host::netns::NetworkNamespace;
+use crate::host::process::{self, Process};
+use crate::host::{packages, paths, tools};
+use crate::images;
 use crate::progress::Progress;
 use crate::wait::wait_for;
-use crate::{images, packages, paths, tools};
 
 /// The address of the control plane and the first node. It is the same for every cluster.
 pub const ADDRESS: Ipv4Addr = network::address(1);

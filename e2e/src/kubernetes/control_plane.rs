@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::network::{POD_NETWORK, SERVICE_ADDRESS, SERVICE_NETWORK};
 use super::pki::Pki;
-use crate::netns::NetworkNamespace;
-use crate::process::{Process, Program};
+use crate::host::netns::NetworkNamespace;
+use crate::host::process::{Process, Program};
+use crate::host::{command, paths, tools};
 use crate::wait::wait_for_blocking;
-use crate::{command, paths, tools};
 
 /// The process name of the store's first member, and the prefix of the other members' names.
 pub const STORE_NAME: &str = "store";

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::command::stdout;
+use crate::host::command::stdout;
 
 /// The size of the XFS journal, which is added to the requested size.
 const JOURNAL_BYTES: u64 = 64 << 20;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::netns::{self, NetworkNamespace};
-use crate::paths;
-use crate::process::{Process, Program};
-use crate::store_server::free_port;
+use crate::host::netns::{self, NetworkNamespace};
+use crate::host::paths;
+use crate::host::process::{Process, Program};
+use crate::servers::store_server::free_port;
 
 /// Starts a forwarder from a free loopback port to `to`, and returns its process and address.
 pub fn start(

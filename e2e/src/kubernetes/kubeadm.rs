@@ -15,9 +15,10 @@ use super::node::{Node, NodeId, NodeOptions};
 use super::node_init::NodeProgram;
 use super::pki::Pki;
 use crate::etcd_image::REGISTRY;
+use crate::host::{command, paths, tools};
 use crate::image::Image;
+use crate::images;
 use crate::progress::Progress;
-use crate::{command, images, paths, tools};
 
 const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 

@@ -7,8 +7,8 @@ use ballast_testkit::process::ServerProcess;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use super::pki::Pki;
-use crate::store_server::free_port;
-use crate::tools;
+use crate::host::tools;
+use crate::servers::store_server::free_port;
 use crate::wait::{TIMEOUT, wait_for};
 
 /// A kube-apiserver, killed when dropped.

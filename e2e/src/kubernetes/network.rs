@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use crate::netns::NetworkNamespace;
+use crate::host::netns::NetworkNamespace;
 
 /// Nodes are numbered from 1 to this.
 pub(super) const NODES_MAX: u8 = 6;

@@ -15,10 +15,10 @@ use super::cgroups;
 use super::network::{self, DNS_ADDRESS, DOMAIN, POD_NETWORK};
 use super::node_init::{NodeProgram, NodeSpec};
 use super::pki::Pki;
+use crate::host::process::{self, Process, Program};
+use crate::host::{command, paths, tools};
 use crate::images::PAUSE;
-use crate::process::{self, Process, Program};
 use crate::wait::wait_for_blocking;
-use crate::{command, paths, tools};
 
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 

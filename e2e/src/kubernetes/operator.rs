@@ -12,11 +12,11 @@ use kube::{Client, ResourceExt as _};
 use super::cluster::Cluster;
 use super::node::Node;
 use super::{addons, s3};
+use crate::host::{paths, tools};
 use crate::image::Image;
 use crate::images;
 use crate::progress::Progress;
 use crate::wait::wait_for;
-use crate::{paths, tools};
 
 /// Where the operator is installed.
 pub const NAMESPACE: &str = "ballast-system";

@@ -18,7 +18,7 @@ use kube::{Client, Config, ResourceExt as _};
 use serde_json::json;
 
 use super::disk;
-use crate::command;
+use crate::host::command;
 
 /// The `provisioner` field of the StorageClasses.
 const PROVISIONER: &str = "ballast.dev/e2e-local";

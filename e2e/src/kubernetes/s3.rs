@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::addons;
 use super::cluster::{ADDRESS, Cluster};
-use crate::process::Program;
-use crate::tools;
+use crate::host::process::Program;
+use crate::host::tools;
 use crate::wait::wait_for_blocking;
 
 /// The server's URL for pods.

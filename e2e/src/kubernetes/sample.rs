@@ -12,7 +12,7 @@ use serde_json::json;
 use super::cluster::{ADDRESS, Cluster};
 use super::pki::Pki;
 use super::{addons, control_plane, forward, operator};
-use crate::paths;
+use crate::host::paths;
 use crate::progress::Progress;
 use crate::wait::wait_for_blocking;
 

@@ -17,9 +17,9 @@ use rand::seq::SliceRandom as _;
 
 use super::traffic::Shared;
 use super::watching::Watchers;
-use crate::lab::Links;
-use crate::members::{Member, Members};
-use crate::store_server::Program;
+use crate::faults::network::Links;
+use crate::servers::members::{Member, Members};
+use crate::servers::store_server::Program;
 use crate::wait;
 
 /// Kinds of faults.
@@ -153,15 +153,18 @@ pub async fn inject(
         | Fault::Loss
         | Fault::Delay => {
             let links = links(fault, members, random).await?;
-            members.lab()?.set(&links)?;
+            members.network()?.set(&links)?;
             tokio::time::sleep(hold).await;
-            members.lab()?.set(&Links::default())?;
+            members.network()?.set(&Links::default())?;
             Ok(format!("{links:?} for {hold:?}"))
         }
         Fault::SlowDisk => {
             let index = pick_member(members, random).await?;
             let slow = random.random_range(SLOW_SYNC_MS);
-            let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
+            let disk = members.all[index]
+                .disk
+                .as_ref()
+                .context("the disk takes no faults")?;
             disk.ask(&format!("slow-sync {slow}"))?;
             tokio::time::sleep(hold).await;
             disk.ask("slow-sync 0")?;
@@ -301,7 +304,10 @@ async fn links(fault: Fault, members: &Members, random: &mut StdRng) -> Result<L
 
 async fn hung_disk(members: &Members) -> Result<String> {
     let index = members.leader().await?;
-    let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
+    let disk = members.all[index]
+        .disk
+        .as_ref()
+        .context("the disk takes no faults")?;
     disk.ask(&format!("slow-sync {}", HUNG_SYNC_TIME.as_millis()))?;
     let started = wait::now();
     wait::wait_for("another member leads", RESTART_TIMEOUT, || async {
@@ -317,7 +323,7 @@ async fn failed_sync(members: &mut Members, random: &mut StdRng) -> Result<Strin
     let index = pick_member(members, random).await?;
     let file = if random.random_bool(0.5) { "wal" } else { "db" };
     let member = &mut members.all[index];
-    let disk = member.disk.as_ref().context("no lossy disk")?;
+    let disk = member.disk.as_ref().context("the disk takes no faults")?;
     disk.ask(&format!("fail-sync {file} 1"))?;
     wait_ended(member, RESTART_TIMEOUT).await?;
     member.server.spawn()?;
@@ -360,7 +366,7 @@ async fn wait_ended(member: &mut Member, deadline: Duration) -> Result<ExitStatu
 async fn full_disk(members: &mut Members, random: &mut StdRng, hold: Duration) -> Result<String> {
     let index = pick_member(members, random).await?;
     let member = &mut members.all[index];
-    let disk = member.disk.as_ref().context("no lossy disk")?;
+    let disk = member.disk.as_ref().context("the disk takes no faults")?;
     let full = disk.stats()?.used_bytes + random.random_range(FREE_BYTES);
     disk.ask(&format!("full {full}"))?;
     tokio::time::sleep(hold).await;
@@ -381,12 +387,18 @@ async fn power_cut(
     // Slow syncs leave more unsynced data at the moment of the cut.
     let slow = random.random_range(1..30);
     for &index in victims {
-        let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
+        let disk = members.all[index]
+            .disk
+            .as_ref()
+            .context("the disk takes no faults")?;
         disk.ask(&format!("slow-sync {slow}"))?;
     }
     tokio::time::sleep(Duration::from_millis(random.random_range(100..600))).await;
     for &index in victims {
-        let disk = members.all[index].disk.as_ref().context("no lossy disk")?;
+        let disk = members.all[index]
+            .disk
+            .as_ref()
+            .context("the disk takes no faults")?;
         disk.ask("off")?;
     }
     let mut cuts = Vec::new();
@@ -396,7 +408,7 @@ async fn power_cut(
         if member.server.ended()?.is_none() {
             member.kill()?;
         }
-        let disk = member.disk.as_ref().context("no lossy disk")?;
+        let disk = member.disk.as_ref().context("the disk takes no faults")?;
         cuts.push(format!("member {index}: {}", disk.cut(random.random())?));
         disk.ask("slow-sync 0")?;
     }

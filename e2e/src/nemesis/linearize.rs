@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
 use super::record::{Kind, Kv, Op, Window};
-use crate::tools;
+use crate::host::tools;
 
 /// The JSON output of `linearize` for one history.
 #[derive(Debug, Deserialize)]

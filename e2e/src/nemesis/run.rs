@@ -22,12 +22,12 @@ use super::summary::Summary;
 use super::traffic::{self, Expiring, Shared};
 use super::watch_check::Session;
 use super::watching::Watchers;
-use crate::lab::Lab;
-use crate::members::{Members, Setup};
-use crate::progress::Progress;
-use crate::store_server::{Client, Program};
-use crate::up::say;
-use crate::{packages, tools, wait};
+use crate::faults::network::Network;
+use crate::host::{packages, tools};
+use crate::progress::{Progress, say};
+use crate::servers::members::{Members, Setup};
+use crate::servers::store_server::{Client, Program};
+use crate::wait;
 
 /// A short log, so that a member that was down during a window needs a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
@@ -97,11 +97,11 @@ pub fn run(args: &Args) -> Result<()> {
         .chain(args.flag.iter().map(String::as_str))
         .collect();
     let mut setup = Setup::new(program.clone(), &flags);
-    setup.lossy = true;
+    setup.power_cut_fs = true;
     // libfaketime cannot shift the clock of etcd, which is linked statically.
     setup.clocks = !args.etcd;
-    let outcome = Lab::run(|lab| async {
-        setup.lab = Some(lab);
+    let outcome = Network::run(|network| async {
+        setup.network = Some(network);
         let members = Members::start(setup, args.members).await?;
         let mut nemesis = Nemesis::new(members, seed, args, folder.path())?;
         let outcome = nemesis.run(args).await;

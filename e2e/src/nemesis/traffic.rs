@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 use super::record::{Clock, Kind, Kv, Op, nanoseconds};
-use crate::store_server::Client;
+use crate::servers::store_server::Client;
 
 const CLIENTS: usize = 9;
 const KEYS: u32 = 10;

@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::record::Event;
 use super::traffic::{PREFIX, PREFIX_END, Shared};
 use super::watch_check::{Response, Session};
-use crate::store_server::Client;
+use crate::servers::store_server::Client;
 
 const RANDOM_WATCHERS: usize = 4;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::Result;
-use ballast_e2e::command::stdout_with_input;
+use ballast_e2e::host::command::stdout_with_input;
 use serde_json::Value;
 
 use crate::harness::{chart, text};

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::command::stdout;
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::{paths, tools};
 use ballast_e2e::kubernetes::cluster::Cluster;
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
-use ballast_e2e::{paths, tools};
 use ballast_testkit::process::ServerProcess;
 use serde::Deserialize as _;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
-use ballast_e2e::command::stdout;
+use ballast_e2e::host::command::stdout;
 use ballast_e2e::kubernetes::addons;
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
 use ballast_e2e::progress::Progress;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use ballast_e2e::command::stdout;
-use ballast_e2e::members::{Members, Setup};
-use ballast_e2e::store_server::{Program, etcdctl};
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::{paths, tools};
+use ballast_e2e::servers::members::{Members, Setup};
+use ballast_e2e::servers::store_server::{Program, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
-use ballast_e2e::{paths, tools};
 use ballast_testkit::http;
 use serde_json::{Value, json};
 

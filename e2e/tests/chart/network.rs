@@ -5,7 +5,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result};
-use ballast_e2e::paths;
+use ballast_e2e::host::paths;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Tests which values the chart accepts, and which objects they produce.
 
 use anyhow::Result;
-use ballast_e2e::command::stdout;
+use ballast_e2e::host::command::stdout;
 
 use crate::harness::{assert_fails, helm, render, text};
 

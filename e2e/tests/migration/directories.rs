@@ -4,9 +4,9 @@ use std::fs;
 
 use anyhow::Result;
 use ballast_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-use ballast_e2e::command::stdout;
-use ballast_e2e::store_server::{MemberConfig, Program, StoreServer};
-use ballast_e2e::storm::hash;
+use ballast_e2e::faults::crash_rounds::hash;
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 
 use crate::support::{
     ROOT, creating, ctl, enable_auth, fails, grant, granted_ttl, import, import_fails, new_member,

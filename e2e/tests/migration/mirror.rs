@@ -1,9 +1,9 @@
 //! Interrupts mirrors and their sources, and makes cut-overs fail.
 
 use anyhow::Result;
-use ballast_e2e::command::stdout;
-use ballast_e2e::store_server::{MemberConfig, Program, StoreServer, etcdctl};
-use ballast_e2e::storm::hash;
+use ballast_e2e::faults::crash_rounds::hash;
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use bytes::Bytes;
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! Moves one tenant of a shared store.
 
 use anyhow::Result;
-use ballast_e2e::command::stdout;
-use ballast_e2e::store_server::{Program, StoreServer};
+use ballast_e2e::host::command::stdout;
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use bytes::Bytes;
 
 use crate::support::{

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use ballast_e2e::store_server::Program;
-use ballast_e2e::{command, paths};
+use ballast_e2e::host::{command, paths};
+use ballast_e2e::servers::store_server::Program;
 
 /// Release 0.1.0, which has no authentication.
 pub(crate) const FIRST: &str = "118d90e";

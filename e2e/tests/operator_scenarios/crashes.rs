@@ -8,9 +8,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use ballast_e2e::host::paths;
+use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::internal_api_url;
 use ballast_e2e::kubernetes::operator;
-use ballast_e2e::{images, paths};
 
 use crate::rights::operator_kubeconfig;
 use crate::store::Store;

@@ -21,8 +21,8 @@ mod writer;
 use std::sync::Mutex;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::progress::say;
 use ballast_e2e::suites::rounds;
-use ballast_e2e::up::say;
 use ballast_e2e::wait::now;
 
 use store::Store;

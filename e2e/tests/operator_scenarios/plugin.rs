@@ -1,8 +1,8 @@
 //! Runs every command of `kubectl ballast`, with backups in a real bucket.
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::tools;
 use ballast_e2e::kubernetes::s3;
-use ballast_e2e::tools;
 use serde_json::Value;
 
 use crate::data::s3_backups;

@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::{command, paths, tools};
+use ballast_e2e::images;
 use ballast_e2e::kubernetes::s3;
-use ballast_e2e::up::say;
-use ballast_e2e::{command, images, paths, tools};
+use ballast_e2e::progress::say;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};

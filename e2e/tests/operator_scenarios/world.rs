@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use ballast_e2e::host::{netns, tools};
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
 use ballast_e2e::kubernetes::{addons, operator};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for_blocking;
-use ballast_e2e::{netns, tools};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::store_server::Client;
+use ballast_e2e::servers::store_server::Client;
 use bytes::Bytes;
 
 pub(crate) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {

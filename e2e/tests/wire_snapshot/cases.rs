@@ -6,9 +6,9 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
-use ballast_e2e::store_server::{Program, StoreServer};
+use ballast_e2e::host::{command, tools};
+use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::wait::{TIMEOUT, wait_for};
-use ballast_e2e::{command, tools};
 use ballast_testkit::process::ServerProcess;
 
 use super::{

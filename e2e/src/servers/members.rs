@@ -3,7 +3,7 @@
 //! Promises: `start` and `replace` return once all members serve, or fail with the tails of their
 //! logs. A member keeps its index and addresses, even when it is replaced. Dropping the value kills
 //! all processes, paused ones too. Every wait has a timeout.
-//! Not here: the network between members (`lab.rs`), the schedule of faults (`nemesis`).
+//! Not here: the network between members (`network.rs`), the schedule of faults (`nemesis`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb as pb;
 use rustix::process::Signal;
 
-use crate::lab::{Lab, number_of};
-use crate::lossy::{Lossy, Names};
-use crate::store_server::{Client, MemberConfig, Program, StoreServer};
+use crate::faults::network::{Network, number_of};
+use crate::faults::power_cut_fs::{Names, PowerCutFs};
+use crate::servers::store_server::{Client, MemberConfig, Program, StoreServer};
 use crate::wait;
 
 /// How long the members may take to serve after a start.
@@ -35,9 +35,9 @@ pub struct Setup {
     pub program: Program,
     pub flags: Vec<String>,
     /// The network to run in; loopback by default.
-    pub lab: Option<Arc<Lab>>,
-    /// Puts each member's data on a [`Lossy`] file system.
-    pub lossy: bool,
+    pub network: Option<Arc<Network>>,
+    /// Puts each member's data on a [`PowerCutFs`] file system.
+    pub power_cut_fs: bool,
     /// Uses host names in peer URLs, resolved through this file. Needs root.
     pub hosts: Option<Arc<Hosts>>,
     /// Lets a test shift each member's wall clock. Needs libfaketime and a dynamically linked
@@ -50,8 +50,8 @@ impl Setup {
         Self {
             program,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
-            lab: None,
-            lossy: false,
+            network: None,
+            power_cut_fs: false,
             hosts: None,
             clocks: false,
         }
@@ -99,7 +99,7 @@ impl Hosts {
 /// One member, with the faults that can be injected into it.
 pub struct Member {
     pub server: StoreServer,
-    pub disk: Option<Lossy>,
+    pub disk: Option<PowerCutFs>,
     /// The file from which libfaketime reads the wall clock's offset.
     clock: Option<PathBuf>,
     pub paused: bool,
@@ -108,13 +108,13 @@ pub struct Member {
 }
 
 impl Member {
-    /// The member's number in the lab.
+    /// The member's number in the network.
     pub fn number(&self) -> Result<u8> {
         number_of(self.server.config())
     }
 
     fn make_disk(&mut self) -> Result<()> {
-        let disk = Lossy::start(Names::Journal)?;
+        let disk = PowerCutFs::start(Names::Journal)?;
         self.server.set_data_dir(disk.path().join("data"));
         self.disk = Some(disk);
         Ok(())
@@ -201,8 +201,8 @@ impl Members {
     /// Configures one more member and returns its index.
     fn configure_member(&mut self) -> Result<usize> {
         let number = u8::try_from(self.all.len() + 1).context("too many members")?;
-        let mut config = match &self.setup.lab {
-            Some(lab) => lab.add_member(number)?,
+        let mut config = match &self.setup.network {
+            Some(network) => network.add_member(number)?,
             None => MemberConfig::on_loopback(&format!("m{number}")),
         };
         if self.setup.hosts.is_some() {
@@ -216,7 +216,7 @@ impl Members {
             paused: false,
             removed: false,
         };
-        if self.setup.lossy {
+        if self.setup.power_cut_fs {
             member.make_disk()?;
         }
         if let Some(hosts) = &self.setup.hosts {
@@ -263,11 +263,11 @@ impl Members {
         &self.setup.program
     }
 
-    pub fn lab(&self) -> Result<&Arc<Lab>> {
+    pub fn network(&self) -> Result<&Arc<Network>> {
         self.setup
-            .lab
+            .network
             .as_ref()
-            .context("the cluster does not run in a lab")
+            .context("the cluster does not run in a network")
     }
 
     pub async fn status(&self, index: usize) -> Result<pb::StatusResponse> {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, anyhow};
 use rustix::fd::AsFd as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::command;
+use crate::host::command;
 
 /// A named network namespace.
 #[derive(Clone, Debug)]

@@ -5,9 +5,9 @@
 //!                               bridge "peers" ----- peer0 of each member     cut, lossy or slow
 //! ```
 //!
-//! Promises: faults affect only peer traffic. [`Lab::set`] replaces all faults, so
-//! `Links::default()` heals the network. Dropping the lab deletes its namespaces, and the next lab
-//! deletes those of a killed process.
+//! Promises: faults affect only peer traffic. [`Network::set`] replaces all faults, so
+//! `Links::default()` heals the network. Dropping a network deletes its namespaces, and the next
+//! one deletes those of a killed process.
 //! Not here: the members (`members.rs`).
 //!
 //! The kernel may lack netem, so a slow link is a rate limit: it delays a packet by its size and by
@@ -22,9 +22,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 
-use crate::netns::{NetworkNamespace, enter};
-use crate::packages;
-use crate::store_server::MemberConfig;
+use crate::host::netns::{NetworkNamespace, enter};
+use crate::host::packages;
+use crate::servers::store_server::MemberConfig;
 
 const PREFIX: &str = "ballastlab";
 const PEERS: &str = "10.77.1";
@@ -53,16 +53,16 @@ impl Links {
     }
 }
 
-/// The network.
+/// A hub, and a namespace for each member.
 #[derive(Debug)]
-pub struct Lab {
+pub struct Network {
     hub: NetworkNamespace,
     prefix: String,
     members: Mutex<BTreeMap<u8, NetworkNamespace>>,
     slow: Mutex<BTreeSet<u8>>,
 }
 
-impl Lab {
+impl Network {
     pub fn new() -> Result<Self> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         packages::ensure_named(&["iproute2", "nftables"])?;
@@ -71,30 +71,31 @@ impl Lab {
         let prefix = format!("{PREFIX}-{}-{number}", std::process::id());
         let hub = NetworkNamespace::named(&format!("{prefix}-hub"));
         hub.add()?;
-        let lab = Self {
+        let network = Self {
             hub,
             prefix,
             members: Mutex::default(),
             slow: Mutex::default(),
         };
         for bridge in ["peers", "clients"] {
-            lab.hub.ip(&["link", "add", bridge, "type", "bridge"])?;
-            lab.hub.ip(&["link", "set", bridge, "up"])?;
+            network.hub.ip(&["link", "add", bridge, "type", "bridge"])?;
+            network.hub.ip(&["link", "set", bridge, "up"])?;
         }
         let address = format!("{CLIENTS}.254/24");
-        lab.hub
+        network
+            .hub
             .ip(&["address", "add", &address, "dev", "clients"])?;
-        Ok(lab)
+        Ok(network)
     }
 
-    /// Creates a lab and runs `work` on a runtime whose threads are all in the hub's namespace.
+    /// Creates a network and runs `work` on a runtime whose threads are all in its hub.
     pub fn run<T, F>(work: impl FnOnce(Arc<Self>) -> F + Send) -> Result<T>
     where
         T: Send,
         F: Future<Output = Result<T>>,
     {
-        let lab = Arc::new(Self::new()?);
-        let path = lab.hub.path();
+        let network = Arc::new(Self::new()?);
+        let path = network.hub.path();
         let entered = path.clone();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -105,10 +106,10 @@ impl Lab {
             scope
                 .spawn(|| {
                     enter(&path)?;
-                    runtime.block_on(work(Arc::clone(&lab)))
+                    runtime.block_on(work(Arc::clone(&network)))
                 })
                 .join()
-                .map_err(|_| anyhow!("the work in the lab panicked"))?
+                .map_err(|_| anyhow!("the work in the network panicked"))?
         })
     }
 
@@ -179,7 +180,7 @@ impl Lab {
     }
 }
 
-impl Drop for Lab {
+impl Drop for Network {
     fn drop(&mut self) {
         for namespace in self.lock().values() {
             let _ = namespace.delete();
@@ -208,7 +209,7 @@ fn rules(number: u8, links: &Links) -> String {
     )
 }
 
-/// Deletes the namespaces of lab processes that have exited.
+/// Deletes the namespaces of processes that have exited.
 fn delete_stale_namespaces() {
     let Ok(entries) = std::fs::read_dir("/run/netns") else {
         return;
@@ -230,7 +231,7 @@ pub fn number_of(config: &MemberConfig) -> Result<u8> {
     let digits = config.name.trim_start_matches('m');
     match digits.parse() {
         Ok(number) => Ok(number),
-        Err(_) => bail!("{} is not a member of a lab", config.name),
+        Err(_) => bail!("{} is not a member of a network", config.name),
     }
 }
 

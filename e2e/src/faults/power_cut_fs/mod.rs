@@ -5,7 +5,7 @@
 //! cut: live := durable, plus a random part of the rest
 //! ```
 //!
-//! It runs as a separate process (`ballast-e2e lossy`) with a control socket. Each command and each
+//! It runs as a separate process (`ballast-e2e power-cut-fs`) with a control socket. Each command and each
 //! reply is one line.
 //!
 //! | command | effect |
@@ -46,13 +46,14 @@ use serde::{Deserialize, Serialize};
 pub use content::Losses;
 pub use tree::{Names, Usage};
 
-use crate::{paths, wait};
+use crate::host::paths;
+use crate::wait;
 use tree::{Ino, Tree};
 
-const SOURCE: &str = "ballast-lossy";
+const SOURCE: &str = "ballast-power-cut";
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The arguments of `ballast-e2e lossy`.
+/// The arguments of `ballast-e2e power-cut-fs`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The mount point, an empty folder.
@@ -273,16 +274,16 @@ fn serve_commands(state: &State, stream: &UnixStream, notifier: &Notifier) {
 
 /// A mounted file system, and the process that serves it.
 #[derive(Debug)]
-pub struct Lossy {
+pub struct PowerCutFs {
     child: Child,
     folder: tempfile::TempDir,
 }
 
-impl Lossy {
+impl PowerCutFs {
     pub fn start(names: Names) -> Result<Self> {
         unmount_stale();
         let folder = tempfile::Builder::new()
-            .prefix("ballast-lossy-")
+            .prefix("ballast-power-cut-")
             .tempdir()?;
         let names = match names {
             Names::Journal => "journal",
@@ -291,7 +292,7 @@ impl Lossy {
         let (mount, socket) = (folder.path().join("disk"), folder.path().join("socket"));
         std::fs::create_dir(&mount)?;
         let child = Command::new(paths::harness_binary()?)
-            .arg("lossy")
+            .arg("power-cut-fs")
             .arg("--mount")
             .arg(&mount)
             .arg("--socket")
@@ -302,15 +303,15 @@ impl Lossy {
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn()?;
-        let mut lossy = Self { child, folder };
-        let mut retry = wait::Retry::new("the lossy file system is mounted", START_TIMEOUT);
-        while retry.record(lossy.stats()).is_none() {
-            if let Some(status) = lossy.child.try_wait()? {
-                bail!("the lossy file system exited with {status}");
+        let mut disk = Self { child, folder };
+        let mut retry = wait::Retry::new("the power-cut file system is mounted", START_TIMEOUT);
+        while retry.record(disk.stats()).is_none() {
+            if let Some(status) = disk.child.try_wait()? {
+                bail!("the power-cut file system exited with {status}");
             }
             retry.sleep_blocking()?;
         }
-        Ok(lossy)
+        Ok(disk)
     }
 
     /// The mount point.
@@ -346,12 +347,13 @@ impl Lossy {
     }
 }
 
-impl Drop for Lossy {
+impl Drop for PowerCutFs {
     fn drop(&mut self) {
         drop(self.child.stdin.take());
-        let ended = wait::wait_for_blocking("the lossy file system exits", START_TIMEOUT, || {
-            Ok(self.child.try_wait()?)
-        });
+        let ended =
+            wait::wait_for_blocking("the power-cut file system exits", START_TIMEOUT, || {
+                Ok(self.child.try_wait()?)
+            });
         if ended.is_err() {
             drop(self.child.kill());
             drop(self.child.wait());

@@ -15,7 +15,7 @@ use ballast_testkit::process::{log_tail, spawn_unmanaged};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde::{Deserialize, Serialize};
 
-use crate::netns::NetworkNamespace;
+use crate::host::netns::NetworkNamespace;
 use crate::wait::wait_for_blocking;
 
 /// A program to keep running.

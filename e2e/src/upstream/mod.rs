@@ -26,10 +26,10 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use self::expected::{Expected, Extent, Outcome};
-use crate::progress::Progress;
-use crate::store_server::Program;
-use crate::up::say;
-use crate::{packages, paths, tools, wait};
+use crate::host::{packages, paths, tools};
+use crate::progress::{Progress, say};
+use crate::servers::store_server::Program;
+use crate::wait;
 
 /// Which suite to run, and how.
 #[derive(Debug, clap::Args)]

@@ -1,6 +1,6 @@
 //! Crashes a server under mixed load, round after round, and checks it after each restart.
 //!
-//! The load (a [`Storm`]) is puts, transactions and deletions, with concurrent compactions,
+//! The load (a [`MixedLoad`]) is puts, transactions and deletions, with concurrent compactions,
 //! defragmentations and snapshots.
 //!
 //! Promises: every write sent is recorded as an attempt. The history since `checked` is never
@@ -23,9 +23,9 @@ use rand::Rng as _;
 use sha2::Digest as _;
 use tokio::task::JoinHandle;
 
-use crate::kill_history::{Attempt, Change, Workload, check_history, history, write};
-use crate::lossy::Lossy;
-use crate::store_server::{Client, StoreServer};
+use crate::faults::kill_history::{Attempt, Change, Workload, check_history, history, write};
+use crate::faults::power_cut_fs::PowerCutFs;
+use crate::servers::store_server::{Client, StoreServer};
 
 const CLIENTS: [Workload; 9] = [
     Workload::Puts,
@@ -50,7 +50,7 @@ const MAINTENANCE_TIMEOUT: Duration = Duration::from_mins(1);
 /// are acknowledged.
 pub async fn crash_rounds(
     server: &mut StoreServer,
-    disk: Option<&Lossy>,
+    disk: Option<&PowerCutFs>,
     rounds: usize,
     writes_min: usize,
 ) -> Result<String> {
@@ -66,13 +66,13 @@ pub async fn crash_rounds(
         number += 1;
         let seed = rand::random();
         let round = async {
-            let storm = Storm::start(server, &format!("r{number}"), witness.checked, &counts)?;
-            storm.run().await;
+            let mixed = MixedLoad::start(server, &format!("r{number}"), witness.checked, &counts)?;
+            mixed.run().await;
             if let Some(disk) = disk {
                 disk.ask("off")?;
             }
             server.kill()?;
-            let attempts = storm.end().await?;
+            let attempts = mixed.end().await?;
             if let Some(disk) = disk {
                 disk.cut(seed)?;
             }
@@ -109,13 +109,13 @@ pub struct Counts {
 
 /// A running mixed load.
 #[derive(Debug)]
-pub struct Storm {
+pub struct MixedLoad {
     stop: Arc<AtomicBool>,
     writers: Vec<JoinHandle<Vec<Attempt>>>,
     maintainers: Vec<JoinHandle<Result<()>>>,
 }
 
-impl Storm {
+impl MixedLoad {
     /// Starts the clients. `name` must be unique among the storms on this store.
     pub fn start(
         server: &StoreServer,

@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 use sha2::{Digest as _, Sha256};
 
 use super::{Tool, link};
-use crate::command::stdout;
-use crate::paths;
+use crate::host::command::stdout;
+use crate::host::paths;
 use crate::progress::Progress;
 
 /// Flags of every build. Builds with equal flags share compiled packages. Go's stack traces do not

@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use super::{Tool, link};
+use crate::host::{command, paths};
 use crate::progress::Progress;
-use crate::{command, paths};
 
 /// Installs the tool into an environment of its own, unless that exists, and links its programs.
 pub(super) fn install(tool: &Tool, progress: &Progress) -> Result<()> {

@@ -17,8 +17,8 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use crate::netns::NetworkNamespace;
-use crate::{paths, tools};
+use crate::host::netns::NetworkNamespace;
+use crate::host::{paths, tools};
 
 /// Long enough for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_mins(1);

@@ -8,7 +8,7 @@
 //! every transaction is complete within one revision or absent, no write appears twice or without
 //! an attempt, and no revision is missing.
 //!
-//! Not here: concurrent maintenance and the crashes (`storm.rs`).
+//! Not here: concurrent maintenance and the crashes (`crash_rounds.rs`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ use rand::Rng as _;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::store_server::Client;
+use crate::servers::store_server::Client;
 
 const HISTORY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Keeps a request to a killed server from blocking the round.

@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use super::{Tool, conda, path, tool};
+use crate::host::{command, paths};
 use crate::progress::Progress;
-use crate::{command, paths};
 
 /// Installs kubeadm from conda-forge. Returns its directory, which also holds the kubelet and the
 /// control plane of the same release.

@@ -12,10 +12,10 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::command::stdout;
+use crate::host::command::stdout;
+use crate::host::{packages, paths};
 use crate::progress::Progress;
 use crate::wait::wait_for_blocking;
-use crate::{packages, paths};
 
 /// Packages beyond Debian's essential ones.
 const PACKAGES: &str = "adduser,etcd-client,systemd";

@@ -15,8 +15,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
 
+use crate::host::{command, paths};
 use crate::progress::Progress;
-use crate::{command, paths};
 
 /// Chooses the [`Source`]: `auto`, `conda` or `go`.
 const SOURCE_VARIABLE: &str = "BALLAST_TOOLS";

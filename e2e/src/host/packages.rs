@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::command;
+use crate::host::command;
 use crate::progress::Progress;
 
 /// What a node needs beyond a bare Debian 12.

@@ -1,0 +1,4 @@
+//! Runs members of etcd, or of the server under test, alone or as a cluster.
+
+pub mod members;
+pub mod store_server;
