@@ -10,7 +10,10 @@
 pub mod codec;
 #[cfg(feature = "grpc")]
 pub mod error;
+mod ids;
 pub mod supervision;
+
+pub use ids::{ClusterId, LeaseId, MemberId};
 
 /// The API level reported where etcd reports its version.
 pub const API_VERSION: &str = "3.7.3";
