@@ -259,10 +259,11 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
                 found.push((suite.to_owned(), when));
             }
             test => {
+                let (program, module) = suites::place_of(test);
                 let mut suite = Command::new("cargo");
                 suite
-                    .args(["test", "--workspace", "--locked", "--test", test])
-                    .args(["--", "--nocapture", "--test-threads=1"])
+                    .args(["test", "--workspace", "--locked", "--test", &program])
+                    .args(["--", &module, "--nocapture", "--test-threads=1"])
                     .current_dir(root);
                 let when = failure_place(suite, &server, "round ")?;
                 found.push((test.to_owned(), when));

@@ -370,6 +370,18 @@ impl Record {
     }
 }
 
+/// The test program that holds a suite, and the filter for its tests.
+pub fn place_of(suite: &str) -> (String, String) {
+    let (program, module) = match (suite, suite.split_once('_')) {
+        ("operator_model", _) => ("operator", "real_members"),
+        (_, Some(both @ ("wire" | "fault" | "kube" | "operator" | "install", _))) => both,
+        ("migration" | "kamaji_tenant", _) => ("kube", suite),
+        ("chart", _) => ("install", suite),
+        _ => ("wire", suite),
+    };
+    (format!("{program}_suites"), format!("{module}::"))
+}
+
 fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Outcome> {
     say(&format!(
         "== {} (timeout {} s)",
@@ -381,9 +393,10 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
                 Run::Long(test) => test,
                 _ => suite.name,
             };
+            let (program, module) = place_of(test);
             // Select the whole workspace, so that features resolve as in `make check` and nothing
             // is compiled twice.
-            let arguments = ["test", "--workspace", "--locked", "--test", test];
+            let arguments = ["test", "--workspace", "--locked", "--test", &program];
             // Compiling, or waiting for another build's lock, is not part of the timeout. A failure
             // shows again in the run.
             Command::new("cargo")
@@ -393,7 +406,7 @@ fn run_one(suite: &Suite, program: &Path, root: &Path, tree: &str) -> Result<Out
                 .status()
                 .context("start cargo")?;
             let mut command = Command::new("cargo");
-            command.args(arguments).arg("--");
+            command.args(arguments).args(["--", &module]);
             if let Run::Long(_) = suite.run {
                 command.env(ROUNDS_VARIABLE, "long");
             }

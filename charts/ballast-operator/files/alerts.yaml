@@ -1,5 +1,5 @@
 # The rules of templates/prometheus-rule.yaml, which fills in the maximum age of a backup.
-# Their tests are in e2e/tests/chart/alerts_test.yaml.
+# Their tests are in e2e/tests/install/chart/alerts_test.yaml.
 - alert: BallastStoreUnavailable
   expr: |-
     max by (namespace, name) (

@@ -11,7 +11,7 @@ import java.io.File;
 import java.nio.charset.StandardCharsets;
 import java.util.concurrent.CompletableFuture;
 
-/** Uses a store through jetcd. e2e/tests/clients.rs describes the arguments. */
+/** Uses a store through jetcd. e2e/tests/wire/clients.rs describes the arguments. */
 public final class Main {
   private static final ByteSequence KEY = bytes("java/key");
 

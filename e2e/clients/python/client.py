@@ -1,4 +1,4 @@
-"""Uses a store through python-etcd3. e2e/tests/clients.rs describes the arguments."""
+"""Uses a store through python-etcd3. e2e/tests/wire/clients.rs describes the arguments."""
 
 import sys
 from urllib.parse import urlparse

@@ -1,4 +1,4 @@
-// Command client uses a store through client/v3. e2e/tests/clients.rs describes the arguments.
+// Command client uses a store through client/v3. e2e/tests/wire/clients.rs describes the arguments.
 package main
 
 import (

@@ -1,22 +1,6 @@
 //! Holds the members of the operator's simulation against real ones, in each state that the planner
 //! tells apart. A model that answers where a real member is silent hides the planner's dead ends.
 
-#![allow(dead_code, reason = "only a part of the simulation is used here")]
-#![expect(clippy::unwrap_used, reason = "the simulation fails by panicking")]
-
-#[path = "../../operator/tests/sim/adversary.rs"]
-mod adversary;
-#[path = "../../operator/tests/sim/apply.rs"]
-mod apply;
-#[path = "../../operator/tests/sim/invariants.rs"]
-mod invariants;
-#[path = "../../operator/tests/sim/model/mod.rs"]
-mod model;
-#[path = "../../operator/tests/sim/observe.rs"]
-mod observe;
-#[path = "../../operator/tests/sim/operator.rs"]
-mod operator;
-
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,9 +18,9 @@ use ballast_operator::store::{GrpcStoreClient, MemberReport, StoreClient as _, T
 use ballast_testkit::http;
 use serde_json::json;
 
-use self::adversary::Fault;
-use self::model::World;
-use self::model::kubelet::{Defect, Node};
+use crate::sim::adversary::Fault;
+use crate::sim::model::World;
+use crate::sim::model::kubelet::{Defect, Node};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The `timeoutSeconds` of a member's probes, shortened.

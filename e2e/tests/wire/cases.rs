@@ -3,8 +3,6 @@
 //! It also checks the flags for log retention, and compares `--help` with etcd's. The other reports
 //! are in `cases_cluster.rs` and `server/tests/wire`.
 
-mod puts;
-
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -13,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::puts::{put, put_many};
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::faults::slow_reader::SlowReader;
@@ -21,7 +20,6 @@ use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
-use puts::{put, put_many};
 use rand::Rng as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::{Code, Streaming};

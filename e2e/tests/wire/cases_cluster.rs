@@ -3,11 +3,10 @@
 //! `BALLAST_STORE=etcd` runs them on real etcd. The single-member cases are in `cases.rs` and
 //! `server/tests/wire`.
 
-mod puts;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::puts::{put, put_many};
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
 use ballast_e2e::faults::network::{Links, Network};
@@ -19,7 +18,6 @@ use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program};
 use ballast_e2e::wait::{self, wait_for};
 use pb::watch_request::RequestUnion;
-use puts::{put, put_many};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};

@@ -108,7 +108,7 @@ fn exercise(server: &StoreServer) -> Result<()> {
 
 /// Returns the exceptions: a name or a prefix ending in `*`, and the reason.
 fn expected_missing() -> Vec<(String, String)> {
-    include_str!("../expected/etcd-metrics.txt")
+    include_str!("../../expected/etcd-metrics.txt")
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .map(|line| {

@@ -328,7 +328,7 @@ fn flip_bits_in_open_store(kind: Kind) {
     eprintln!("{kind}: {later} of {} noticed", FLIPS / 8);
 }
 
-// sled has its own checksums and opens too slowly for this many rounds; `e2e/tests/fault_flip.rs`
+// sled has its own checksums and opens too slowly for this many rounds; `e2e/tests/fault/flip.rs`
 // covers it.
 #[test]
 fn redb_never_returns_a_flipped_bit() {

@@ -1,7 +1,7 @@
 //! Regression tests for reported bugs in watches.
 //!
 //! Cases that need a member without a leader, or a client that does not read, are in
-//! `rpc::watch::tests` and `e2e/tests/cases.rs`.
+//! `rpc::watch::tests` and `e2e/tests/wire/cases.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Founds clusters through a discovery service. `e2e/tests/wire_discovery.rs` covers DNS.
+//! Founds clusters through a discovery service. `e2e/tests/wire/discovery.rs` covers DNS.
 
 use ballast_testkit::ports::{free_port, local_url};
 use ballast_testkit::process::{READY, ServerProcess, listen_flags};

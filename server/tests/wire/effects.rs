@@ -1,6 +1,6 @@
 //! Checks that each flag has its effect on a running server.
 //!
-//! Flags about connections are in `connection.rs`, about log segments in `e2e/tests/cases.rs`.
+//! Flags about connections are in `connection.rs`, about log segments in `e2e/tests/wire/cases.rs`.
 
 use std::fs;
 use std::io::{Read, Write};

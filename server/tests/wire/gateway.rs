@@ -1,6 +1,6 @@
 //! The JSON gateway: streams, limits and access control.
 //!
-//! `e2e/tests/wire_gateway.rs` compares its responses with etcd's.
+//! `e2e/tests/wire/gateway.rs` compares its responses with etcd's.
 
 use ballast_testkit::ports::free_port;
 use ballast_testkit::wait::eventually;

@@ -121,7 +121,7 @@ async fn before_the_first_leader_the_storage_version_is_unknown() {
     );
 }
 
-/// `e2e/tests/wire_pprof.rs` reads the profiles with Go's tool.
+/// `e2e/tests/wire/pprof.rs` reads the profiles with Go's tool.
 #[tokio::test]
 async fn profiles_are_served_only_with_enable_pprof() {
     let mut server = Server::start();

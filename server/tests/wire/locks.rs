@@ -1,4 +1,4 @@
-//! The Lock and Election services. `e2e/tests/wire_gateway.rs` compares responses with etcd's.
+//! The Lock and Election services. `e2e/tests/wire/gateway.rs` compares responses with etcd's.
 
 use ballast_api::etcdserverpb as pb;
 use ballast_api::v3electionpb::election_client::ElectionClient;

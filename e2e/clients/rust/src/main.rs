@@ -1,4 +1,4 @@
-//! Uses a store through the etcd-client crate. `e2e/tests/clients.rs` describes the arguments.
+//! Uses a store through the etcd-client crate. `e2e/tests/wire/clients.rs` describes the arguments.
 
 use std::fs::read;
 

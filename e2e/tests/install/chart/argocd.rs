@@ -6,7 +6,7 @@ use anyhow::Result;
 use ballast_e2e::host::command::stdout_with_input;
 use serde_json::Value;
 
-use crate::harness::{chart, text};
+use super::harness::{chart, text};
 
 /// The health of an object of generation 2. `fields` is the content of a Lua table.
 fn health(kind: &str, fields: &str) -> Result<String> {

@@ -10,7 +10,7 @@ use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use serde_json::{Value, json};
 
-use crate::harness::{ApiServer, assert_fails, helm};
+use super::harness::{ApiServer, assert_fails, helm};
 
 const CRD: &str = "crd/storeclusters.ballast.dev";
 const STATUS_FIELDS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties";

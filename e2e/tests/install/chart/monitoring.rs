@@ -16,7 +16,7 @@ use ballast_e2e::wait::{TIMEOUT, wait_for};
 use ballast_testkit::http;
 use serde_json::{Value, json};
 
-use crate::harness::{items, render, text};
+use super::harness::{items, render, text};
 
 /// A job name as the members' PodMonitor builds it.
 const JOB: &str = "ballast-etcd/default/sample";

@@ -9,7 +9,7 @@ use ballast_e2e::host::paths;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use crate::harness::{items, render, text};
+use super::harness::{items, render, text};
 
 const OPERATOR_NAMESPACE: &str = "ballast-system";
 /// An address outside the cluster, which no selector matches.

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ballast_e2e::host::command::stdout;
 
-use crate::harness::{assert_fails, helm, render, text};
+use super::harness::{assert_fails, helm, render, text};
 
 #[test]
 fn the_chart_passes_helms_linter() -> Result<()> {

@@ -26,7 +26,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{ballast, creating, ctl, endpoints, import, list, put_all, start_mirror};
+use super::support::{ballast, creating, ctl, endpoints, import, list, put_all, start_mirror};
 
 const PASSES: u64 = 11;
 const VALUE_BYTES: usize = 8000;

@@ -8,7 +8,7 @@ use ballast_e2e::faults::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 
-use crate::support::{
+use super::support::{
     ROOT, creating, ctl, enable_auth, fails, grant, granted_ttl, import, import_fails, new_member,
     start_with_auth,
 };

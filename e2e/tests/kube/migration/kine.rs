@@ -5,7 +5,7 @@ use ballast_e2e::faults::crash_rounds::hash;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use crate::support::{ctl, granted_ttl, import, import_fails, list};
+use super::support::{ctl, granted_ttl, import, import_fails, list};
 
 /// kine has compacted to 6, and an insert failed at 8.
 const ROWS: &str = "

@@ -8,7 +8,7 @@ use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use bytes::Bytes;
 use serde_json::Value;
 
-use crate::support::{
+use super::support::{
     ROOT, ballast, creating, ctl, enable_auth, endpoints, fails, grant, granted_ttl, new_member,
     put_all, start_mirror, start_with_auth,
 };

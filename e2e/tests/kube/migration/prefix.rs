@@ -5,7 +5,7 @@ use ballast_e2e::host::command::stdout;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use bytes::Bytes;
 
-use crate::support::{
+use super::support::{
     ballast, ctl, enable_auth, endpoints, fails, grant, granted_ttl, import, list, put_all,
 };
 

@@ -17,9 +17,9 @@ use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for_blocking;
 use serde_json::{Value, json};
 
-use crate::data;
-use crate::store::{Credentials, Store};
-use crate::world::{is, list, text, until};
+use super::data;
+use super::store::{Credentials, Store};
+use super::world::{is, list, text, until};
 
 const MODULE: &str = "github.com/cert-manager/cert-manager";
 /// The life of the authority that expires. A store and its client start within two thirds of it.

@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use ballast_e2e::kubernetes::pki::Pki;
 use tonic::transport::ClientTlsConfig;
 
-use crate::data;
-use crate::store::{Credentials, Store};
-use crate::world::{is, until};
+use super::data;
+use super::store::{Credentials, Store};
+use super::world::{is, until};
 
 /// Covers the 10 to 15 s that the kubelet takes to update the writer's Secret.
 const OVERLAP: &str = "overlapSeconds: 20";

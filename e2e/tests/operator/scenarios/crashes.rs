@@ -13,8 +13,8 @@ use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::internal_api_url;
 use ballast_e2e::kubernetes::operator;
 
-use crate::rights::operator_kubeconfig;
-use crate::store::Store;
+use super::rights::operator_kubeconfig;
+use super::store::Store;
 
 /// What the operator logs after an action, before it writes the status.
 const ACTION: &str = "applied step";

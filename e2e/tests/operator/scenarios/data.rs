@@ -12,8 +12,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use crate::store::Store;
-use crate::world::{is, list, text, until};
+use super::store::Store;
+use super::world::{is, list, text, until};
 
 const VALUES_PER_MIB: usize = 16;
 /// The live data of the store that is defragmented. `BALLAST_LARGE_MIB` overrides it.
@@ -26,7 +26,7 @@ spec: {clusterRef: {name: store}}
 ";
 
 pub(crate) fn create_from_five_lines(store: &Store<'_>) -> Result<()> {
-    let manifest = include_str!("../../../docs/kubernetes/samples/minimal.yaml");
+    let manifest = include_str!("../../../../docs/kubernetes/samples/minimal.yaml");
     ensure!(manifest.lines().count() <= 5);
     store.apply(manifest)?;
     store.settle()?;

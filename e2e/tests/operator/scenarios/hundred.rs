@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::operator;
 use serde_json::Value;
 
-use crate::store::Store;
-use crate::world::{list, text, until};
+use super::store::Store;
+use super::world::{list, text, until};
 
 const STORES: u32 = 100;
 const RUNNING: u32 = 10;

@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::kubernetes::operator;
 use serde_json::{Value, json};
 
-use crate::store::Store;
-use crate::world::{list, text, until};
+use super::store::Store;
+use super::world::{list, text, until};
 
 /// The taint and the label that reserve a node for one scenario.
 const RESERVED: &str = "scenario";

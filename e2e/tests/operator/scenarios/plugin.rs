@@ -5,9 +5,9 @@ use ballast_e2e::host::tools;
 use ballast_e2e::kubernetes::s3;
 use serde_json::Value;
 
-use crate::data::s3_backups;
-use crate::store::Store;
-use crate::world::{list, text, until};
+use super::data::s3_backups;
+use super::store::Store;
+use super::world::{list, text, until};
 
 pub(crate) fn create(store: &Store<'_>) -> Result<()> {
     store.create(&format!(

@@ -14,8 +14,8 @@ use pb::watch_client::WatchClient;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::store::Store;
-use crate::world::until;
+use super::store::Store;
+use super::world::until;
 
 pub(crate) fn check(store: &Store<'_>) -> Result<()> {
     // The client's certificate shows that the requests themselves are valid.

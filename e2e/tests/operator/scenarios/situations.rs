@@ -4,11 +4,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::store::Store;
-use crate::world::{list, text, until};
-use crate::{Action, DEFAULT, Scenario, certificates, data, members, updates};
+use super::store::Store;
+use super::world::{list, text, until};
+use super::{Action, DEFAULT, Scenario, certificates, data, members, updates};
 
-const PAGE: &str = include_str!("../../../docs/internals/failure-modes.md");
+const PAGE: &str = include_str!("../../../../docs/internals/failure-modes.md");
 
 const SITUATIONS: [(&str, Action); 10] = [
     ("node-down", |store| {

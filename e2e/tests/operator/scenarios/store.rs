@@ -11,8 +11,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 
-use crate::members;
-use crate::world::{TIMEOUT, World, is, list, text, until};
+use super::members;
+use super::world::{TIMEOUT, World, is, list, text, until};
 
 pub(crate) struct Store<'a> {
     pub world: &'a World,

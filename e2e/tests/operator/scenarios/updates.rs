@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use ballast_e2e::images;
 use ballast_e2e::kubernetes::operator;
 
-use crate::store::Store;
-use crate::world::{is, list};
+use super::store::Store;
+use super::world::{is, list};
 
 /// Passes the check before an update, but a server cannot start with it.
 pub(crate) const BAD_OPTION: &str = "options: {log-outputs: /missing/store.log}";

@@ -5,8 +5,8 @@ use std::fmt;
 use anyhow::{Result, ensure};
 use serde::Deserialize;
 
-use crate::store::Store;
-use crate::world::{list, text, until};
+use super::store::Store;
+use super::world::{list, text, until};
 
 /// A gap between acknowledged writes must be shorter than this.
 const GAP_SECONDS_MAX: f64 = 2.5;

@@ -3,7 +3,6 @@
 //! It includes the cases P26 (a bad file is rejected before anything is written) and P29 (no
 //! revision is reused after a restore).
 
-#[path = "wire_snapshot/cases.rs"]
 mod cases;
 
 use std::fs;

@@ -1,0 +1,11 @@
+//! Suites that kill servers, cut their power, and break their disks and clocks.
+
+mod clock;
+mod convert;
+mod disk;
+mod flip;
+mod kill;
+mod lease_storm;
+mod log_tail;
+mod one_member;
+mod power_cut;

@@ -1,0 +1,10 @@
+//! Suites with a real Kubernetes whose control plane is stored in the server under test.
+
+mod compaction;
+mod kamaji_tenant;
+mod kubeadm;
+mod leader_kill;
+mod migration;
+mod objects;
+mod pods;
+mod restores;

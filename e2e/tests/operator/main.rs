@@ -1,0 +1,19 @@
+//! Suites of the operator: on a real Kubernetes, and its model beside real members.
+
+mod real_members;
+mod scenarios;
+mod storecluster;
+
+/// The operator's simulation, whose modules name each other from the root of their crate.
+#[path = "../../../operator/tests/sim"]
+#[allow(dead_code, reason = "only a part of the simulation is used here")]
+#[expect(clippy::unwrap_used, reason = "the simulation fails by panicking")]
+mod sim {
+    pub(crate) mod adversary;
+    pub(crate) mod apply;
+    pub(crate) mod invariants;
+    pub(crate) mod model;
+    pub(crate) mod observe;
+    pub(crate) mod operator;
+}
+use sim::{model, observe, operator};

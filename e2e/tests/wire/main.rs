@@ -1,0 +1,19 @@
+//! Suites that talk to real servers as etcd's clients and tools do.
+
+mod auth;
+mod cases;
+mod cases_cluster;
+mod clients;
+mod cluster_growth;
+mod diff_kv;
+mod discovery;
+mod etcdctl;
+mod gateway;
+mod metrics;
+mod mixed_releases;
+mod names;
+mod pprof;
+mod puts;
+mod snapshot;
+mod snapshot_hundred;
+mod tls;
