@@ -91,22 +91,7 @@ build: packages ## the release builds of the server and the operator, and the ha
 	$(BUILD_PRODUCTS) --release
 	cargo build --locked --workspace
 
-# ---- package: see docs/server/install.md ----------------------------------------------------------------
-
-OUT = $(BALLAST_CACHE)/packages
-
-.PHONY: packages-deb images
-packages-deb images: PROFILE = dist
-
-packages-deb: ## a Debian package of the server, in OUT
-	./.ci/packages dpkg-dev
-	$(BUILD) --bin ballast
-	./server/packaging/build-deb $(SERVER) $(OUT)
-
-images: packages ## container image archives of the server and the operator, in OUT
-	$(BUILD) --bin ballast --bin ballast-operator
-	$(BUILD_QUICK) --bin ballast-e2e
-	BALLAST_BIN=$(SERVER) $(QUICK_E2E) images $(OUT)
+include packaging/packaging.mk
 
 # ---- check: the inner loop. Never writes into the tree -------------------------------------------
 

@@ -6,10 +6,8 @@
 
 pub mod bench;
 pub mod diff;
-pub mod etcd_image;
 pub mod faults;
 pub mod host;
-pub mod image;
 pub mod images;
 pub mod kubernetes;
 pub mod markdown;

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use ballast_packaging::etcd_image::REGISTRY;
+use ballast_packaging::image::Image;
 use serde_json::Value;
 
 use super::network;
 use super::node::{Node, NodeId, NodeOptions};
 use super::node_init::NodeProgram;
 use super::pki::Pki;
-use crate::etcd_image::REGISTRY;
 use crate::host::{command, paths, tools};
-use crate::image::Image;
 use crate::images;
 use crate::progress::Progress;
 

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use ballast_packaging::image::Image;
+use ballast_packaging::{RELEASE, STORE_REPOSITORY};
 use k8s_openapi::api::core::v1::Service;
 use kube::api::{Api, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -13,7 +15,6 @@ use super::cluster::Cluster;
 use super::node::Node;
 use super::{addons, s3};
 use crate::host::{paths, tools};
-use crate::image::Image;
 use crate::images;
 use crate::progress::Progress;
 use crate::wait::wait_for;
@@ -35,7 +36,7 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
         .iter()
         .try_for_each(import_products)?;
     let chart = paths::repository().join(CHART);
-    let tag = format!("image.tag={}", images::RELEASE);
+    let tag = format!("image.tag={RELEASE}");
     addons::helm(
         &cluster.kubeconfig(0),
         &[
@@ -77,15 +78,9 @@ pub fn import_products(node: &Node) -> Result<()> {
 
 /// Gives the store's image another tag on this node.
 pub fn tag_store_image(node: &Node, tag: &str) -> Result<()> {
-    let image = |tag| format!("docker.io/library/{}:{tag}", images::STORE_REPOSITORY);
-    node.ctr(&[
-        "images",
-        "tag",
-        "--force",
-        &image(images::RELEASE),
-        &image(tag),
-    ])
-    .map(drop)
+    let image = |tag| format!("docker.io/library/{STORE_REPOSITORY}:{tag}");
+    node.ctr(&["images", "tag", "--force", &image(RELEASE), &image(tag)])
+        .map(drop)
 }
 
 /// The API of one of the operator's kinds: `StoreCluster` or `StoreBackup`.

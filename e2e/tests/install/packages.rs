@@ -8,13 +8,14 @@ use anyhow::Result;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::host::debian::Debian;
 use ballast_e2e::host::paths;
-use ballast_e2e::{etcd_image, images};
+use ballast_e2e::images;
+use ballast_packaging::{RELEASE, etcd_image};
 use serde_json::Value;
 
 #[test]
 fn the_debian_package_runs_the_store_and_keeps_its_data_through_upgrade_and_purge() -> Result<()> {
     let debian = Debian::boot()?;
-    let mut build = Command::new(paths::repository().join("server/packaging/build-deb"));
+    let mut build = Command::new(paths::repository().join("packaging/deb/build"));
     stdout(build.arg(paths::server_binary()).arg(debian.path("/root")))?;
     let unit = |property| debian.shell(&format!("systemctl show --value -p {property} ballast"));
     let greeting = || debian.shell("etcdctl get --print-value-only greeting");
@@ -53,10 +54,10 @@ fn an_image_archive_is_valid_for_docker_and_as_an_oci_layout_and_runs() -> Resul
     let archives = images::export(output.path())?;
     let (etcd, etcd_tag) = (format!("{}/etcd", etcd_image::REGISTRY), etcd_image::tag());
     let expected = [
-        ("ballast", images::RELEASE, "Entrypoint", "ballast"),
+        ("ballast", RELEASE, "Entrypoint", "ballast"),
         (
             "ballast-operator",
-            images::RELEASE,
+            RELEASE,
             "Entrypoint",
             "ballast-operator",
         ),

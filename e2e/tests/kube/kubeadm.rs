@@ -4,11 +4,11 @@
 //! skipped, because they need systemd and a registry.
 
 use anyhow::Result;
-use ballast_e2e::etcd_image::{self, REGISTRY};
 use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::Guard;
 use ballast_e2e::kubernetes::kubeadm::Machine;
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
+use ballast_packaging::etcd_image::{self, REGISTRY};
 use serde_json::{Value, json};
 
 const API_VERSION: &str = "kubeadm.k8s.io/v1beta4";

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use ballast_e2e::host::paths;
-use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::internal_api_url;
 use ballast_e2e::kubernetes::operator;
+use ballast_packaging::{OPERATOR_REPOSITORY, RELEASE};
 
 use super::rights::operator_kubeconfig;
 use super::store::Store;
@@ -30,10 +30,7 @@ pub(crate) fn during(store: &Store<'_>, work: impl FnOnce() -> Result<()> + Send
             "KUBECONFIG",
             operator_kubeconfig(store, Some(internal_api_url()))?,
         )
-        .env(
-            "OPERATOR_IMAGE",
-            format!("{}:{}", images::OPERATOR_REPOSITORY, images::RELEASE),
-        )
+        .env("OPERATOR_IMAGE", format!("{OPERATOR_REPOSITORY}:{RELEASE}"))
         .env("LEADER_ELECTION", "false")
         .env("RUST_LOG", "info");
     let kubectl = |line: &str| {

@@ -4,9 +4,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::host::{command, paths, tools};
-use ballast_e2e::images;
 use ballast_e2e::kubernetes::s3;
 use ballast_e2e::progress::say;
+use ballast_packaging::RELEASE;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
@@ -87,7 +87,7 @@ impl<'a> Store<'a> {
     /// A StoreCluster whose spec has these fields, given in YAML's flow style.
     pub(crate) fn manifest(&self, fields: &str) -> Result<String> {
         let mut spec = json!({
-            "version": images::RELEASE,
+            "version": RELEASE,
             "imagePullPolicy": "Never",
             // Without a request, all members of a node together get the lowest CPU weight.
             "resources": { "requests": { "cpu": "50m" } },

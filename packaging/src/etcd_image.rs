@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::Result;
 use ballast_api::API_VERSION;
 
-use crate::host::tools;
+use crate::RELEASE;
 use crate::image::Image;
 
 /// kubeadm's `imageRepository`, to which it appends `/etcd`.
@@ -22,13 +22,13 @@ const SHELL_PROGRAMS: &str = "\
 
 /// Begins with the API version, because kubeadm chooses etcd's flags by the tag.
 pub fn tag() -> String {
-    format!("{API_VERSION}-ballast.{}", env!("CARGO_PKG_VERSION"))
+    format!("{API_VERSION}-ballast.{RELEASE}")
 }
 
-pub fn plain(server: &Path) -> Result<Image> {
+pub fn plain(server: &Path, etcdctl: &Path) -> Result<Image> {
     let mut image = Image::new(&format!("{REGISTRY}/etcd:{}", tag())).user("0:0");
-    image.add_program("/usr/local/bin/ballast", server)?;
-    image.add_program("/usr/local/bin/etcdctl", &tools::path("etcdctl")?)?;
+    image.add_stripped_program("/usr/local/bin/ballast", server)?;
+    image.add_program("/usr/local/bin/etcdctl", etcdctl)?;
     image.add_link("/usr/local/bin/etcd", "ballast");
     image.add_link("/usr/local/bin/etcdutl", "ballast");
     image.command = vec!["/usr/local/bin/etcd".to_owned()];
@@ -36,8 +36,8 @@ pub fn plain(server: &Path) -> Result<Image> {
     Ok(image.data_dir("/var/lib/etcd"))
 }
 
-pub fn with_shell(server: &Path) -> Result<Image> {
-    let mut image = plain(server)?;
+pub fn with_shell(server: &Path, etcdctl: &Path) -> Result<Image> {
+    let mut image = plain(server, etcdctl)?;
     image.reference.push_str("-shell");
     for name in SHELL_PROGRAMS.split(' ') {
         let path = Path::new("/usr/bin").join(name);

@@ -9,11 +9,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-
-use crate::host::command;
 
 /// The default user and group.
 const NONROOT_ID: u64 = 65532;
@@ -29,9 +27,41 @@ pub struct Image {
     pub working_dir: &'static str,
     /// The user and group it runs as, such as `65532:65532`.
     pub user: String,
-    files: BTreeMap<PathBuf, PathBuf>,
+    files: BTreeMap<PathBuf, Source>,
     links: BTreeMap<PathBuf, PathBuf>,
     data_dir: Option<PathBuf>,
+}
+
+/// A file of this machine that is copied into an image.
+#[derive(Debug)]
+struct Source {
+    path: PathBuf,
+    /// Whether the copy leaves out the debug information.
+    strip: bool,
+}
+
+impl Source {
+    fn new(path: &Path, strip: bool) -> Result<Self> {
+        let path = path
+            .canonicalize()
+            .with_context(|| path.display().to_string())?;
+        Ok(Self { path, strip })
+    }
+
+    fn read(&self) -> Result<Vec<u8>> {
+        if !self.strip {
+            return fs::read(&self.path).with_context(|| self.path.display().to_string());
+        }
+        let dir = tempfile::tempdir()?;
+        let copy = dir.path().join("stripped");
+        stdout(
+            Command::new("strip")
+                .args(["--strip-debug", "-o"])
+                .arg(&copy)
+                .arg(&self.path),
+        )?;
+        Ok(fs::read(copy)?)
+    }
 }
 
 impl Image {
@@ -67,15 +97,21 @@ impl Image {
 
     /// Adds a program at the path `inside`, with the shared libraries that it needs.
     pub fn add_program(&mut self, inside: impl Into<PathBuf>, program: &Path) -> Result<()> {
-        let resolve = |path: &Path| {
-            path.canonicalize()
-                .with_context(|| path.display().to_string())
-        };
-        for library in shared_libraries(program)? {
-            let source = resolve(&library)?;
+        self.add_with_libraries(inside.into(), Source::new(program, false)?)
+    }
+
+    /// Like [`Self::add_program`], without debug information. The symbols stay, so that a backtrace
+    /// names its functions.
+    pub(crate) fn add_stripped_program(&mut self, inside: &str, program: &Path) -> Result<()> {
+        self.add_with_libraries(inside.into(), Source::new(program, true)?)
+    }
+
+    fn add_with_libraries(&mut self, inside: PathBuf, program: Source) -> Result<()> {
+        for library in shared_libraries(&program.path)? {
+            let source = Source::new(&library, false)?;
             self.files.insert(library, source);
         }
-        self.files.insert(inside.into(), resolve(program)?);
+        self.files.insert(inside, program);
         Ok(())
     }
 
@@ -84,8 +120,8 @@ impl Image {
     }
 
     /// The files that are copied into the image.
-    pub fn sources(&self) -> impl Iterator<Item = &PathBuf> {
-        self.files.values()
+    pub fn sources(&self) -> impl Iterator<Item = &Path> {
+        self.files.values().map(|source| source.path.as_path())
     }
 
     #[must_use]
@@ -178,7 +214,7 @@ impl Image {
             archive.append_data(&mut header, folder.strip_prefix("/")?, std::io::empty())?;
         }
         for (inside, source) in &self.files {
-            let bytes = fs::read(source).with_context(|| source.display().to_string())?;
+            let bytes = source.read()?;
             append(
                 &mut archive,
                 &inside.strip_prefix("/")?.to_string_lossy(),
@@ -209,7 +245,7 @@ fn shared_libraries(program: &Path) -> Result<Vec<PathBuf>> {
     }
     // A position-independent Go program has no libraries, but needs the loader that ldd omits.
     if text.contains("statically linked") {
-        let headers = command::stdout(
+        let headers = stdout(
             Command::new("readelf")
                 .arg("-l")
                 .arg(program)
@@ -236,6 +272,15 @@ fn shared_libraries(program: &Path) -> Result<Vec<PathBuf>> {
             .then(|| target.split(' ').next().unwrap_or(target).into())
     };
     Ok(text.lines().filter_map(path).collect())
+}
+
+fn stdout(command: &mut Command) -> Result<String> {
+    let output = command
+        .output()
+        .with_context(|| format!("failed to start {}", command.get_program().display()))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed: {errors}");
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn append(

@@ -1,0 +1,64 @@
+//! Builds Ballast's container images from programs that are already compiled.
+//!
+//! `make images` writes them as archives, and the harness imports the same images into its nodes.
+//! Not here: the Debian package (`packaging/deb`), and pushing to a registry (`packaging/push`).
+
+pub mod etcd_image;
+pub mod image;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+
+use crate::image::Image;
+
+/// The tag of the store's and the operator's image.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+/// The chart's default for `store.repository`.
+pub const STORE_REPOSITORY: &str = "ballast";
+/// The chart's default for `image.repository`.
+pub const OPERATOR_REPOSITORY: &str = "ballast-operator";
+
+pub fn store_image(server: &Path) -> Result<Image> {
+    Ok(product_image(STORE_REPOSITORY, server)?.data_dir("/var/lib/ballast"))
+}
+
+pub fn operator_image(operator: &Path) -> Result<Image> {
+    product_image(OPERATOR_REPOSITORY, operator)
+}
+
+/// An image that runs `program`. The repository and the program in it are both called `name`.
+fn product_image(name: &str, program: &Path) -> Result<Image> {
+    // containerd expands a pod's `name:tag` to this reference.
+    let mut image = Image::new(&format!("docker.io/library/{name}:{RELEASE}"));
+    let inside = format!("/usr/local/bin/{name}");
+    image.add_stripped_program(&inside, program)?;
+    image.entrypoint.push(inside);
+    Ok(image)
+}
+
+/// Writes the images of the store and the operator into `dir`, and returns their archives.
+pub fn write_products(server: &Path, operator: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
+    Ok([
+        write(&store_image(server)?, STORE_REPOSITORY, dir)?,
+        write(&operator_image(operator)?, OPERATOR_REPOSITORY, dir)?,
+    ])
+}
+
+/// Writes the images that stand in for etcd's into `dir`, and returns their archives.
+pub fn write_stand_ins(server: &Path, etcdctl: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
+    let plain = etcd_image::plain(server, etcdctl)?;
+    let with_shell = etcd_image::with_shell(server, etcdctl)?;
+    Ok([
+        write(&plain, "ballast-etcd", dir)?,
+        write(&with_shell, "ballast-etcd-shell", dir)?,
+    ])
+}
+
+fn write(image: &Image, name: &str, dir: &Path) -> Result<PathBuf> {
+    fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+    let archive = dir.join(format!("{name}-{RELEASE}.tar"));
+    image.write(&archive)?;
+    Ok(archive)
+}
