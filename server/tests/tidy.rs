@@ -10,16 +10,16 @@ use std::process::Command;
 /// The modules of `server/src`, top first. A module may name only those that come after it.
 /// ARCHITECTURE.md draws the same list.
 const LAYERS: &str = "
-    cli node
+    cli migrate offline node
     serve gateway rpc http jobs
     context replica bootstrap
     raft
     apply auth watch lease cluster
     insight
-    peer defrag spool data_dir config
+    client peer defrag spool data_dir config
     audit metrics spans loggable command
     caller net tls logging
-    fatal version text_file test_seams tasks clock";
+    fatal signals version text_file test_seams tasks clock";
 
 const FILE_LINES_MAX: usize = 700;
 /// A longer function needs a comment above it that starts with "Long because".
@@ -90,7 +90,7 @@ fn sources(extension: &str) -> Vec<Source> {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
             let name = path.strip_prefix(root).unwrap();
-            let ours = ["server", "operator", "e2e", "docs"]
+            let ours = ["server", "operator", "e2e", "packaging", "docs"]
                 .iter()
                 .any(|top| name.starts_with(top));
             if path.is_dir() && ours && !path.ends_with("target") {

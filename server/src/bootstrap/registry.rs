@@ -12,19 +12,16 @@ use std::time::Duration;
 
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
-use hyper_util::rt::TokioIo;
-use pb::auth_client::AuthClient;
+use ballast_api::mvccpb::KeyValue;
 use pb::kv_client::KvClient;
 use pb::range_request::SortTarget;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
+use crate::client::{ClientError, Connection, Credentials, Options, Secret};
 use crate::cluster;
 use crate::config::discovery::DiscoveryService;
 use crate::config::initial_cluster::{self, InitialCluster, Members};
 use crate::net::url::Url;
-use crate::peer::{Dial, channel};
 use crate::tls::Tls;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,34 +34,45 @@ pub(super) async fn members(
 ) -> Result<Members, String> {
     let tls =
         Tls::load(service.tls.clone(), Path::new(""), &[]).map_err(|error| error.to_string())?;
-    let dial = Dial::new(Some(tls), service.request_timeout);
+    let options = Options {
+        credentials: (!service.user.is_empty()).then(|| Credentials::Login {
+            name: service.user.clone(),
+            password: Secret(service.password.clone()),
+        }),
+        dial_timeout: service.dial_timeout,
+        call_timeout: service.request_timeout,
+        ..Options::default()
+    };
     loop {
         for endpoint in &service.endpoints {
             let attempt = async {
-                Registry::connect(endpoint, &dial, service)
-                    .await?
-                    .join(own)
-                    .await
+                let registry = Registry {
+                    connection: Connection::open(endpoint, Some(tls.clone()), &options).await?,
+                    cluster_token: &service.token,
+                };
+                registry.join(own).await
             };
-            match attempt.await {
+            let why = match attempt.await {
                 Ok(entries) => return founders(&entries),
-                Err(status) if is_permanent(&status) => {
-                    return Err(format!("{endpoint}: {}", status.message()));
-                }
-                Err(status) => {
-                    tracing::warn!(%endpoint, error = status.message(), "retry connecting to discovery service");
-                }
-            }
+                Err(error) if is_permanent(&error) => return Err(error.to_string()),
+                Err(ClientError::Call { status, .. }) => status.message().to_owned(),
+                Err(ClientError::Timeout(_)) => "Timeout expired".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            tracing::warn!(%endpoint, error = why, "retry connecting to discovery service");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-fn is_permanent(status: &Status) -> bool {
+fn is_permanent(error: &ClientError) -> bool {
+    let ClientError::Call { status, .. } = error else {
+        return false;
+    };
     matches!(
         status.code(),
         Code::InvalidArgument | Code::PermissionDenied
-    ) && status.message() != Error::AuthOldRevision.text()
+    ) && !error.is(Error::AuthOldRevision)
 }
 
 fn founders(entries: &[String]) -> Result<Members, String> {
@@ -81,47 +89,13 @@ fn founders(entries: &[String]) -> Result<Members, String> {
 
 /// A connection to one endpoint of the discovery service.
 struct Registry<'a> {
-    kv: KvClient<Channel>,
-    auth_token: Option<AsciiMetadataValue>,
+    connection: Connection,
     cluster_token: &'a str,
 }
 
-impl<'a> Registry<'a> {
-    async fn connect(
-        url: &Url,
-        dial: &Dial,
-        service: &'a DiscoveryService,
-    ) -> Result<Self, Status> {
-        let (url, dial) = (url.clone(), dial.clone());
-        // Unlike a peer channel, this one sends no pings, which a client port would punish.
-        let channel = Endpoint::from_static("http://discovery")
-            .connect_timeout(service.dial_timeout)
-            .timeout(service.request_timeout)
-            .connect_with_connector_lazy(tower::service_fn(move |_| {
-                let (url, dial) = (url.clone(), dial.clone());
-                async move { channel::connect(&url, &dial).await.map(TokioIo::new) }
-            }));
-        let mut auth_token = None;
-        if !service.user.is_empty() {
-            let request = pb::AuthenticateRequest {
-                name: service.user.clone(),
-                password: service.password.clone(),
-            };
-            match AuthClient::new(channel.clone()).authenticate(request).await {
-                Ok(response) => auth_token = response.into_inner().token.parse().ok(),
-                Err(status) if status.message() == Error::AuthNotEnabled.text() => {}
-                Err(status) => return Err(status),
-            }
-        }
-        Ok(Self {
-            kv: KvClient::new(channel),
-            auth_token,
-            cluster_token: &service.token,
-        })
-    }
-
+impl Registry<'_> {
     /// Returns the founders' registrations.
-    async fn join(mut self, own: &InitialCluster) -> Result<Vec<String>, Status> {
+    async fn join(&self, own: &InitialCluster) -> Result<Vec<String>, ClientError> {
         let size = self.size().await?;
         let urls: Vec<String> = own.advertised.iter().map(Url::to_string).collect();
         let own_key = self.key(&format!(
@@ -137,16 +111,11 @@ impl<'a> Registry<'a> {
         };
         let mut logged = 0;
         loop {
-            let found = self
-                .kv
-                .range(self.request(oldest.clone()))
-                .await?
-                .into_inner()
-                .kvs;
+            let found = self.range(oldest.clone()).await?;
             let is_complete = found.len() == usize::from(size);
             match found.iter().find(|kv| kv.key == own_key) {
                 None if is_complete => {
-                    return Err(Status::invalid_argument("discovery: cluster is full"));
+                    return Err(self.refusal("cluster is full"));
                 }
                 Some(kv) if kv.value == own.text && is_complete => {
                     return Ok(found
@@ -161,7 +130,8 @@ impl<'a> Registry<'a> {
                         value: own.text.clone().into(),
                         ..Default::default()
                     };
-                    self.kv.put(self.request(put)).await?;
+                    let put = async move |channel| KvClient::new(channel).put(put.clone()).await;
+                    self.connection.call(put).await?;
                 }
             }
             if std::mem::replace(&mut logged, found.len()) != found.len() {
@@ -175,18 +145,29 @@ impl<'a> Registry<'a> {
         }
     }
 
-    async fn size(&mut self) -> Result<u16, Status> {
+    async fn size(&self) -> Result<u16, ClientError> {
         let key = self.key("_config/size");
-        let invalid = |why| Status::invalid_argument(format!("discovery: size key {why}: {key}"));
-        let request = self.request(pb::RangeRequest {
+        let invalid = |why| self.refusal(&format!("size key {why}: {key}"));
+        let request = pb::RangeRequest {
             key: key.clone().into(),
             ..Default::default()
-        });
-        let found = self.kv.range(request).await?.into_inner().kvs.pop();
+        };
+        let found = self.range(request).await?.pop();
         let value = found.ok_or_else(|| invalid("not found"))?.value;
         let size = String::from_utf8_lossy(&value).trim().parse().ok();
         size.filter(|size| *size > 0)
             .ok_or_else(|| invalid("is bad"))
+    }
+
+    async fn range(&self, request: pb::RangeRequest) -> Result<Vec<KeyValue>, ClientError> {
+        let range = async move |channel| KvClient::new(channel).range(request.clone()).await;
+        Ok(self.connection.call(range).await?.kvs)
+    }
+
+    /// An error that no retry cures.
+    fn refusal(&self, why: &str) -> ClientError {
+        self.connection
+            .error(Status::invalid_argument(format!("discovery: {why}")))
     }
 
     fn key(&self, name: &str) -> String {
@@ -194,13 +175,5 @@ impl<'a> Registry<'a> {
             "/_etcd/registry/{}/{name}",
             self.cluster_token.trim_matches('/')
         )
-    }
-
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.auth_token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
     }
 }

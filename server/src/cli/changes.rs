@@ -4,30 +4,28 @@
 //! command fails and names the first index that it has not printed completely.
 
 use std::io::{self, Write};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use ballast_api::ballast::v1::change::Subject;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::{Change, ChangesRequest, ChangesResponse, changes_request};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use clap::{Parser, ValueEnum};
+use clap::ValueEnum;
 use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
-use super::client::{self, ClientArgs, ClientError};
+use super::connect::ClientArgs;
+use super::output::print_error;
+use crate::client::{self, ClientError};
 use crate::logging::escape_controls;
 
 /// Keeps a stream that fails at once from being reopened in a busy loop.
 const RESUME_DELAY: Duration = Duration::from_millis(200);
 
-#[derive(Debug, Parser)]
-#[command(
-    name = "ballast changes",
-    about = "Prints changes to keys, leases, users, roles and members as JSON lines"
-)]
-struct Args {
+#[derive(Debug, clap::Args)]
+#[command(about = "Prints changes to keys, leases, users, roles and members as JSON lines")]
+pub(super) struct Args {
     /// Print only keys with this prefix. Other kinds are not affected.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
@@ -53,7 +51,7 @@ enum Kind {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum FollowError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("cannot resume at index {0}: {1}")]
@@ -62,21 +60,17 @@ enum Failure {
     Output(#[from] io::Error),
 }
 
-pub(super) fn run(args: &[String]) -> ExitCode {
-    let args = match super::parse::<Args>("ballast changes", args, super::EXIT_USAGE) {
-        Ok(args) => args,
-        Err(code) => return code,
-    };
-    let runtime = client::runtime().map_err(Failure::from);
-    let Err(failure) = runtime.and_then(|runtime| runtime.block_on(follow(&args)));
-    if matches!(&failure, Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe) {
-        return ExitCode::SUCCESS;
+pub(super) fn run(args: &Args) -> anyhow::Result<String> {
+    let Err(failure) = client::runtime()?.block_on(follow(args));
+    match failure {
+        FollowError::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+            Ok(String::new())
+        }
+        failure => Err(failure.into()),
     }
-    super::print_error(&format!("Error: {failure}"));
-    ExitCode::FAILURE
 }
 
-async fn follow(args: &Args) -> Result<std::convert::Infallible, Failure> {
+async fn follow(args: &Args) -> Result<std::convert::Infallible, FollowError> {
     let mut position = Position {
         index: args.start_index.unwrap_or(0),
         ..Position::default()
@@ -86,7 +80,7 @@ async fn follow(args: &Args) -> Result<std::convert::Infallible, Failure> {
         match stream.message().await {
             Ok(Some(response)) => {
                 if position.index == 0 {
-                    super::print_error(&format!(
+                    print_error(&format!(
                         "Following changes from index {}",
                         response.next_index
                     ));
@@ -101,11 +95,11 @@ async fn follow(args: &Args) -> Result<std::convert::Infallible, Failure> {
                 let why = end
                     .as_ref()
                     .map_or_else(tonic::Status::message, |_| "closed");
-                super::print_error(&format!("The stream ended ({why}); resuming"));
+                print_error(&format!("The stream ended ({why}); resuming"));
                 tokio::time::sleep(RESUME_DELAY).await;
                 position.repeats = position.printed;
                 let resumed = open(args, position.index).await;
-                stream = resumed.map_err(|error| Failure::Resume(position.index, error))?;
+                stream = resumed.map_err(|error| FollowError::Resume(position.index, error))?;
             }
         }
     }

@@ -9,7 +9,8 @@ use std::process::ExitCode;
 
 use ballast_api::API_VERSION;
 
-use super::{defrag, print, print_error, snapshot};
+use super::output::{print, print_error};
+use super::tool;
 
 const USAGE: &str = "This is Ballast's etcdutl. Add -h to a command for its flags.
 
@@ -26,8 +27,7 @@ pub(super) fn is_program_name() -> bool {
 pub(super) fn run(args: &[String]) -> ExitCode {
     let args = resolve_global_flags(args);
     match args.first().map(String::as_str) {
-        Some("snapshot") => return snapshot::run(&args[1..]),
-        Some("defrag") => return defrag::run(&args[1..]),
+        Some("snapshot" | "defrag") => return tool::run(&args),
         Some("version") => {
             let (api, _patch) = API_VERSION.rsplit_once('.').unwrap_or_default();
             print(&format!(

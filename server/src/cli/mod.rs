@@ -1,48 +1,44 @@
-//! Dispatches the command line to the server (`cli/server.rs`) or to one of the tools.
+//! Dispatches the command line to the server (`server.rs`) or to one of the tools (`tool.rs`).
 //!
 //! There are two argument parsers because etcd has two. The server's flags follow Go's `flag`
 //! package (`-name value`, `ETCD_` variables, Go's error texts), which clap cannot reproduce, so
 //! `config/sources.rs` parses them. The tools follow etcdutl's GNU style and use clap.
 //!
+//! Not here: the work of the tools (`migrate/`, `offline/`).
+//!
 //! etcd: server/etcdmain, etcdutl.
 
+mod args;
 mod changes;
 mod check;
-mod client;
+mod connect;
 mod defrag;
-mod etcd_snap;
-mod etcd_wal;
 mod etcdutl;
 mod exit_status;
 mod export;
 mod import;
 mod mirror;
-mod offline;
+mod output;
 mod rebuild;
 mod server;
 mod snapshot;
 mod systemd;
-mod target;
+mod tool;
 mod top;
 mod wal;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use ballast_api::API_VERSION;
-use ballast_storage::backend::Kind;
 
 use crate::config::flags::{Effect, FLAGS};
-use crate::config::{Config, Stop, syntax};
+use crate::config::{Config, Stop};
 use crate::fatal::Exit;
 use crate::logging;
+use output::{EXIT_USAGE, print, print_error};
 
-/// The exit status for an invalid command line, as in Go's `flag` package.
-const EXIT_USAGE: u8 = 2;
-
-/// The man page is generated from this layout (`packaging/man-page`).
+/// The man page is generated from this layout (`packaging/deb/man-page`).
 const USAGE: &str = "Usage:
 
   ballast [flags]
@@ -96,22 +92,13 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if etcdutl::is_program_name() {
         return etcdutl::run(&args);
     }
-    let args = client::flags_behind_command(args);
+    let args = connect::flags_behind_command(args);
     match args.first().map(String::as_str) {
         Some("help") => report(Stop::Help),
         Some("version") => report(Stop::Version),
-        Some("changes") => changes::run(&args[1..]),
-        Some("check") => check::run(&args[1..]),
-        Some("defrag") => defrag::run(&args[1..]),
-        Some("export") => run_tool("ballast export", &args[1..], export::run),
         Some("gateway") => not_supported("gateway", "TCP gateway"),
         Some("grpc-proxy") => not_supported("grpc-proxy", "gRPC proxy"),
-        Some("import") => run_tool("ballast import", &args[1..], import::run),
-        Some("mirror") => run_tool("ballast mirror", &args[1..], mirror::run),
-        Some("rebuild") => rebuild::run(&args[1..]),
-        Some("snapshot") => snapshot::run(&args[1..]),
-        Some("top") => top::run(&args[1..]),
-        Some("wal") => wal::run(&args[1..]),
+        Some(name) if tool::exists(name) => tool::run(&args),
         _ => {
             let env: Vec<_> = std::env::vars_os().collect();
             let config = Config::load(&args, &env);
@@ -160,22 +147,6 @@ fn report(stop: Stop) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Parses a tool's `--storage-engine`.
-fn storage_engine(name: &str) -> Result<Kind, String> {
-    Kind::named(name).ok_or_else(|| {
-        format!(
-            "must be one of {}",
-            Kind::ALL.map(Kind::extension).join(", ")
-        )
-    })
-}
-
-/// Parses a tool's flag that holds a positive duration in Go's syntax.
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    let parsed = syntax::parse_duration(text).filter(|duration| !duration.is_zero());
-    parsed.ok_or("must be a positive duration, such as 500ms, 30s or 1h")
-}
-
 fn version() -> String {
     format!(
         "etcd Version: {API_VERSION}\nBallast Version: {}\nOS/Arch: {}/{}\n",
@@ -197,72 +168,6 @@ fn usage() -> String {
     text
 }
 
-/// Parses a tool's arguments. If clap prints help or an error instead, returns the exit status:
-/// success or `on_error`.
-fn parse<A: clap::Parser>(command: &str, args: &[String], on_error: u8) -> Result<A, ExitCode> {
-    let words = std::iter::once(command).chain(args.iter().map(String::as_str));
-    A::try_parse_from(words).map_err(|error| {
-        // Nothing can be done about a closed terminal.
-        let _ = error.print();
-        ExitCode::from(if error.use_stderr() { on_error } else { 0 })
-    })
-}
-
-/// Runs a tool that returns its output.
-fn run_tool<A: clap::Parser>(
-    command: &str,
-    args: &[String],
-    tool: fn(&A) -> anyhow::Result<String>,
-) -> ExitCode {
-    let args = match parse(command, args, EXIT_USAGE) {
-        Ok(args) => args,
-        Err(code) => return code,
-    };
-    logging::start_default();
-    match tool(&args) {
-        Ok(text) => {
-            print(&text);
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            print_error(&format!("Error: {}", with_causes(&error)));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Formats an error and those of its causes that it does not quote already.
-fn with_causes(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    text
-}
-
-/// Prints a command's output. Exits if it cannot be written.
-fn print(text: &str) {
-    if let Err(error) = write_output(io::stdout(), text) {
-        print_error(&format!("Error: failed to write to stdout: {error}"));
-        std::process::exit(1);
-    }
-}
-
-/// A reader that quits early, as in `ballast --help | head`, is not an error.
-fn write_output(mut out: impl Write, text: &str) -> io::Result<()> {
-    match out.write_all(text.as_bytes()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
-    }
-}
-
-fn print_error(text: &str) {
-    // A failure to write to stderr has nowhere to be reported.
-    let _ = writeln!(io::stderr(), "{text}");
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::ffi::OsStringExt as _;
@@ -275,13 +180,5 @@ mod tests {
         let why = utf8_argument(arg.clone()).unwrap_err().to_string();
         assert_eq!(why, r#"argument "/caf\xe9" is not valid UTF-8"#);
         assert_eq!(run(["check".into(), arg]), ExitCode::from(EXIT_USAGE));
-    }
-
-    #[test]
-    fn a_closed_pipe_is_the_only_write_error_that_is_ignored() {
-        let (reader, writer) = io::pipe().unwrap();
-        drop(reader);
-        assert!(write_output(writer, USAGE).is_ok());
-        assert!(write_output(&mut [0_u8; 1][..], USAGE).is_err());
     }
 }

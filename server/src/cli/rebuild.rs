@@ -1,43 +1,10 @@
-//! `ballast rebuild`: replaces a stopped member's data with the leader's.
-//!
-//!     1 lock and open the member's data   for its identity and its peers' URLs
-//!     2 compare the members' hashes       a majority must agree with the leader
-//!     3 stream the leader's snapshot      checksums are verified
-//!     4 install it                        takes effect when CURRENT names the new database
-//!
-//! Promises: the member keeps its ID, its log and its vote. Without them it could vote twice in a
-//! term, or elect a leader that lacks entries it has acknowledged. Only the applied state is
-//! replaced, by one that is at least as recent, so the log continues from it. A crash leaves the
-//! old database or the new one, and the command can be run again.
-//!
-//! Not here: sending a snapshot to a running member that lags (`raft/snapshot.rs`).
-//!
-//! etcd has no such command: there a member is removed, its directory deleted, and a new member
-//! added.
+//! `ballast rebuild`: reads a stopped member's own flags, and replaces its data with the leader's.
 
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::Duration;
+use anyhow::{Result, anyhow, bail};
 
-use ballast_api::ballastpeerpb as peerpb;
-use ballast_api::etcdserverpb::Member;
-use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
-use ballast_storage::schema::{Table, meta};
-use ballast_storage::{LogPosition, StorageError};
-use prost::Message as _;
-use tonic::{Status, Streaming};
-
-use crate::clock::Clock;
+use super::args::BadArgs;
 use crate::config::{Config, Stop};
-use crate::data_dir::{DataDir, DataDirError};
-use crate::jobs::corruption_check;
-use crate::logging;
-use crate::node;
-use crate::peer::identity::MemberIdentity;
-use crate::peer::{Dial, Peers, Purpose};
-use crate::raft::snapshot;
-use crate::tls::{Tls, TlsError};
+use crate::offline::rebuild::rebuild;
 
 const HELP: &str = "Replaces a stopped member's data with the leader's.
 
@@ -48,219 +15,16 @@ A majority of the stored member list must agree with the leader. The ID, log and
 Afterwards start the member, and disarm the alarm: etcdctl alarm disarm.
 ";
 
-/// Attempts to get a snapshot that is not behind this member's applied index.
-const ATTEMPTS_MAX: u32 = 30;
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error("failed to start the runtime: {0}")]
-    Runtime(std::io::Error),
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    Start(#[from] node::StartError),
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error("found no member ID and cluster ID in {path}; check --data-dir")]
-    NoIdentity { path: PathBuf },
-    #[error("found no leader among the other members: {0}")]
-    NoLeader(String),
-    #[error(
-        "most members do not agree with the leader {leader:x}, or are unreachable: start them, \
-         or move leadership to a healthy member; a rebuild needs at least three members"
-    )]
-    LeaderWrong { leader: u64 },
-    #[error("failed to receive the leader's snapshot: {0}")]
-    Snapshot(String),
-    #[error("the leader's applied index is behind this member's: retry once it has caught up")]
-    LeaderBehind,
-}
-
-pub(super) fn run(args: &[String]) -> ExitCode {
-    let config = match Config::load(args, &[]) {
+pub(super) fn run(flags: &[String]) -> Result<String> {
+    let config = match Config::load(flags, &[]) {
         Ok(config) => config,
-        Err(Stop::Help | Stop::Version) => {
-            super::print(HELP);
-            return ExitCode::SUCCESS;
-        }
-        Err(why) => {
-            super::print_error(&format!("Error: {why}"));
-            return ExitCode::from(super::EXIT_USAGE);
-        }
-    };
-    logging::start_default();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(rebuild(&config)),
-        Err(error) => Err(Failure::Runtime(error)),
+        Err(Stop::Help | Stop::Version) => return Ok(HELP.to_owned()),
+        Err(why) => bail!(BadArgs(why.to_string())),
     };
     let dir = config.data_dir.display();
-    match outcome {
-        Ok(at) => {
-            super::print(&format!(
-                "rebuilt {dir} at log index {}; start the member, then disarm the alarm\n",
-                at.index
-            ));
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            super::print_error(&format!("Error: cannot rebuild {dir}: {error}"));
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn rebuild(config: &Config) -> Result<LogPosition, Failure> {
-    if !config.data_dir.join("member").exists() {
-        return Err(Failure::NoIdentity {
-            path: config.data_dir.clone(),
-        });
-    }
-    let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
-    let tls = Tls::load(config.peer_tls.clone(), &config.data_dir, &[])?;
-    let store = node::open_store(config, &data_dir).await?;
-    let replaced = replace(config, &store, &tls).await;
-    let closing = Arc::clone(&store);
-    // A failure to close the old database does not affect the result.
-    let _ = tokio::task::spawn_blocking(move || closing.close()).await;
-    replaced
-}
-
-async fn replace(
-    config: &Config,
-    store: &Arc<Store>,
-    tls: &Arc<Tls>,
-) -> Result<LogPosition, Failure> {
-    let identity = identity(store, &config.data_dir)?;
-    let mut others = Vec::new();
-    let dial =
-        Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
-    let peers = Peers::new(identity, dial, Clock::default());
-    for (_, stored) in store.table(Table::Member)? {
-        let Ok(member) = Member::decode(stored) else {
-            continue;
-        };
-        if member.id != identity.member_id {
-            peers.set(member.id, &member.peer_ur_ls);
-            others.push(member.id);
-        }
-    }
-    let own_applied = store.applied();
-    for attempt in 0..ATTEMPTS_MAX {
-        if attempt > 0 {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        let (leader, mut parts) = request_snapshot(&peers, &others).await?;
-        check_leader(&peers, leader, &others, config.corruption.timeout).await?;
-        let head = read_head(&mut parts).await?;
-        let applied = head.applied.unwrap_or_default();
-        let applied = LogPosition {
-            term: applied.term,
-            index: applied.index,
-        };
-        if applied.index < own_applied.index {
-            continue;
-        }
-        let file = config.data_dir.join("member/snapshot.received");
-        let received = snapshot::receive(store, &file, head.clone(), parts).await;
-        let received = received.map_err(|status| Failure::Snapshot(status.message().to_owned()))?;
-        let options = InstallOptions {
-            applied,
-            membership: head.membership,
-        };
-        return install(store, received, options).await.map(|()| applied);
-    }
-    Err(Failure::LeaderBehind)
-}
-
-fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, Failure> {
-    let stored = store.table(Table::Meta)?;
-    let id = |name: &[u8]| {
-        let (_, value) = stored.iter().find(|(key, _)| key == name)?;
-        Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
-    };
-    match (id(meta::CLUSTER_ID), id(meta::MEMBER_ID)) {
-        (Some(cluster_id), Some(member_id)) => Ok(MemberIdentity {
-            cluster_id,
-            member_id,
-        }),
-        _ => Err(Failure::NoIdentity {
-            path: path.to_owned(),
-        }),
-    }
-}
-
-/// Requests a snapshot from each member in turn; only the leader accepts. Returns its ID too.
-async fn request_snapshot(
-    peers: &Peers,
-    others: &[u64],
-) -> Result<(u64, Streaming<peerpb::SnapshotPart>), Failure> {
-    let mut refusals = Vec::new();
-    for id in others {
-        let Some(mut client) = peers.client(*id, Purpose::Snapshot) else {
-            continue;
-        };
-        let request = peerpb::FetchSnapshotRequest {
-            format: snapshot::FORMAT,
-        };
-        match client.fetch_snapshot(request).await {
-            Ok(parts) => return Ok((*id, parts.into_inner())),
-            Err(status) => refusals.push(format!("{id:x}: {}", status.message())),
-        }
-    }
-    Err(Failure::NoLeader(refusals.join("; ")))
-}
-
-/// Checks that a majority of members have the leader's hash at the leader's revision.
-async fn check_leader(
-    peers: &Peers,
-    leader: u64,
-    others: &[u64],
-    timeout: Duration,
-) -> Result<(), Failure> {
-    // Ask the leader first, to learn the revision.
-    let revision = corruption_check::ask(peers, &[leader], 0, timeout).await;
-    let revision = match revision.first().map(|answer| &answer.hash) {
-        Some(Ok(hash)) => hash.current_revision,
-        Some(Err(why)) => return Err(Failure::NoLeader(why.clone())),
-        None => return Err(Failure::NoLeader(String::new())),
-    };
-    let answers = corruption_check::ask(peers, others, revision, timeout).await;
-    let agreeing = corruption_check::agreeing_with(leader, &answers);
-    // A majority of all members, counting this one as disagreeing.
-    if agreeing > others.len().div_ceil(2) {
-        return Ok(());
-    }
-    Err(Failure::LeaderWrong { leader })
-}
-
-async fn read_head(
-    parts: &mut Streaming<peerpb::SnapshotPart>,
-) -> Result<peerpb::SnapshotHead, Failure> {
-    let failure = |status: Status| Failure::Snapshot(status.message().to_owned());
-    let first = parts.message().await.map_err(failure)?;
-    let head = first.and_then(|part| part.head);
-    let head =
-        head.ok_or_else(|| Failure::Snapshot("the stream has no snapshot header".to_owned()))?;
-    snapshot::check_format(&head).map_err(failure)?;
-    Ok(head)
-}
-
-async fn install(
-    store: &Arc<Store>,
-    received: IncomingSnapshot,
-    options: InstallOptions,
-) -> Result<(), Failure> {
-    let store = Arc::clone(store);
-    let installed = tokio::task::spawn_blocking(move || store.install(received, &options)).await;
-    match installed {
-        Ok(installed) => Ok(installed?),
-        // The task is never cancelled, so it has panicked.
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
+    let at = rebuild(&config).map_err(|error| anyhow!("cannot rebuild {dir}: {error}"))?;
+    Ok(format!(
+        "rebuilt {dir} at log index {}; start the member, then disarm the alarm\n",
+        at.index
+    ))
 }

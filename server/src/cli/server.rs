@@ -1,6 +1,6 @@
 //! Runs the server process: sets it up, starts the member, and handles signals and the exit.
 //!
-//! Not here: assembling the member (`node.rs`).
+//! Not here: assembling the member (`node/`).
 //!
 //! etcd: server/etcdmain/etcd.go, pkg/osutil.
 
@@ -13,7 +13,8 @@ use anyhow::Context as _;
 use rustix::mm::MlockAllFlags;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{exit_status, print_error, systemd};
+use super::output::print_error;
+use super::{exit_status, systemd};
 use crate::config::Config;
 use crate::fatal::Exit;
 use crate::node::{Node, StartError};

@@ -1,28 +1,28 @@
 //! `ballast top`: shows a member's largest prefixes, its busiest writers and its defragmentation.
 
 use std::io::{self, IsTerminal};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::running_defragment::Phase;
 use ballast_api::ballast::v1::{self, usage_request::Order};
 use ballast_api::error::Error;
-use clap::{Parser, ValueEnum};
+use clap::ValueEnum;
 
-use super::client::{self, ClientArgs, ClientError, Connection};
-use super::snapshot::human_bytes;
+use super::args::duration;
+use super::connect::ClientArgs;
+use super::output::{human_bytes, print};
+use crate::client::{self, ClientError, Connection};
 
 /// Moves the cursor home and erases the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-#[derive(Debug, Parser)]
+#[derive(Debug, clap::Args)]
 #[command(
-    name = "ballast top",
     about = "Shows the size and write rate of each key prefix, and the biggest writers",
     after_help = "On a terminal the display refreshes until Ctrl-C. Otherwise it is printed once."
 )]
-struct Args {
+pub(super) struct Args {
     /// Show only keys with this prefix.
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
@@ -55,34 +55,26 @@ enum Sort {
 }
 
 fn window_ms(text: &str) -> Result<u32, &'static str> {
-    let window = super::duration(text)?;
+    let window = duration(text)?;
     let valid = (Duration::from_millis(1)..=Duration::from_mins(1)).contains(&window);
     valid
         .then_some(window.as_millis() as u32)
         .ok_or("must be from 1ms to 1m")
 }
 
-pub(super) fn run(args: &[String]) -> ExitCode {
-    let args = match super::parse::<Args>("ballast top", args, super::EXIT_USAGE) {
-        Ok(args) => args,
-        Err(code) => return code,
-    };
-    if let Err(error) = client::runtime().and_then(|runtime| runtime.block_on(show(&args))) {
-        super::print_error(&format!("Error: {error}"));
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
+pub(super) fn run(args: &Args) -> anyhow::Result<String> {
+    Ok(client::runtime()?.block_on(show(args))?)
 }
 
-async fn show(args: &Args) -> Result<(), ClientError> {
+/// Returns the only screen, or refreshes a terminal for ever.
+async fn show(args: &Args) -> Result<String, ClientError> {
     let connection = args.client.connect().await?;
     loop {
         let screen = screen(&connection, args).await?;
         if args.once || !io::stdout().is_terminal() {
-            super::print(&screen);
-            return Ok(());
+            return Ok(screen);
         }
-        super::print(&format!("{CLEAR_SCREEN}{screen}"));
+        print(&format!("{CLEAR_SCREEN}{screen}"));
     }
 }
 

@@ -6,13 +6,13 @@
 
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use ballast_storage::StorageError;
 use ballast_storage::wal::{WalEntry, dump};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::output::{EXIT_FAILURE, EXIT_USAGE, Reported, print_error};
 use crate::raft::entry::{KIND_AUTH, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST};
 
 const USAGE: &str = "Usage: ballast wal dump DIR
@@ -25,31 +25,24 @@ const USAGE: &str = "Usage: ballast wal dump DIR
   type     request, blank (a new leader's first entry) or membership
   request  etcd's InternalRaftRequest in base64; empty for the other types
 
-  Entries that a later leader overwrote are omitted. Purged entries appear while their segment exists
-  (--max-wals=0 keeps all). The directory may be a live copy, with its files copied in any order:
-  the output ends at the first incomplete record. Nothing is locked or written.
+  Entries that a later leader overwrote are omitted. Purged entries appear while their segment
+  exists (--max-wals=0 keeps all). The directory may be a live copy, with its files copied in any
+  order: the output ends at the first incomplete record. Nothing is locked or written.
 
   Exit code: 0 success, 1 the log cannot be read, 2 wrong usage.
 ";
 
-pub(super) fn run(args: &[String]) -> ExitCode {
-    match args {
+pub(super) fn run(words: &[String]) -> anyhow::Result<String> {
+    let (text, status) = match words {
         [command, dir] if command == "dump" => match dump_to(Path::new(dir), std::io::stdout()) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                super::print_error(&error.to_string());
-                ExitCode::FAILURE
-            }
+            Ok(()) => return Ok(String::new()),
+            Err(error) => (error.to_string(), EXIT_FAILURE),
         },
-        [flag] if flag == "-h" || flag == "--help" => {
-            super::print(USAGE);
-            ExitCode::SUCCESS
-        }
-        _ => {
-            super::print_error(USAGE);
-            ExitCode::from(super::EXIT_USAGE)
-        }
-    }
+        [flag] if flag == "-h" || flag == "--help" => return Ok(USAGE.to_owned()),
+        _ => (USAGE.to_owned(), EXIT_USAGE),
+    };
+    print_error(&text);
+    Err(Reported(status).into())
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,7 @@
 //! Promises: a majority of all members decides which member is corrupt; without a majority the
 //! alarm names member 0. Hashes are compared only at equal revision and compact revision. etcd
 //! differs: its periodic check trusts the leader, and its initial check refuses on any mismatch.
-//! Not here: what the alarm forbids (`apply/quota.rs`), and the repair (`cli/rebuild.rs`).
+//! Not here: what the alarm forbids (`apply/quota.rs`), and the repair (`offline/rebuild.rs`).
 //!
 //! etcd: server/etcdserver/corrupt.go.
 

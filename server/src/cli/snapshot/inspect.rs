@@ -2,15 +2,17 @@
 
 use std::path::PathBuf;
 
+use anyhow::{Result, anyhow, bail};
 use ballast_storage::StorageError;
 use ballast_storage::bolt::{self, SnapshotStatus};
 use ballast_storage::check::Problems;
 use clap::ValueEnum;
 
-use super::{Failure, refuse_packed};
+use crate::cli::output::human_bytes;
+use crate::offline::snapshot_file::{FileError, refuse_packed};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct StatusArgs {
+pub(in crate::cli) struct StatusArgs {
     file: PathBuf,
     #[arg(short, long, value_enum, default_value_t)]
     write_out: Format,
@@ -20,7 +22,7 @@ pub(super) struct StatusArgs {
 #[command(
     after_help = "Each problem is printed with its location. Exit code: 0 no problems, 1 otherwise."
 )]
-pub(super) struct Verify {
+pub(in crate::cli) struct Verify {
     file: PathBuf,
     /// Accept a file without a hash, such as a copy of etcd's member/snap/db.
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
@@ -37,11 +39,11 @@ enum Format {
     Table,
 }
 
-pub(super) fn run_status(args: &StatusArgs) -> Result<String, Failure> {
+pub(super) fn run_status(args: &StatusArgs) -> Result<String> {
     refuse_packed(&args.file)?;
     let status = bolt::status(&args.file).map_err(|error| match error {
-        StorageError::Io { .. } => Failure::Storage(error),
-        _ => Failure::Damaged(error),
+        StorageError::Io { .. } => error.into(),
+        _ => anyhow!("snapshot file integrity check failed. 1 errors found.\n{error}"),
     })?;
     Ok(match args.write_out {
         Format::Simple => format!("{}\n", cells(&status).join(", ")),
@@ -106,34 +108,12 @@ fn table(cells: &[String; 5]) -> String {
     .concat()
 }
 
-/// Formats a size as etcdutl does: decimal units, with one decimal place below 10.
-pub(in crate::cli) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let mut unit = 0;
-    let mut scale = 1_u64;
-    while unit + 1 < UNITS.len() && bytes / scale >= 1000 {
-        scale *= 1000;
-        unit += 1;
-    }
-    let value = (bytes as f64 / scale as f64 * 10.0 + 0.5).floor() / 10.0;
-    if value < 10.0 {
-        format!("{value:.1} {}", UNITS[unit])
-    } else {
-        format!("{value:.0} {}", UNITS[unit])
-    }
-}
-
-pub(super) fn run_verify(args: &Verify) -> Result<String, Failure> {
+pub(super) fn run_verify(args: &Verify) -> Result<String> {
     refuse_packed(&args.file)?;
     let mut problems = Problems::default();
     let verified = match bolt::verify(&args.file, &mut problems) {
         Ok(verified) => Some(verified),
-        Err(StorageError::Io { op, path, source }) if problems.is_empty() => {
-            return Err(Failure::Storage(StorageError::Io { op, path, source }));
-        }
+        Err(error @ StorageError::Io { .. }) if problems.is_empty() => bail!(error),
         Err(error) => {
             problems.add(error.to_string());
             None
@@ -141,7 +121,7 @@ pub(super) fn run_verify(args: &Verify) -> Result<String, Failure> {
     };
     let file = args.file.display();
     if verified.as_ref().is_some_and(|v| !v.hashed) && !args.skip_hash_check {
-        problems.add(format!("{file}: {}", Failure::MissingHash));
+        problems.add(format!("{file}: {}", FileError::MissingHash));
     }
     if problems.is_empty()
         && let Some(v) = verified
@@ -155,29 +135,16 @@ pub(super) fn run_verify(args: &Verify) -> Result<String, Failure> {
             if v.hashed { "" } else { "; it has no hash" }
         ));
     }
-    Err(Failure::Problems(problems))
+    bail!(
+        "{} problems found:\n{}",
+        problems.len(),
+        problems.messages.join("\n")
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_read_as_etcdutl_prints_them() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (9, "9 B"),
-            (24_576, "25 kB"),
-            (999, "999 B"),
-            (1_000, "1.0 kB"),
-            (9_949, "9.9 kB"),
-            (9_951, "10 kB"),
-            (20_480_000, "20 MB"),
-            (2_147_483_648, "2.1 GB"),
-        ] {
-            assert_eq!(human_bytes(bytes), text, "{bytes}");
-        }
-    }
 
     #[test]
     fn the_table_is_etcdutls() {

@@ -7,12 +7,13 @@ use ballast_storage::backend::Kind;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
 
-use super::{Failure, check_hash, open_complete, refuse_packed};
-use crate::cli::target::{Staging, TargetArgs, check_free};
+use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
+use crate::offline::snapshot_file::{FileError, check_hash, open_complete, refuse_packed};
+use crate::offline::staging::{Staging, check_free};
 
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
-pub(super) struct Restore {
+pub(in crate::cli) struct Restore {
     file: PathBuf,
     /// The member's WAL directory, which must not exist yet.
     #[arg(long, default_value = "")]
@@ -37,7 +38,7 @@ pub(super) struct Restore {
     #[arg(long)]
     skip_unknown: bool,
     /// The engine of the database: redb or sled.
-    #[arg(long, value_parser = crate::cli::storage_engine, default_value_t)]
+    #[arg(long, value_parser = storage_engine, default_value_t)]
     storage_engine: Kind,
     /// Accepted for compatibility with etcdutl; has no effect.
     #[arg(long, default_value_t = 0)]
@@ -49,17 +50,19 @@ pub(super) struct Restore {
 pub(super) fn run_restore(args: &Restore) -> Result<String> {
     if (args.bump_revision > 0) != args.mark_compacted {
         let text = "--mark-compacted required if --revision-bump > 0";
-        bail!(Failure::BadArgs(text.to_owned()));
+        bail!(BadArgs(text.to_owned()));
     }
     let target = args.target.resolve();
-    let target = target.map_err(|error| Failure::BadArgs(error.to_string()))?;
+    let target = target.map_err(|error| BadArgs(error.to_string()))?;
     if Path::new(&args.wal_dir).exists() {
-        bail!(Failure::WalDirExists(args.wal_dir.clone().into()));
+        bail!("wal-dir {:?} exists", args.wal_dir);
     }
     let data_dir = &target.data_dir;
     check_free(data_dir)?;
     refuse_packed(&args.file)?;
-    check_hash(&args.file, args.skip_hash_check).map_err(|why| explain(why, &args.file))?;
+    if !args.skip_hash_check {
+        check_hash(&args.file).map_err(|why| explain(why, &args.file))?;
+    }
     let file = BoltFile::open(&args.file)?;
     let options = RestoreOptions {
         cluster_id: target.cluster_id(&[]),
@@ -91,12 +94,12 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
 }
 
 /// Adds to etcdutl's text for a missing or wrong hash what is the matter with the file.
-fn explain(failure: Failure, path: &Path) -> anyhow::Error {
+fn explain(failure: FileError, path: &Path) -> anyhow::Error {
     let file = path.display();
     match (failure, open_complete(path)) {
-        (failure @ Failure::Storage(_), _) => failure.into(),
+        (failure @ FileError::Storage(_), _) => failure.into(),
         (failure, Err(cause)) => cause.context(failure),
-        (failure @ Failure::MissingHash, Ok(_)) => anyhow!(
+        (failure @ FileError::MissingHash, Ok(_)) => anyhow!(
             "{failure}: {file} has all of its pages, so its end is cut off, or it is a copy of \
              etcd's member/snap/db"
         ),
@@ -128,17 +131,19 @@ fn summary(report: &RestoreReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
+    use clap::Parser;
 
     use super::*;
-    use crate::cli::snapshot::{Args, Command};
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        restore: Restore,
+    }
 
     fn restore_args(words: &[&str]) -> Restore {
-        let line = ["ballast snapshot", "restore", "f"].iter().chain(words);
-        match Args::try_parse_from(line).unwrap().command {
-            Command::Restore(restore) => restore,
-            other => panic!("{other:?}"),
-        }
+        let line = ["restore", "f"].iter().chain(words);
+        Line::try_parse_from(line).unwrap().restore
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Computes a snapshot file's hash, revision, key count and size, and verifies its SHA-256.
 //!
 //! Promises: the figures equal those of `etcdutl snapshot status` for the same file.
-//! Not here: printing (`server/src/cli/snapshot.rs`).
+//! Not here: printing (`server/src/cli/snapshot/inspect.rs`).
 //!
 //! etcd: etcdutl/snapshot/v3_snapshot.go.
 

@@ -12,7 +12,7 @@
 //! written, so a restored database opens. The database is published only after the last batch. An
 //! unknown bucket or entry is refused, unless the caller of [`restore`] asks to leave it out.
 //!
-//! Not here: the file's SHA-256 and command-line options (`server/src/cli/snapshot.rs`).
+//! Not here: the file's SHA-256 and command-line options (`server/src/cli/snapshot/restore.rs`).
 //!
 //! etcd: Restore in etcdutl/snapshot/v3_snapshot.go, and its way of bumping the revision.
 

@@ -14,8 +14,8 @@ use ballast_storage::LogPosition;
 use prost::Message;
 use serde_json::{Map, Value, json};
 
-use crate::cli::etcd_wal::ConfState;
-use crate::cli::target::Target;
+use super::etcd_wal::ConfState;
+use crate::offline::target::Target;
 
 #[derive(Message)]
 struct Checksummed {

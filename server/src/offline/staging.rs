@@ -1,4 +1,4 @@
-//! Describes the member that a restore, import, export or mirror creates, and stages its directory.
+//! Stages the data directory that a restore, import, export or mirror creates.
 //!
 //! Promises: the directory `member` appears by one rename, when it is complete and synced. A failed
 //! command removes what it staged, and two commands cannot stage in one data directory.
@@ -7,98 +7,14 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use ballast_api::etcdserverpb::Member;
 use ballast_storage::dirs;
 
-use crate::cluster;
-use crate::config::{Config, flags};
 use crate::data_dir::{self, DIR_MODE, RESTORING};
 
 const LOCK: &str = "lock";
 const SCRATCH: &str = "scratch";
 
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "The new member")]
-pub(super) struct TargetArgs {
-    /// The data directory to create. Defaults to `NAME.etcd`.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    data_dir: String,
-    /// This member's name.
-    #[arg(long, default_value = flags::NAME.default)]
-    name: String,
-    /// The members of the new cluster, as name=URL.
-    #[arg(long, default_value = flags::INITIAL_CLUSTER.default)]
-    initial_cluster: String,
-    /// Makes the IDs of the new cluster and its members unique.
-    #[arg(long, default_value = flags::INITIAL_CLUSTER_TOKEN.default)]
-    initial_cluster_token: String,
-    /// This member's peer URLs.
-    #[arg(long, default_value = flags::INITIAL_ADVERTISE_PEER_URLS.default)]
-    initial_advertise_peer_urls: String,
-}
-
-/// A member of a new cluster.
-#[derive(Debug)]
-pub(super) struct Target {
-    pub(super) data_dir: PathBuf,
-    pub(super) member_id: u64,
-    pub(super) members: Vec<Member>,
-}
-
-impl TargetArgs {
-    /// Validates the flags by the server's rules.
-    pub(super) fn resolve(&self) -> Result<Target> {
-        let given = [
-            (flags::NAME, &self.name),
-            (flags::DATA_DIR, &self.data_dir),
-            (flags::INITIAL_CLUSTER, &self.initial_cluster),
-            (flags::INITIAL_CLUSTER_TOKEN, &self.initial_cluster_token),
-            (
-                flags::INITIAL_ADVERTISE_PEER_URLS,
-                &self.initial_advertise_peer_urls,
-            ),
-        ];
-        let words: Vec<String> = given
-            .iter()
-            .filter(|(_, value)| !value.is_empty())
-            .map(|(flag, value)| format!("--{}={value}", flag.name))
-            .collect();
-        // ETCD_ variables configure servers, not tools.
-        let mut config = Config::load(&words, &[]).map_err(anyhow::Error::msg)?;
-        // Unlike a server, a tool does not derive the list from the member's name.
-        if !self.initial_cluster.is_empty() {
-            config
-                .initial_cluster
-                .text
-                .clone_from(&self.initial_cluster);
-        }
-        let listed = config
-            .initial_cluster
-            .members()
-            .map_err(anyhow::Error::msg)?;
-        let members = cluster::founders(&listed, &config.initial_cluster_token);
-        let own = members.iter().find(|member| member.name == config.name);
-        Ok(Target {
-            data_dir: config.data_dir,
-            member_id: own.map_or(0, |member| member.id),
-            members,
-        })
-    }
-}
-
-impl Target {
-    pub(super) fn member_ids(&self) -> Vec<u64> {
-        self.members.iter().map(|member| member.id).collect()
-    }
-
-    /// Without `contents` this is etcd's cluster ID. With numbers that describe the data, members
-    /// that were given different data refuse each other; Raft would take them to be equal.
-    pub(super) fn cluster_id(&self, contents: &[u64]) -> u64 {
-        cluster::cluster_id(&[&self.member_ids(), contents].concat())
-    }
-}
-
-pub(super) fn check_free(data_dir: &Path) -> Result<()> {
+pub(crate) fn check_free(data_dir: &Path) -> Result<()> {
     ensure!(
         data_dir::is_free(data_dir),
         "data-dir \"{}\" not empty or could not be read",
@@ -109,7 +25,7 @@ pub(super) fn check_free(data_dir: &Path) -> Result<()> {
 
 /// A locked directory that becomes `member`.
 #[derive(Debug)]
-pub(super) struct Staging {
+pub(crate) struct Staging {
     data_dir: PathBuf,
     path: PathBuf,
     created_data_dir: bool,
@@ -119,7 +35,7 @@ pub(super) struct Staging {
 
 impl Staging {
     /// An empty directory, which is removed again unless it is published.
-    pub(super) fn temporary(data_dir: &Path) -> Result<Self> {
+    pub(crate) fn temporary(data_dir: &Path) -> Result<Self> {
         check_free(data_dir)?;
         let mut staging = Self::resumable(data_dir, RESTORING)?;
         staging.remove_on_drop = true;
@@ -135,7 +51,7 @@ impl Staging {
 
     /// The directory `name`, with what an earlier command left in it. If it is new, it is removed
     /// again unless it is kept or published.
-    pub(super) fn resumable(data_dir: &Path, name: &str) -> Result<Self> {
+    pub(crate) fn resumable(data_dir: &Path, name: &str) -> Result<Self> {
         let (path, created_data_dir) = (data_dir.join(name), !data_dir.exists());
         let is_new = !path.exists();
         if is_new {
@@ -162,26 +78,26 @@ impl Staging {
         })
     }
 
-    pub(super) fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         self.remove_on_drop = false;
     }
 
-    pub(super) fn join(&self, name: &str) -> PathBuf {
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
     /// An empty directory for large intermediate files, on the data's own disk.
-    pub(super) fn scratch(&self) -> Result<PathBuf> {
+    pub(crate) fn scratch(&self) -> Result<PathBuf> {
         self.remove_scratch()?;
         dirs::make(&self.join(SCRATCH), DIR_MODE)?;
         Ok(self.join(SCRATCH))
     }
 
-    pub(super) fn remove_scratch(&self) -> Result<()> {
+    pub(crate) fn remove_scratch(&self) -> Result<()> {
         remove(&self.join(SCRATCH))
     }
 
-    pub(super) fn publish(mut self) -> Result<()> {
+    pub(crate) fn publish(mut self) -> Result<()> {
         self.remove_scratch()?;
         dirs::sync(&self.path)?;
         rename(&self.path, &self.data_dir.join("member"))?;
@@ -200,12 +116,12 @@ impl Drop for Staging {
 }
 
 /// Renames a file or a directory, and syncs its new name.
-pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).with_context(|| format!("rename to {}", to.display()))?;
     Ok(dirs::sync(parent(to))?)
 }
 
-pub(super) fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
@@ -213,7 +129,7 @@ pub(super) fn parent(path: &Path) -> &Path {
 }
 
 /// Copies a file or a tree. The copy is writable even if the original is not.
-pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     let failed = || format!("copy {} to {}", from.display(), to.display());
     if !from.is_dir() {
         let copied =

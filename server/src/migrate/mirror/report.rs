@@ -11,14 +11,14 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_storage::dirs;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::target;
 use crate::clock::Clock;
 use crate::data_dir::MIRRORING;
+use crate::offline::staging;
 
 pub(super) const FILE: &str = "mirror.json";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// Random; distinguishes this mirror's alarm.
     pub(super) mirror_id: u32,
     pub(super) source_cluster_id: String,
@@ -59,7 +59,7 @@ pub(super) fn now() -> String {
 
 impl Report {
     /// The report of a mirror, before or after its cut-over.
-    pub(super) fn find(data_dir: &Path) -> Result<Self> {
+    pub(crate) fn find(data_dir: &Path) -> Result<Self> {
         let paths = [MIRRORING, "member"].map(|dir| data_dir.join(dir).join(FILE));
         let path = paths.iter().find(|path| path.try_exists().unwrap_or(true));
         Self::load(path.with_context(|| format!("{} holds no mirror", data_dir.display()))?)
@@ -74,10 +74,10 @@ impl Report {
         let part = path.with_extension("part");
         fs::write(&part, self.to_json()).with_context(|| format!("write {}", part.display()))?;
         dirs::sync(&part)?;
-        target::rename(&part, path)
+        staging::rename(&part, path)
     }
 
-    pub(super) fn to_json(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("strings and numbers have a JSON form") + "\n"
     }
 
@@ -90,7 +90,7 @@ impl Report {
         self.last_check = Some(check);
     }
 
-    pub(super) fn verdict(&self) -> Result<()> {
+    pub(crate) fn verdict(&self) -> Result<()> {
         ensure!(
             self.checks > 0,
             "the mirror has not been compared with its source yet"

@@ -18,9 +18,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::Import;
 use super::old_state::OldState;
-use crate::cli::etcd_snap;
-use crate::cli::etcd_wal::{Logged, Tail};
-use crate::cli::offline::Replay;
+use crate::migrate::etcd_snap;
+use crate::migrate::etcd_wal::{Logged, Tail};
+use crate::offline::replay::Replay;
 use crate::raft::entry::decode_command;
 
 /// etcd's default `--bcrypt-cost`.

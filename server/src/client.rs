@@ -1,26 +1,29 @@
-//! Connects a command to a running store, as etcdctl's flags in `client/args.rs` describe it.
+//! Connects to a client port of etcd or Ballast and logs in, for the tools and for discovery.
 //!
-//! Promises: an error names the endpoint. A dead connection is detected by pings, so no call waits
-//! on one for ever. Passwords and tokens are never printed.
+//! Promises: an error names the endpoint. Passwords and tokens are never printed.
+//!
+//! Not here: etcdctl's flags (`cli/connect.rs`), and connections between members (`peer/`).
 //!
 //! etcd: client/v3/client.go.
 
-mod args;
-
-use std::io;
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb::auth_client::AuthClient;
 use ballast_api::etcdserverpb::lease_client::LeaseClient;
-use ballast_api::etcdserverpb::{AuthenticateRequest, LeaseTimeToLiveRequest};
+use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use ballast_api::etcdserverpb::{AuthenticateRequest, LeaseTimeToLiveRequest, SnapshotRequest};
 use ballast_api::leasepb::Lease;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -31,14 +34,14 @@ use tower::service_fn;
 use crate::net::url::Url;
 use crate::peer::{Dial, channel};
 use crate::tls::{Tls, TlsError};
-use args::Secret;
-pub(super) use args::{ClientArgs, flags_behind_command};
 
 /// By default etcd disconnects a client that pings more often than every five seconds.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// kine's answer to LeaseTimeToLive.
 const KINE_HAS_NO_TTL: &str = "lease time to live is not supported";
 const CONCURRENT_CALLS: usize = 64;
+/// Only the owner may read a store.
+const SNAPSHOT_MODE: u32 = 0o600;
 /// The refusals after which a new token helps.
 const STALE_TOKEN: [EtcdError; 3] = [
     EtcdError::InvalidAuthToken,
@@ -47,11 +50,11 @@ const STALE_TOKEN: [EtcdError; 3] = [
 ];
 
 /// What a generated client is built on, as in `KvClient::new(channel)`.
-pub(super) type Channel = InterceptedService<transport::Channel, Token>;
+pub(crate) type Channel = InterceptedService<transport::Channel, Token>;
 
 /// Why a connection or a call failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ClientError {
+pub(crate) enum ClientError {
     #[error("{0}")]
     BadArgs(String),
     #[error(transparent)]
@@ -68,16 +71,16 @@ pub(super) enum ClientError {
 
 impl ClientError {
     /// Whether the member answered with this error.
-    pub(super) fn is(&self, error: EtcdError) -> bool {
+    pub(crate) fn is(&self, error: EtcdError) -> bool {
         self.says(error.text())
     }
 
-    pub(super) fn says(&self, text: &str) -> bool {
+    pub(crate) fn says(&self, text: &str) -> bool {
         matches!(self, Self::Call { status, .. } if status.message() == text)
     }
 
     /// Whether the connection or the member failed, rather than refused the request.
-    pub(super) fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(_) | Self::Timeout(_) => true,
             Self::Call { status, .. } => matches!(
@@ -93,80 +96,67 @@ impl ClientError {
     }
 }
 
-/// From now on SIGINT and SIGTERM complete the returned future instead of ending the process.
-pub(super) fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-/// Lets a command that must undo or finish its work outlive its terminal. Tokio never removes the
-/// handler.
-pub(super) fn survive_hangup() -> io::Result<()> {
-    signal(SignalKind::hangup()).map(drop)
-}
-
 /// A runtime whose worker drives the connections, so the future given to `block_on` may block.
-pub(super) fn runtime() -> Result<Runtime, ClientError> {
+pub(crate) fn runtime() -> Result<Runtime, ClientError> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let built = builder.worker_threads(1).enable_all().build();
     built.map_err(ClientError::Runtime)
 }
 
-impl ClientArgs {
-    /// Connects to the first endpoint that accepts, and authenticates if a user is given.
-    pub(super) async fn connect(&self) -> Result<Connection, ClientError> {
-        let login = self.login()?;
-        let mut failures = Vec::new();
-        for url in self.urls().await? {
-            match self.dial(&url, self.tls(&url)?).await {
-                Ok(channel) => {
-                    let connection = Connection {
-                        endpoint: url.to_string(),
-                        channel,
-                        login,
-                        token: Token::default(),
-                        timeout: self.command_timeout,
-                    };
-                    if let Some(token) = self.token() {
-                        connection.set_token(token)?;
-                    }
-                    connection.in_time(connection.authenticate()).await??;
-                    return Ok(connection);
-                }
-                Err(error) => failures.push(describe(&url, &error)),
-            }
-        }
-        Err(ClientError::Unreachable(failures.join("; ")))
-    }
+/// Text that `Debug` does not show.
+#[derive(Clone)]
+pub(crate) struct Secret(pub(crate) String);
 
-    async fn dial(
-        &self,
-        url: &Url,
-        tls: Option<Arc<Tls>>,
-    ) -> Result<transport::Channel, transport::Error> {
-        let (url, dial) = (url.clone(), Dial::new(tls, self.keepalive_timeout));
-        let connector = service_fn(move |_| {
-            let (url, dial) = (url.clone(), dial.clone());
-            async move { channel::connect(&url, &dial).await.map(TokioIo::new) }
-        });
-        // The URI is a placeholder: the connector has the address.
-        let mut endpoint = Endpoint::from_static("http://member");
-        if !self.dial_timeout.is_zero() {
-            endpoint = endpoint.connect_timeout(self.dial_timeout);
-        }
-        if !self.keepalive_time.is_zero() && !self.keepalive_timeout.is_zero() {
-            endpoint = endpoint
-                .http2_keep_alive_interval(self.keepalive_time.max(PING_INTERVAL_MIN))
-                .keep_alive_timeout(self.keepalive_timeout);
-        }
-        endpoint.connect_with_connector(connector).await
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self(text)
     }
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
+
+/// How a client says who it is, besides its certificate.
+#[derive(Clone, Debug)]
+pub(crate) enum Credentials {
+    Login { name: String, password: Secret },
+    Token(Secret),
+}
+
+/// How to connect. A duration of zero means no limit, or no pings.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Options {
+    pub(crate) credentials: Option<Credentials>,
+    pub(crate) dial_timeout: Duration,
+    pub(crate) call_timeout: Duration,
+    pub(crate) ping_interval: Duration,
+    pub(crate) ping_timeout: Duration,
+}
+
+async fn dial(
+    url: &Url,
+    tls: Option<Arc<Tls>>,
+    options: &Options,
+) -> Result<transport::Channel, transport::Error> {
+    let (url, dial) = (url.clone(), Dial::new(tls, options.ping_timeout));
+    let connector = service_fn(move |_| {
+        let (url, dial) = (url.clone(), dial.clone());
+        async move { channel::connect(&url, &dial).await.map(TokioIo::new) }
+    });
+    // The URI is a placeholder: the connector has the address.
+    let mut endpoint = Endpoint::from_static("http://member");
+    if !options.dial_timeout.is_zero() {
+        endpoint = endpoint.connect_timeout(options.dial_timeout);
+    }
+    if !options.ping_interval.is_zero() && !options.ping_timeout.is_zero() {
+        endpoint = endpoint
+            .http2_keep_alive_interval(options.ping_interval.max(PING_INTERVAL_MIN))
+            .keep_alive_timeout(options.ping_timeout);
+    }
+    endpoint.connect_with_connector(connector).await
 }
 
 /// Names the URL and the root cause, because tonic's own text is only "transport error".
@@ -181,7 +171,7 @@ fn describe(url: &Url, error: &(dyn std::error::Error + 'static)) -> String {
 
 /// A connection to one member.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     endpoint: String,
     channel: transport::Channel,
     login: Option<(String, Secret)>,
@@ -191,8 +181,33 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Gives `work` up when `--command-timeout` expires.
-    pub(super) async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
+    /// Connects, and logs in if there is a user.
+    pub(crate) async fn open(
+        url: &Url,
+        tls: Option<Arc<Tls>>,
+        options: &Options,
+    ) -> Result<Self, ClientError> {
+        let dialed = dial(url, tls, options).await;
+        let mut connection = Self {
+            endpoint: url.to_string(),
+            channel: dialed.map_err(|error| ClientError::Unreachable(describe(url, &error)))?,
+            login: None,
+            token: Token::default(),
+            timeout: options.call_timeout,
+        };
+        match options.credentials.clone() {
+            Some(Credentials::Login { name, password }) => {
+                connection.login = Some((name, password));
+            }
+            Some(Credentials::Token(Secret(token))) => connection.set_token(&token)?,
+            None => {}
+        }
+        connection.in_time(connection.authenticate()).await??;
+        Ok(connection)
+    }
+
+    /// Gives `work` up when the timeout of a call expires.
+    pub(crate) async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
         if self.timeout.is_zero() {
             return Ok(work.await);
         }
@@ -200,8 +215,8 @@ impl Connection {
         done.map_err(|_| ClientError::Timeout(self.endpoint.clone()))
     }
 
-    /// Makes a call within `--command-timeout`. For a stream, that limits only its opening.
-    pub(super) async fn call<T>(
+    /// Makes a call within the timeout. For a stream, that limits only its opening.
+    pub(crate) async fn call<T>(
         &self,
         call: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
     ) -> Result<T, ClientError> {
@@ -210,7 +225,7 @@ impl Connection {
 
     /// Makes a call without a timeout: a write that was given up could take effect after the
     /// command has undone it. If the token has expired, authenticates and repeats the call once.
-    pub(super) async fn call_to_the_end<T>(
+    pub(crate) async fn call_to_the_end<T>(
         &self,
         call: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
     ) -> Result<T, ClientError> {
@@ -229,7 +244,7 @@ impl Connection {
     }
 
     /// Looks up the TTL that each lease was granted with. It is 0 for a lease that has ended.
-    pub(super) async fn leases(
+    pub(crate) async fn leases(
         &self,
         ids: impl Iterator<Item = i64>,
     ) -> Result<Vec<Lease>, ClientError> {
@@ -250,8 +265,34 @@ impl Connection {
         lookups.buffered(CONCURRENT_CALLS).try_collect().await
     }
 
+    /// Downloads the snapshot to `path` and syncs it. Returns the storage version that the member
+    /// reports.
+    pub(crate) async fn download_snapshot(&self, path: &Path) -> anyhow::Result<String> {
+        let failed = |op| move || format!("{op} {}", path.display());
+        let status = |status| self.error(status);
+        let request = async |channel| {
+            let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
+            client.snapshot(SnapshotRequest {}).await
+        };
+        let mut chunks = self.call(request).await?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(SNAPSHOT_MODE)
+            .open(path)
+            .with_context(failed("open"))?;
+        let mut version = String::new();
+        while let Some(chunk) = chunks.message().await.map_err(status)? {
+            file.write_all(&chunk.blob).with_context(failed("write"))?;
+            version = chunk.version;
+        }
+        file.sync_all().with_context(failed("sync"))?;
+        Ok(version)
+    }
+
     /// Adds the endpoint to an error, such as one from a response stream.
-    pub(super) fn error(&self, status: Status) -> ClientError {
+    pub(crate) fn error(&self, status: Status) -> ClientError {
         let endpoint = self.endpoint.clone();
         ClientError::Call { endpoint, status }
     }
@@ -286,7 +327,7 @@ impl Connection {
 
 /// Adds the current auth token to each request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Token(Arc<Mutex<Option<AsciiMetadataValue>>>);
+pub(crate) struct Token(Arc<Mutex<Option<AsciiMetadataValue>>>);
 
 impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {

@@ -13,7 +13,7 @@ use ballast_api::etcdserverpb::alarm_request::AlarmAction;
 use ballast_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use ballast_api::etcdserverpb::{AlarmRequest, AlarmType};
 
-use crate::cli::client::Connection;
+use crate::client::Connection;
 
 /// The upper half of the member ID in a mirror's alarm.
 const MARK: u64 = 0xba11_a570;

@@ -27,10 +27,10 @@ use tonic::Code;
 
 use super::feed::Feed;
 use super::report::{self, AuthState, Check, Report};
-use crate::cli::client::{ClientError, Connection};
-use crate::cli::target::{self, Staging};
-use crate::cli::{offline, snapshot};
+use crate::client::{ClientError, Connection};
 use crate::data_dir::MIRRORING;
+use crate::offline::staging::{self, Staging};
+use crate::offline::{database, snapshot_file};
 
 /// How long a comparison waits for the source to finish a compaction that affects its hash.
 const COMPACTION_WAIT_SECS: u32 = 60;
@@ -59,7 +59,7 @@ impl Mirror {
                 ..Report::default()
             }
         };
-        let store = db.exists().then(|| offline::open(&db)).transpose()?;
+        let store = db.exists().then(|| database::open(&db)).transpose()?;
         Ok(Self {
             store,
             staging,
@@ -123,15 +123,15 @@ impl Mirror {
         tracing::info!(revision = restored.revision, "copied the source");
         self.close()?;
         if db.exists() {
-            target::rename(&db, &scratch.join("old"))?;
+            staging::rename(&db, &scratch.join("old"))?;
         }
-        target::rename(&scratch.join("new"), &db)?;
+        staging::rename(&scratch.join("new"), &db)?;
         self.staging.keep();
         self.staging.remove_scratch()?;
         self.report.auth = Some(auth);
         self.report.snapshots += 1;
         self.save_report()?;
-        Ok(Arc::clone(self.store.insert(offline::open(&db)?)))
+        Ok(Arc::clone(self.store.insert(database::open(&db)?)))
     }
 }
 
@@ -215,7 +215,7 @@ impl<'a> Session<'a> {
             txn.compact(theirs.compact_revision)?;
             txn.commit();
         }
-        Ok((theirs, offline::current_hash(&self.store)?))
+        Ok((theirs, database::current_hash(&self.store)?))
     }
 
     /// Catches up in everything, syncs the database, and fails unless the hashes are equal.
@@ -269,7 +269,7 @@ impl<'a> Session<'a> {
                 lease.encode_to_vec().into(),
             )
         });
-        offline::replace_table(&self.store, Table::Lease, entries)
+        database::replace_table(&self.store, Table::Lease, entries)
     }
 
     /// Returns once the copy is current: the fence does not stop changes to users and roles.
@@ -280,9 +280,9 @@ impl<'a> Session<'a> {
                 return Ok(());
             }
             let file = download(self.source, &self.mirror.staging.scratch()?).await?;
-            for table in offline::AUTH_TABLES {
+            for table in database::AUTH_TABLES {
                 let bucket = etcd::bucket_of(table).expect("etcd has a bucket for each auth table");
-                offline::replace_table(&self.store, table, file.entries(bucket)?)?;
+                database::replace_table(&self.store, table, file.entries(bucket)?)?;
             }
             self.store.flush()?;
             self.mirror.report.auth = state;
@@ -294,8 +294,8 @@ impl<'a> Session<'a> {
 async fn download(source: &Connection, dir: &Path) -> Result<BoltFile> {
     tracing::info!("downloading a snapshot of the source");
     let path = dir.join("snapshot.db");
-    snapshot::download(source, &path).await?;
-    snapshot::open_verified(&path)
+    source.download_snapshot(&path).await?;
+    snapshot_file::open_verified(&path)
 }
 
 /// Makes a linearizable read at `revision`, where 0 is the current one.

@@ -1,4 +1,4 @@
-//! Reads etcdctl's connection flags and their `ETCDCTL_` variables.
+//! Connects a tool to a running store, by etcdctl's flags and their `ETCDCTL_` variables.
 //!
 //! Promises: a flag wins over its variable, and an empty variable counts as unset. Passwords and
 //! tokens are never printed.
@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args as _};
 
-use super::ClientError;
+use crate::client::{ClientError, Connection, Credentials, Options, Secret};
 use crate::config::syntax;
 use crate::net::srv;
 use crate::net::url::Url;
@@ -21,10 +21,10 @@ use crate::tls::Tls;
 use crate::tls::options::TlsOptions;
 
 // Not a doc comment, which clap would print as the description of each command that includes it.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection (each flag can also be set as ETCDCTL_<FLAG>)")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
-pub(in crate::cli) struct ClientArgs {
+pub(super) struct ClientArgs {
     /// The client URLs of members, separated by commas.
     #[arg(long, env = if_set("ETCDCTL_ENDPOINTS"), hide_env = true)]
     #[arg(default_value = "127.0.0.1:2379", value_delimiter = ',')]
@@ -74,19 +74,19 @@ pub(in crate::cli) struct ClientArgs {
     /// How long to wait for a connection to one endpoint; 0 for no limit.
     #[arg(long, env = if_set("ETCDCTL_DIAL_TIMEOUT"), hide_env = true)]
     #[arg(default_value = "5s", value_parser = duration_or_zero)]
-    pub(super) dial_timeout: Duration,
+    dial_timeout: Duration,
     /// How long to wait for the answer to a read, or for all of `snapshot save`; 0 for no limit.
     #[arg(long, env = if_set("ETCDCTL_COMMAND_TIMEOUT"), hide_env = true)]
     #[arg(default_value = "0", value_parser = duration_or_zero)]
-    pub(super) command_timeout: Duration,
+    command_timeout: Duration,
     /// The time between pings, at least 10s; 0 for no pings.
     #[arg(long, env = if_set("ETCDCTL_KEEPALIVE_TIME"), hide_env = true)]
     #[arg(default_value = "10s", value_parser = duration_or_zero)]
-    pub(super) keepalive_time: Duration,
+    keepalive_time: Duration,
     /// How long to wait for the answer to a ping; 0 for no pings.
     #[arg(long, env = if_set("ETCDCTL_KEEPALIVE_TIMEOUT"), hide_env = true)]
     #[arg(default_value = "30s", value_parser = duration_or_zero)]
-    pub(super) keepalive_timeout: Duration,
+    keepalive_timeout: Duration,
     /// Accepted for compatibility with etcdctl; has no effect.
     #[arg(long)]
     max_request_bytes: Option<u64>,
@@ -98,9 +98,6 @@ pub(in crate::cli) struct ClientArgs {
     #[arg(default_missing_value = "true", default_value = "false")]
     #[arg(value_parser = BoolishValueParser::new())]
     debug: bool,
-    /// How many endpoints go to the end of the list.
-    #[arg(skip)]
-    rotation: usize,
 }
 
 /// Keeps clap from taking an empty variable for a value.
@@ -119,30 +116,36 @@ fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {
     syntax::parse_duration(text).ok_or("must be a duration, such as 500ms, 30s or 1h")
 }
 
-/// Text that `Debug` does not show.
-#[derive(Clone)]
-pub(super) struct Secret(pub(super) String);
-
-impl From<String> for Secret {
-    fn from(text: String) -> Self {
-        Self(text)
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("(hidden)")
-    }
-}
-
 impl ClientArgs {
-    /// Makes the next connection try the endpoint after the one that was tried first.
-    pub(in crate::cli) fn prefer_next_endpoint(&mut self) {
-        self.rotation += 1;
+    /// Connects to the first endpoint that accepts.
+    pub(super) async fn connect(&self) -> Result<Connection, ClientError> {
+        self.connect_from(0).await
+    }
+
+    /// Tries the endpoints from the one at `first`, which wraps around.
+    pub(super) async fn connect_from(&self, first: usize) -> Result<Connection, ClientError> {
+        let options = Options {
+            credentials: self.credentials()?,
+            dial_timeout: self.dial_timeout,
+            call_timeout: self.command_timeout,
+            ping_interval: self.keepalive_time,
+            ping_timeout: self.keepalive_timeout,
+        };
+        let mut urls = self.urls().await?;
+        let first = first % urls.len();
+        urls.rotate_left(first);
+        let mut failures = Vec::new();
+        for url in urls {
+            match Connection::open(&url, self.tls(&url)?, &options).await {
+                Err(ClientError::Unreachable(why)) => failures.push(why),
+                opened => return opened,
+            }
+        }
+        Err(ClientError::Unreachable(failures.join("; ")))
     }
 
     /// The endpoints as they were written or discovered. There is at least one.
-    pub(in crate::cli) async fn endpoints(&self) -> Result<Vec<String>, ClientError> {
+    pub(super) async fn endpoints(&self) -> Result<Vec<String>, ClientError> {
         if let Some(domain) = self.discovery_srv.as_deref().filter(|it| !it.is_empty()) {
             let urls = self.discovered_urls(domain).await?;
             return Ok(urls.iter().map(Url::to_string).collect());
@@ -155,9 +158,8 @@ impl ClientArgs {
         Ok(listed)
     }
 
-    /// The endpoints in the order in which they are tried. As in etcdctl, one without a scheme
-    /// uses TLS if any flag asks for it.
-    pub(super) async fn urls(&self) -> Result<Vec<Url>, ClientError> {
+    /// As in etcdctl, an endpoint without a scheme uses TLS if any flag asks for it.
+    async fn urls(&self) -> Result<Vec<Url>, ClientError> {
         let secure = self.cacert.is_some()
             || self.cert.is_some()
             || self.insecure_skip_tls_verify
@@ -171,10 +173,7 @@ impl ClientArgs {
             let url = Url::parse(&format!("{scheme}{}", endpoint.trim_end_matches('/')));
             url.map_err(ClientError::BadArgs)
         };
-        let mut endpoints = self.endpoints().await?;
-        let first = self.rotation % endpoints.len();
-        endpoints.rotate_left(first);
-        endpoints.iter().map(url).collect()
+        self.endpoints().await?.iter().map(url).collect()
     }
 
     async fn discovered_urls(&self, domain: &str) -> Result<Vec<Url>, ClientError> {
@@ -201,15 +200,13 @@ impl ClientArgs {
         Ok(urls)
     }
 
-    pub(super) fn token(&self) -> Option<&str> {
+    /// A token wins over a user. With `--password`, a colon in `--user` is part of the name.
+    fn credentials(&self) -> Result<Option<Credentials>, ClientError> {
         let token = self.auth_jwt_token.as_ref().map(|token| token.0.trim());
-        token.filter(|token| !token.is_empty())
-    }
-
-    /// The name and the password. With `--password`, a colon in `--user` is part of the name.
-    pub(super) fn login(&self) -> Result<Option<(String, Secret)>, ClientError> {
-        let is_used = |user: &&Secret| !user.0.is_empty() && self.token().is_none();
-        let Some(Secret(user)) = self.user.as_ref().filter(is_used) else {
+        if let Some(token) = token.filter(|token| !token.is_empty()) {
+            return Ok(Some(Credentials::Token(Secret(token.into()))));
+        }
+        let Some(Secret(user)) = self.user.as_ref().filter(|user| !user.0.is_empty()) else {
             return Ok(None);
         };
         let (name, password) = match (&self.password, user.split_once(':')) {
@@ -223,11 +220,14 @@ impl ClientArgs {
                 ));
             }
         };
-        Ok(Some((name.into(), Secret(password.into()))))
+        Ok(Some(Credentials::Login {
+            name: name.into(),
+            password: Secret(password.into()),
+        }))
     }
 
     /// None for a plaintext URL, even if TLS files are given.
-    pub(super) fn tls(&self, url: &Url) -> Result<Option<Arc<Tls>>, ClientError> {
+    fn tls(&self, url: &Url) -> Result<Option<Arc<Tls>>, ClientError> {
         if !url.is_secure() {
             return Ok(None);
         }
@@ -242,7 +242,7 @@ impl ClientArgs {
 
 /// etcdctl takes connection flags before its command too. If `args` name a command that connects,
 /// this moves such flags behind it.
-pub(in crate::cli) fn flags_behind_command(args: Vec<String>) -> Vec<String> {
+pub(super) fn flags_behind_command(args: Vec<String>) -> Vec<String> {
     let known = ClientArgs::augment_args(clap::Command::new(""));
     let (mut command, mut flags, mut rest) = (Vec::new(), Vec::new(), args.iter().cloned());
     while let Some(word) = rest.next() {

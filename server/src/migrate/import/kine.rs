@@ -30,7 +30,7 @@ use rusqlite::{Connection, Row};
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::Import;
-use crate::cli::target;
+use crate::offline::staging;
 
 const COMPACT_KEY: &str = "compact_rev_key";
 const API_SERVER_COMPACT_KEY: &str = "compact_rev_key_apiserver";
@@ -95,7 +95,7 @@ fn open_copy(source: &Path, copy: &Path) -> Result<Connection> {
             PathBuf::from(name)
         };
         if with_suffix(source).try_exists()? {
-            target::copy(&with_suffix(source), &with_suffix(copy))?;
+            staging::copy(&with_suffix(source), &with_suffix(copy))?;
         }
     }
     refuse_if_open(source)?;

@@ -1,4 +1,4 @@
-//! `ballast mirror`: keeps a copy of a running etcd in a data directory, and cuts over to it.
+//! Keeps a copy of a running etcd in a data directory, and cuts over to it.
 //!
 //!     run       snapshot --> watch every revision --> compare HashKV, at intervals --> report
 //!     cutover   catch up --> make etcd refuse writes --> catch up, compare --> rename to `member`
@@ -15,112 +15,66 @@ mod report;
 mod session;
 
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::time::{sleep, timeout};
 
-use super::client::{self, ClientArgs, ClientError};
-use super::offline;
-use super::target::TargetArgs;
+use crate::client::{ClientError, Connection};
 use crate::clock::Clock;
 use crate::data_dir::MIRRORING;
+use crate::offline::database;
+use crate::offline::target::Target;
+use crate::signals;
 use fence::Fence;
-use report::Report;
+pub(crate) use report::Report;
 use session::{Mirror, Session};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps a copy of a running etcd, with the same revisions, and cuts over to it
-#[derive(Debug, clap::Parser)]
-pub(super) enum Args {
-    /// Starts or resumes a mirror, and compares it with etcd until it is stopped.
-    Run(Run),
-    /// Prints the results of the comparisons. Fails unless there were some and all were equal.
-    Report {
-        /// The mirror's directory.
-        #[arg(long)]
-        data_dir: PathBuf,
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
-    /// Makes etcd refuse writes, and turns the mirror into a member's data directory.
-    Cutover(Cutover),
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct Run {
-    /// The mirror's directory, which becomes the new member's data directory.
-    #[arg(long)]
-    data_dir: PathBuf,
-    /// The time between comparisons. Each makes etcd read its whole database.
-    #[arg(long, default_value = "5m", value_parser = super::duration)]
+/// Follows the source until a signal. `connect` takes the number of connections that have failed,
+/// so that it can begin with another endpoint.
+pub(crate) async fn run(
+    data_dir: &Path,
     check_interval: Duration,
-    #[command(flatten)]
-    source: ClientArgs,
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct Cutover {
-    /// Give up, and let etcd accept writes again, once it has refused them for this long.
-    #[arg(long, default_value = "2m", value_parser = super::duration)]
-    timeout: Duration,
-    #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    source: ClientArgs,
-}
-
-pub(super) fn run(args: &Args) -> Result<String> {
-    match args {
-        Args::Run(args) => client::runtime()?.block_on(run_until_stopped(args)),
-        Args::Cutover(args) => client::runtime()?.block_on(cut_over(args)),
-        Args::Report { data_dir, json } => {
-            let report = Report::find(data_dir)?;
-            super::print(&if *json {
-                report.to_json()
-            } else {
-                report.to_string()
-            });
-            report.verdict().map(|()| String::new())
-        }
-    }
-}
-
-async fn run_until_stopped(args: &Run) -> Result<String> {
-    let mut mirror = Mirror::open(&args.data_dir, &args.source.connect().await?).await?;
-    let stop = client::stop_signal()?;
+    connect: impl AsyncFn(usize) -> Result<Connection, ClientError>,
+) -> Result<Report> {
+    let mut mirror = Mirror::open(data_dir, &connect(0).await?).await?;
+    let stop = signals::stop_signal()?;
     tokio::select! {
-        error = follow_and_reconnect(&mut mirror, args) => return Err(error),
+        error = follow_and_reconnect(&mut mirror, check_interval, connect) => return Err(error),
         () = stop => {}
     }
     mirror.close()?;
-    Ok(mirror.report.to_string())
+    Ok(mirror.report)
 }
 
 /// Returns the first error that a new connection would not cure.
-async fn follow_and_reconnect(mirror: &mut Mirror, args: &Run) -> anyhow::Error {
-    let mut source = args.source.clone();
+async fn follow_and_reconnect(
+    mirror: &mut Mirror,
+    check_interval: Duration,
+    connect: impl AsyncFn(usize) -> Result<Connection, ClientError>,
+) -> anyhow::Error {
+    let mut failures = 0;
     loop {
-        let Err(error) = follow(mirror, &source, args.check_interval).await;
+        let attempt = async { follow(mirror, &connect(failures).await?, check_interval).await };
+        let Err(error) = attempt.await;
         if !error.downcast_ref().is_some_and(ClientError::is_transient) {
             return error;
         }
         tracing::warn!(%error, "failed to follow the mirror's source; reconnecting");
-        source.prefer_next_endpoint();
+        failures += 1;
         sleep(RETRY_INTERVAL).await;
     }
 }
 
 async fn follow(
     mirror: &mut Mirror,
-    source: &ClientArgs,
+    source: &Connection,
     interval: Duration,
 ) -> Result<Infallible> {
-    let source = source.connect().await?;
-    let mut session = Session::start(mirror, &source).await?;
+    let mut session = Session::start(mirror, source).await?;
     loop {
         session.check().await?;
         timeout(interval, session.apply_until(i64::MAX))
@@ -129,15 +83,19 @@ async fn follow(
     }
 }
 
-async fn cut_over(args: &Cutover) -> Result<String> {
-    let target = args.target.resolve()?;
+/// Gives up once the source has refused writes for `fence_timeout`. Returns a report for the user.
+pub(crate) async fn cut_over(
+    target: &Target,
+    fence_timeout: Duration,
+    connect: impl Future<Output = Result<Connection, ClientError>>,
+) -> Result<String> {
     // The mirror names its source, so a mistyped or forgotten flag cannot fence another cluster.
     ensure!(
         target.data_dir.join(MIRRORING).join(report::FILE).exists(),
         "{} holds no mirror: it is cut over already, or `ballast mirror run` has not copied to it",
         target.data_dir.display()
     );
-    let source = args.source.connect().await?;
+    let source = connect.await?;
     let mut mirror = Mirror::open(&target.data_dir, &source).await?;
     let fence = Fence::new(&source, mirror.report.mirror_id);
     fence.refuse_corrupt_source().await?;
@@ -148,8 +106,8 @@ async fn cut_over(args: &Cutover) -> Result<String> {
         .apply_until(session.source_revision().await?)
         .await?;
 
-    client::survive_hangup()?;
-    let stop = client::stop_signal()?;
+    signals::survive_hangup()?;
+    let stop = signals::stop_signal()?;
     let fenced_at = Clock::default().now();
     // Never cancelled: a request in flight could raise the alarm after its withdrawal.
     let raised = fence.raise().await;
@@ -160,11 +118,11 @@ async fn cut_over(args: &Cutover) -> Result<String> {
             fence.is_raised().await? && session.source_revision().await? == hash.hash_revision,
             "the alarm was disarmed during the cut-over"
         );
-        offline::assign(&session.store, hash, &target)
+        database::assign(&session.store, hash, target)
     };
     let finished = tokio::select! {
         finished = finish => finished,
-        () = sleep(args.timeout) => Err(anyhow!("--timeout has expired")),
+        () = sleep(fence_timeout) => Err(anyhow!("--timeout has expired")),
         () = stop => Err(anyhow!("interrupted")),
     };
     drop(session);

@@ -1,7 +1,7 @@
-//! Changes a database that no server has open: replays log entries, and assigns it to a new member.
+//! Changes a database that no server has open: replaces a table, or assigns it to a new member.
 //!
-//! Promises: entries take effect through the server's own applier. The database's log position
-//! stays as it is, so that a new database remains the state before its cluster's first entry.
+//! Promises: the database's log position stays as it is, so that a new database remains the state
+//! before its cluster's first entry.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,24 +9,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{HashKv, Store, StoreOptions};
 use ballast_storage::schema::Table;
 use bytes::Bytes;
 
 use super::target::Target;
-use crate::apply::{Applier, Apply as _};
 use crate::bootstrap::{Identity, save_identity};
-use crate::clock::Clock;
-use crate::command::Kind;
-use crate::lease::Lessor;
-use crate::replica::Replica;
 
-pub(super) const AUTH_TABLES: [Table; 3] = [Table::Auth, Table::AuthUser, Table::AuthRole];
+pub(crate) const AUTH_TABLES: [Table; 3] = [Table::Auth, Table::AuthUser, Table::AuthRole];
 
 /// Opens the existing database in `dir`, with small caches.
-pub(super) fn open(dir: &Path) -> Result<Arc<Store>> {
+pub(crate) fn open(dir: &Path) -> Result<Arc<Store>> {
     let store = Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine: current::find(dir)?.0,
@@ -41,36 +35,8 @@ pub(super) fn open(dir: &Path) -> Result<Arc<Store>> {
     Ok(store)
 }
 
-/// Applies the entries of a log that its database did not hold yet.
-#[derive(Debug)]
-pub(super) struct Replay(Applier);
-
-impl Replay {
-    pub(super) fn new(store: &Arc<Store>) -> Result<Self> {
-        let no_member = Identity {
-            cluster_id: 0,
-            member_id: 0,
-            founds: false,
-            known: Vec::new(),
-        };
-        let lessor = Lessor::new(Clock::default(), None);
-        Ok(Self(
-            Replica::load(&no_member, Arc::clone(store), lessor)?.applier(),
-        ))
-    }
-
-    /// Applies a command. One that its cluster refused is refused here too.
-    pub(super) fn apply(&self, request: &InternalRaftRequest) {
-        match Kind::of(request) {
-            // These describe the old cluster.
-            Kind::MemberAttributes(_) | Kind::ClusterVersion(_) | Kind::Downgrade(_) => {}
-            _ => drop(self.0.apply(self.0.store.applied(), request)),
-        }
-    }
-}
-
 /// Replaces the contents of a small table in one transaction.
-pub(super) fn replace_table(
+pub(crate) fn replace_table(
     store: &Store,
     table: Table,
     entries: impl IntoIterator<Item = (Bytes, Bytes)>,
@@ -91,7 +57,7 @@ pub(super) fn replace_table(
 
 /// Makes the database that of `target` and closes it. `hash` is its current HashKV. Returns a
 /// summary, which is the same for every member that got the same data.
-pub(super) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<String> {
+pub(crate) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<String> {
     let leases = store.table(Table::Lease)?;
     let mut sum = leases
         .iter()
@@ -122,6 +88,6 @@ pub(super) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<Str
 }
 
 /// The hash at the current revision. Asking for 0 would find the stored hash of a `compact 0`.
-pub(super) fn current_hash(store: &Store) -> Result<HashKv> {
+pub(crate) fn current_hash(store: &Store) -> Result<HashKv> {
     Ok(store.hash_kv(-1)?)
 }

@@ -1,4 +1,4 @@
-//! `ballast snapshot save --prefix`: saves the current keys under a prefix, with their leases.
+//! Saves the current keys under a prefix of a running store, with their leases.
 //!
 //! The result is an ordinary snapshot that is compacted at its revision. A range returns keys by
 //! name and a snapshot orders them by revision, so the values wait in a temporary file.
@@ -20,28 +20,16 @@ use ballast_storage::bolt::KeysSnapshot;
 use prost::Message as _;
 use tonic::Code;
 
-use crate::cli::client::{ClientError, Connection};
-use crate::cli::target::parent;
+use super::range_of;
+use crate::client::{ClientError, Connection};
+use crate::offline::staging::parent;
 
 const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 2048;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
-/// A read of all keys with a prefix that is not empty.
-pub(super) fn range_of(prefix: &str) -> RangeRequest {
-    let mut end = prefix.as_bytes().to_vec();
-    // UTF-8 has no byte 0xff, so this cannot overflow.
-    *end.last_mut()
-        .expect("the flag's parser refuses an empty prefix") += 1;
-    RangeRequest {
-        key: prefix.to_owned().into(),
-        range_end: end.into(),
-        ..RangeRequest::default()
-    }
-}
-
 /// Writes and syncs the file at `path`, and returns a summary.
-pub(super) async fn save(member: &Connection, prefix: &str, path: &Path) -> Result<String> {
+pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Result<String> {
     let failed = || format!("use a temporary file in {}", parent(path).display());
     let mut spool = BufWriter::new(tempfile::tempfile_in(parent(path)).with_context(failed)?);
     let (mut records, mut offset, mut lease_ids) = (Vec::new(), 0, BTreeSet::new());

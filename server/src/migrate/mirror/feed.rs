@@ -13,7 +13,7 @@ use futures::{StreamExt as _, stream};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status, Streaming};
 
-use crate::cli::client::{ClientError, Connection};
+use crate::client::{ClientError, Connection};
 
 pub(super) struct Feed {
     responses: Streaming<WatchResponse>,

@@ -15,8 +15,8 @@ use anyhow::{Context as _, Result};
 use prost::Message;
 use serde::Deserialize;
 
-use crate::cli::etcd_snap::Stored;
-use crate::cli::etcd_wal::{Logged, Tail};
+use crate::migrate::etcd_snap::Stored;
+use crate::migrate::etcd_wal::{Logged, Tail};
 
 /// Where the v2 store keeps the keys of clients, and its own users.
 const KEYS: &str = "/1/";

@@ -1,0 +1,94 @@
+//! The arguments that several tools take, and the error for wrong ones.
+//!
+//! Not here: the flags that connect a tool to a store (`connect.rs`).
+
+use std::time::Duration;
+
+use anyhow::Result;
+use ballast_storage::backend::Kind;
+
+use crate::cluster;
+use crate::config::{Config, flags, syntax};
+use crate::offline::target::Target;
+
+/// The arguments are invalid or contradict each other, in a way that clap cannot see.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct BadArgs(pub(super) String);
+
+/// Parses a tool's `--storage-engine`.
+pub(super) fn storage_engine(name: &str) -> Result<Kind, String> {
+    Kind::named(name).ok_or_else(|| {
+        format!(
+            "must be one of {}",
+            Kind::ALL.map(Kind::extension).join(", ")
+        )
+    })
+}
+
+/// Parses a tool's flag that holds a positive duration in Go's syntax.
+pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
+    let parsed = syntax::parse_duration(text).filter(|duration| !duration.is_zero());
+    parsed.ok_or("must be a positive duration, such as 500ms, 30s or 1h")
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "The new member")]
+pub(super) struct TargetArgs {
+    /// The data directory to create. Defaults to `NAME.etcd`.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    data_dir: String,
+    /// This member's name.
+    #[arg(long, default_value = flags::NAME.default)]
+    name: String,
+    /// The members of the new cluster, as name=URL.
+    #[arg(long, default_value = flags::INITIAL_CLUSTER.default)]
+    initial_cluster: String,
+    /// Makes the IDs of the new cluster and its members unique.
+    #[arg(long, default_value = flags::INITIAL_CLUSTER_TOKEN.default)]
+    initial_cluster_token: String,
+    /// This member's peer URLs.
+    #[arg(long, default_value = flags::INITIAL_ADVERTISE_PEER_URLS.default)]
+    initial_advertise_peer_urls: String,
+}
+
+impl TargetArgs {
+    /// Validates the flags by the server's rules.
+    pub(super) fn resolve(&self) -> Result<Target> {
+        let given = [
+            (flags::NAME, &self.name),
+            (flags::DATA_DIR, &self.data_dir),
+            (flags::INITIAL_CLUSTER, &self.initial_cluster),
+            (flags::INITIAL_CLUSTER_TOKEN, &self.initial_cluster_token),
+            (
+                flags::INITIAL_ADVERTISE_PEER_URLS,
+                &self.initial_advertise_peer_urls,
+            ),
+        ];
+        let words: Vec<String> = given
+            .iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(flag, value)| format!("--{}={value}", flag.name))
+            .collect();
+        // ETCD_ variables configure servers, not tools.
+        let mut config = Config::load(&words, &[]).map_err(anyhow::Error::msg)?;
+        // Unlike a server, a tool does not derive the list from the member's name.
+        if !self.initial_cluster.is_empty() {
+            config
+                .initial_cluster
+                .text
+                .clone_from(&self.initial_cluster);
+        }
+        let listed = config
+            .initial_cluster
+            .members()
+            .map_err(anyhow::Error::msg)?;
+        let members = cluster::founders(&listed, &config.initial_cluster_token);
+        let own = members.iter().find(|member| member.name == config.name);
+        Ok(Target {
+            data_dir: config.data_dir,
+            member_id: own.map_or(0, |member| member.id),
+            members,
+        })
+    }
+}

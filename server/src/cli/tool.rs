@@ -1,0 +1,127 @@
+//! Lists the tools, and runs one: parses its arguments, prints its result, and chooses its status.
+//!
+//! A tool returns its output or an error. No tool imports another.
+
+use std::iter;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Parser, Subcommand as _};
+
+use super::args::BadArgs;
+use super::output::{
+    EXIT_BAD_ARGS, EXIT_FAILURE, EXIT_USAGE, Reported, print, print_error, with_causes,
+};
+use super::{changes, check, defrag, export, import, mirror, rebuild, snapshot, top, wal};
+use crate::logging;
+
+// No doc comments, which clap would print in place of each tool's own description.
+#[derive(Debug, Parser)]
+enum Tool {
+    Changes(changes::Args),
+    Check(check::Args),
+    Defrag(defrag::Args),
+    Export(export::Args),
+    Import(import::Args),
+    #[command(subcommand)]
+    Mirror(mirror::Command),
+    Rebuild(Unparsed),
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    Top(top::Args),
+    Wal(Unparsed),
+}
+
+// The arguments of a tool that reads them itself, and has its own help.
+#[derive(Debug, clap::Args)]
+#[command(disable_help_flag = true)]
+struct Unparsed {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    words: Vec<String>,
+}
+
+impl Tool {
+    fn run(&self) -> Result<String> {
+        match self {
+            Self::Changes(args) => changes::run(args),
+            Self::Check(args) => check::run(args),
+            Self::Defrag(args) => defrag::run(args),
+            Self::Export(args) => export::run(args),
+            Self::Import(args) => import::run(args),
+            Self::Mirror(command) => mirror::run(command),
+            Self::Rebuild(args) => rebuild::run(&args.words),
+            Self::Snapshot(command) => snapshot::run(command),
+            Self::Top(args) => top::run(args),
+            Self::Wal(args) => wal::run(&args.words),
+        }
+    }
+
+    /// A tool that only looks at a member prints nothing but its findings.
+    fn logs(&self) -> bool {
+        !matches!(
+            self,
+            Self::Changes(_) | Self::Check(_) | Self::Top(_) | Self::Wal(_)
+        )
+    }
+}
+
+pub(super) fn exists(name: &str) -> bool {
+    Tool::has_subcommand(name)
+}
+
+/// Runs the tool that the first of `args` names.
+pub(super) fn run(args: &[String]) -> ExitCode {
+    let bad_args = if args[0] == "snapshot" {
+        EXIT_BAD_ARGS
+    } else {
+        EXIT_USAGE
+    };
+    let words = iter::once("ballast").chain(args.iter().map(String::as_str));
+    let tool = match Tool::try_parse_from(words) {
+        Ok(tool) => tool,
+        Err(help_or_error) => {
+            // Nothing can be done about a closed terminal.
+            let _ = help_or_error.print();
+            return ExitCode::from(if help_or_error.use_stderr() {
+                bad_args
+            } else {
+                0
+            });
+        }
+    };
+    if tool.logs() {
+        logging::start_default();
+    }
+    let error = match tool.run() {
+        Ok(output) => {
+            print(&output);
+            return ExitCode::SUCCESS;
+        }
+        Err(error) => error,
+    };
+    if let Some(Reported(status)) = error.downcast_ref() {
+        return ExitCode::from(*status);
+    }
+    print_error(&format!("Error: {}", with_causes(&error)));
+    ExitCode::from(if error.is::<BadArgs>() {
+        bad_args
+    } else {
+        EXIT_FAILURE
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn the_help_names_every_tool() {
+        Tool::command().debug_assert();
+        for tool in Tool::command().get_subcommands() {
+            let line = format!("\n  ballast {} ", tool.get_name());
+            assert!(crate::cli::USAGE.contains(&line), "{line}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Creates a data directory for etcd from a stopped member or a snapshot.
+//!
+//!     member/snap/db       keys, leases and users; the members of the new cluster
+//!     member/snap/*.snap   a Raft snapshot, so that a member added later is sent the database
+//!     member/wal/*.wal     the IDs, and the position of that snapshot
+//!
+//! The database names no storage or cluster version. etcd then takes it for one of release 3.5 and
+//! upgrades it to its own, so the same directory suits every release from that one on.
+//!
+//! Promises: the source is only read. Log entries that its database lacks are exported too.
+//!
+//! etcd: Restore in etcdutl/snapshot/v3_snapshot.go.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use ballast_storage::bolt::etcd::{self, MetaEntry, meta_key};
+use ballast_storage::bolt::{BoltFile, FileWriter};
+use ballast_storage::check::Problems;
+use ballast_storage::schema::Table;
+use ballast_storage::wal::dump;
+use ballast_storage::{LogPosition, Revision, dirs};
+use prost::Message as _;
+
+use super::{etcd_snap, etcd_wal, is_data_dir};
+use crate::data_dir::{DIR_MODE, DataDirError};
+use crate::offline::replay::Replay;
+use crate::offline::staging::{self, Staging};
+use crate::offline::target::Target;
+use crate::offline::{check, database, snapshot_file};
+use crate::raft::entry::command_of;
+
+/// The position of the exported state in the new cluster's log.
+const START: LogPosition = LogPosition { term: 1, index: 1 };
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Returns a report for the user. `wal_dir` is the member's, if that is outside `source`.
+pub(crate) fn export(source: &Path, wal_dir: Option<&Path>, target: &Target) -> Result<String> {
+    let is_dir = is_data_dir(source, wal_dir)?;
+    let staging = Staging::temporary(&target.data_dir)?;
+    let mut text = String::new();
+    let source = if is_dir {
+        let (file, last) = snapshot_of(source, wal_dir, &staging.scratch()?)?;
+        text += &format!("the log ends at term {}, index {}\n", last.term, last.index);
+        if last.index == 0 {
+            text += "warning: found no log; if this member ever ran, pass --source-wal-dir\n";
+        }
+        file
+    } else {
+        snapshot_file::open_verified(source)?
+    };
+    if let alarms @ 1.. = source.entries(etcd::ALARM)?.len() {
+        text += &format!("warning: dropped {alarms} alarms of the old members\n");
+    }
+    let (snap, wal) = (staging.join("snap"), staging.join("wal"));
+    dirs::make(&snap, DIR_MODE)?;
+    dirs::make(&wal, DIR_MODE)?;
+    let revision = snapshot_file::revision_of(&source)?;
+    let (checksum, bytes) = write_database(&source, &snap.join("db"), target)?;
+    let cluster_id = target.cluster_id(&[revision.cast_unsigned(), checksum.into()]);
+    let name = format!("{:016x}-{:016x}.snap", START.term, START.index);
+    write(&snap, &name, &etcd_snap::encode(target, START))?;
+    let segment = etcd_wal::new_segment(cluster_id, target.member_id, target.member_ids(), START);
+    write(&wal, etcd_wal::FIRST_SEGMENT, &segment)?;
+    staging.publish()?;
+    Ok(format!(
+        "{text}exported revision {revision}, cluster ID {cluster_id:x}; \
+         etcd's --quota-backend-bytes must exceed {bytes}\n"
+    ))
+}
+
+/// Replays the member's whole log on a copy of its database. Returns a snapshot of the result, and
+/// the end of the log.
+fn snapshot_of(
+    dir: &Path,
+    wal_dir: Option<&Path>,
+    scratch: &Path,
+) -> Result<(BoltFile, LogPosition)> {
+    let member = dir.join("member");
+    ensure!(
+        member.is_dir(),
+        "{} holds no member; a mirror must be cut over first",
+        dir.display()
+    );
+    let _lock = match check::lock(dir, &member) {
+        Err(DataDirError::InUse { .. }) => bail!("{} is in use: stop ballast first", dir.display()),
+        locked => locked?,
+    };
+    let mut problems = Problems::default();
+    let facts = check::inspect(dir, wal_dir, &mut problems)?;
+    ensure!(problems.is_empty(), "{}", problems.messages.join("\n"));
+    staging::copy(&member.join("db"), &scratch.join("db"))?;
+    let store = database::open(&scratch.join("db"))?;
+    let mut last = store.applied();
+    let needs_log = last.index > 0 || wal_dir.is_some();
+    let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    if facts.log.is_some() {
+        let replay = Replay::new(&store)?;
+        dump::entries(&wal_dir, &mut |entry| {
+            // An entry of an earlier term was replaced by an installed snapshot.
+            if entry.position > last {
+                let next = last.index + 1;
+                last = entry.position;
+                ensure!(
+                    last.index == next,
+                    "{} lacks entry {next}",
+                    wal_dir.display()
+                );
+                if let Some(command) = command_of(&entry)? {
+                    replay.apply(&command.0);
+                }
+            }
+            Ok(())
+        })?;
+    } else {
+        ensure!(
+            !needs_log,
+            "{} has no log: pass the member's --wal-dir as --source-wal-dir",
+            wal_dir.display()
+        );
+    }
+    let path = scratch.join("snapshot.db");
+    let failed = || format!("write {}", path.display());
+    let mut file = File::create(&path).with_context(failed)?;
+    let mut stream = store
+        .snapshot(&|| true)?
+        .expect("the snapshot is never cancelled");
+    while let Some(chunk) = stream.next_chunk(CHUNK_BYTES)? {
+        file.write_all(&chunk).with_context(failed)?;
+    }
+    drop(stream);
+    store.close()?;
+    Ok((BoltFile::open(&path)?, last))
+}
+
+/// Copies the data and replaces what describes the cluster. Returns a checksum of the data,
+/// which is the same for all members that applied the same log, and the size.
+fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(u32, u64)> {
+    let members = target.members.iter().map(|member| {
+        let key = Table::Member.key(&member.id.to_be_bytes());
+        (key.into(), member.encode_to_vec().into())
+    });
+    let buckets = etcd::small_buckets(&members.collect(), START, -1).map_err(anyhow::Error::msg)?;
+    let mut out = FileWriter::create(path)?;
+    let compact_revision = snapshot_file::compact_revision_of(source)?;
+    let mut checksum = 0;
+    for (name, mut entries) in buckets {
+        if name == etcd::META {
+            entries.retain(|(key, _)| key != meta_key::STORAGE_VERSION);
+            for (key, value) in source.entries(name)? {
+                if let MetaEntry::ScheduledCompact(_) | MetaEntry::FinishedCompact(_) =
+                    etcd::meta_entry(&key, &value).map_err(anyhow::Error::msg)?
+                {
+                    entries.push((key, value));
+                }
+            }
+            entries.sort();
+        }
+        out.bucket((name, entries))?;
+        if etcd::table_of(name.as_bytes()).is_some() && name != etcd::ALARM {
+            for entry in source.scan(name)? {
+                let (key, value) = entry?;
+                // Members differ in how far their compactions have got.
+                let may_be_deleted = name == etcd::KEY
+                    && Revision::from_bytes(&key)
+                        .is_some_and(|(at, _)| at.main <= compact_revision);
+                if !may_be_deleted {
+                    // A lease's record changes with each checkpoint of its remaining time.
+                    let content = if name == etcd::LEASE { &key } else { &value };
+                    checksum = crc32c::crc32c_append(checksum, content);
+                }
+                out.entry(key, value)?;
+            }
+        }
+    }
+    Ok((checksum, out.finish()?.metadata()?.len()))
+}
+
+fn write(dir: &Path, name: &str, contents: &[u8]) -> Result<()> {
+    let path = dir.join(name);
+    fs::write(&path, contents).with_context(|| format!("write {}", path.display()))?;
+    dirs::sync(&path)?;
+    Ok(dirs::sync(dir)?)
+}

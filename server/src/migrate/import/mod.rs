@@ -1,0 +1,84 @@
+//! Creates a data directory from etcd's, from a snapshot or kine's file.
+//!
+//! Promises: every key keeps its revisions. The source is only read, and is refused while its
+//! server runs. What is left out is named in the output.
+//!
+//! Not here: a source that keeps running (`mirror/`).
+
+mod etcd;
+mod kine;
+mod old_state;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use ballast_api::etcdserverpb::AlarmMember;
+use ballast_storage::bolt::BoltFile;
+use ballast_storage::mvcc::{RestoreOptions, Store, restore};
+use ballast_storage::schema::Table;
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::is_data_dir;
+use crate::offline::staging::Staging;
+use crate::offline::target::Target;
+use crate::offline::{database, snapshot_file};
+
+/// Returns a report for the user. `wal_dir` is etcd's, if that is outside `source`.
+pub(crate) fn import(
+    source: &Path,
+    wal_dir: Option<&Path>,
+    options: RestoreOptions,
+    target: &Target,
+) -> Result<String> {
+    let is_dir = is_data_dir(source, wal_dir)?;
+    let mut import = Import {
+        staging: Staging::temporary(&target.data_dir)?,
+        options,
+        notes: Vec::new(),
+    };
+    let store = if is_dir {
+        etcd::load(source, wal_dir, &mut import)?
+    } else if kine::is_sqlite(source) {
+        kine::load(source, &mut import).with_context(|| source.display().to_string())?
+    } else {
+        import.load(&snapshot_file::open_verified(source)?)?
+    };
+    for (alarm, _) in store.table(Table::Alarm)? {
+        let alarm = AlarmMember::decode(alarm)?;
+        let (kind, member) = (alarm.alarm().as_str_name(), alarm.member_id);
+        import.notes.push(format!(
+            "warning: dropped the alarm {kind} of member {member:x}"
+        ));
+    }
+    let summary = database::assign(&store, database::current_hash(&store)?, target)?;
+    import.staging.publish()?;
+    import.notes.push(format!("imported {summary}\n"));
+    Ok(import.notes.join("\n"))
+}
+
+/// An import in progress.
+struct Import {
+    staging: Staging,
+    options: RestoreOptions,
+    /// The lines of the output.
+    notes: Vec<String>,
+}
+
+impl Import {
+    /// Builds the database from one of etcd's, and opens it.
+    fn load(&mut self, file: &BoltFile) -> Result<Arc<Store>> {
+        let dir = self.staging.join("db");
+        let report = restore(file, &dir, &self.options)?;
+        let unknown = report.unknown.iter();
+        self.notes
+            .extend(unknown.map(|name| format!("not imported, unknown: {name}")));
+        let store = database::open(&dir)?;
+        // The alarms stay until the log is replayed, because they decide which entries are refused.
+        let alarms = report.dropped_alarms.iter();
+        let alarms = alarms.map(|alarm| (alarm.encode_to_vec().into(), Bytes::new()));
+        database::replace_table(&store, Table::Alarm, alarms)?;
+        Ok(store)
+    }
+}
