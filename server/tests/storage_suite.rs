@@ -16,7 +16,7 @@ use ballast_server::raft::log_store::LogStore;
 use ballast_server::raft::open::open_storage;
 use ballast_server::raft::state_machine::StateMachine;
 use ballast_storage::LogPosition;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Store, StoreOptions};
 use ballast_storage::schema::{Table, meta};
 use bytes::Bytes;
@@ -133,7 +133,7 @@ impl RaftLogStorage<TypeConfig> for Padded {
     }
 }
 
-struct Builder(Kind);
+struct Builder(EngineKind);
 
 impl StoreBuilder<TypeConfig, Padded, StateMachine, tempfile::TempDir> for Builder {
     async fn build(
@@ -164,7 +164,7 @@ type OpenraftSuite = Suite<TypeConfig, Padded, StateMachine, Builder, tempfile::
 
 /// The suite's last step installs one state machine's snapshot marker in another, which must be the
 /// only failure. Real snapshots are files, tested in `tests/cluster` and `mvcc/install.rs`.
-async fn passes_up_to_installing_a_snapshot(kind: Kind) {
+async fn passes_up_to_installing_a_snapshot(kind: EngineKind) {
     let refused = OpenraftSuite::test_all(Builder(kind)).await.unwrap_err();
     let refused = refused.to_string();
     assert!(
@@ -175,10 +175,10 @@ async fn passes_up_to_installing_a_snapshot(kind: Kind) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openrafts_storage_suite_passes_on_redb() {
-    passes_up_to_installing_a_snapshot(Kind::Redb).await;
+    passes_up_to_installing_a_snapshot(EngineKind::Redb).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openrafts_storage_suite_passes_on_sled() {
-    passes_up_to_installing_a_snapshot(Kind::Sled).await;
+    passes_up_to_installing_a_snapshot(EngineKind::Sled).await;
 }

@@ -349,7 +349,7 @@ mod tests {
     use std::time::Duration;
 
     use ballast_storage::LogPosition;
-    use ballast_storage::backend::Kind;
+    use ballast_storage::backend::EngineKind;
     use ballast_storage::mvcc::{Store, StoreOptions};
     use sha2::{Digest, Sha256};
 
@@ -373,7 +373,7 @@ mod tests {
         let open = || {
             Store::open(StoreOptions {
                 dir: dir.path().join("db"),
-                engine: Kind::Redb,
+                engine: EngineKind::Redb,
                 value_cache_bytes: 0,
                 engine_cache_bytes: 0,
                 compaction_batch_limit: 1000,

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 
 use crate::cluster;
 use crate::config::{Config, flags, syntax};
@@ -17,11 +17,11 @@ use crate::offline::target::Target;
 pub(super) struct BadArgs(pub(super) String);
 
 /// Parses a tool's `--storage-engine`.
-pub(super) fn storage_engine(name: &str) -> Result<Kind, String> {
-    Kind::named(name).ok_or_else(|| {
+pub(super) fn storage_engine(name: &str) -> Result<EngineKind, String> {
+    EngineKind::named(name).ok_or_else(|| {
         format!(
             "must be one of {}",
-            Kind::ALL.map(Kind::extension).join(", ")
+            EngineKind::ALL.map(EngineKind::extension).join(", ")
         )
     })
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 
 use super::args::storage_engine;
 use crate::offline::defrag::defragment;
@@ -21,7 +21,7 @@ pub(super) struct Args {
     data_dir: PathBuf,
     /// The engine of the new database: redb or sled. Defaults to the current engine.
     #[arg(long, value_parser = storage_engine)]
-    storage_engine: Option<Kind>,
+    storage_engine: Option<EngineKind>,
 }
 
 pub(super) fn run(args: &Args) -> Result<String> {

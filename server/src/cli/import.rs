@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::RestoreOptions;
 
 use super::args::{TargetArgs, storage_engine};
@@ -22,7 +22,7 @@ pub(super) struct Args {
     skip_unknown: bool,
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = storage_engine, default_value_t)]
-    storage_engine: Kind,
+    storage_engine: EngineKind,
     #[command(flatten)]
     target: TargetArgs,
 }

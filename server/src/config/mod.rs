@@ -29,7 +29,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::caller::LimitedNames;
@@ -113,7 +113,7 @@ pub struct Config {
     pub compaction_batch_limit: usize,
     pub compaction_sleep: Duration,
     pub value_cache_bytes: u64,
-    pub storage_engine: Kind,
+    pub storage_engine: EngineKind,
     pub response_memory_bytes: u64,
     pub write_memory_bytes: u64,
     pub auto_compaction: AutoCompaction,

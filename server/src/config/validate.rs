@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use tracing_subscriber::filter::LevelFilter;
 
 use super::flags::{self, Flag};
@@ -423,6 +423,6 @@ fn tracing(values: &Values) -> Result<Option<Tracing>, String> {
     }))
 }
 
-fn engine(name: &str) -> Result<Kind, String> {
-    Kind::named(name).ok_or_else(|| format!("unknown storage engine {name}"))
+fn engine(name: &str) -> Result<EngineKind, String> {
+    EngineKind::named(name).ok_or_else(|| format!("unknown storage engine {name}"))
 }

@@ -328,7 +328,7 @@ pub async fn run_automatically(
 
 #[cfg(test)]
 mod tests {
-    use ballast_storage::backend::Kind;
+    use ballast_storage::backend::EngineKind;
 
     use super::*;
 
@@ -342,8 +342,8 @@ mod tests {
                     allocated: 11 << 20,
                     in_use,
                 },
-                from: Kind::Redb,
-                to: Kind::Redb,
+                from: EngineKind::Redb,
+                to: EngineKind::Redb,
                 took: Duration::ZERO,
                 overlapped_compaction,
             });

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_storage::StorageError;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::backend::current;
 use ballast_storage::mvcc::{DefragReport, Pace, Store, StoreOptions};
 
@@ -31,7 +31,10 @@ pub(crate) enum DefragError {
     NoDatabase,
 }
 
-pub(crate) fn defragment(dir: &Path, engine: Option<Kind>) -> Result<DefragReport, DefragError> {
+pub(crate) fn defragment(
+    dir: &Path,
+    engine: Option<EngineKind>,
+) -> Result<DefragReport, DefragError> {
     if !dir.join("member/db/CURRENT").exists() {
         return Err(DefragError::NoDatabase);
     }

@@ -349,7 +349,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 mod tests {
     use std::time::Duration;
 
-    use ballast_storage::backend::Kind;
+    use ballast_storage::backend::EngineKind;
     use ballast_storage::mvcc::StoreOptions;
     use ballast_storage::wal::{Identity, WalOptions};
 
@@ -382,7 +382,7 @@ mod tests {
         let (log, engine) = (ManualDisk::default(), ManualDisk::default());
         let options = StoreOptions {
             dir: dir.path().join("db"),
-            engine: Kind::Redb,
+            engine: EngineKind::Redb,
             value_cache_bytes: 0,
             engine_cache_bytes: 1 << 20,
             compaction_batch_limit: 1000,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::etcdserverpb::{InternalRaftRequest, PutRequest, PutResponse};
 use ballast_storage::LogPosition;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::committer::encode_position;
 use ballast_storage::mvcc::{RangeOptions, Store, StoreOptions};
 use ballast_storage::runner::{Runner, Wait, Worker};
@@ -90,7 +90,7 @@ pub(super) fn store(dir: &Path) -> Arc<Store> {
 fn store_options(dir: &Path) -> StoreOptions {
     StoreOptions {
         dir: dir.join("db"),
-        engine: Kind::Redb,
+        engine: EngineKind::Redb,
         value_cache_bytes: 1 << 20,
         engine_cache_bytes: 1 << 20,
         compaction_batch_limit: 1000,

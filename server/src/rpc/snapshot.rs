@@ -125,7 +125,7 @@ mod tests {
     fn store(dir: &tempfile::TempDir) -> Arc<Store> {
         let store = Store::open(StoreOptions {
             dir: dir.path().join("db"),
-            engine: ballast_storage::backend::Kind::default(),
+            engine: ballast_storage::backend::EngineKind::default(),
             value_cache_bytes: 0,
             engine_cache_bytes: 1 << 20,
             compaction_batch_limit: 1000,

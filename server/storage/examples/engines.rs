@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::{LogPosition, clock};
 
@@ -60,7 +60,7 @@ fn key(i: usize) -> String {
     format!("/registry/pods/ns-{:03}/pod-{spread:08}", i % 97)
 }
 
-fn options(dir: &Path, engine: Kind) -> StoreOptions {
+fn options(dir: &Path, engine: EngineKind) -> StoreOptions {
     StoreOptions {
         dir: dir.to_owned(),
         engine,
@@ -137,7 +137,7 @@ fn with_reader(what: &str, store: &Store, keys: usize, work: impl FnOnce()) {
 
 fn main() {
     let mut args = std::env::args().skip(1);
-    let engine = args.next().and_then(|name| Kind::named(&name));
+    let engine = args.next().and_then(|name| EngineKind::named(&name));
     let engine = engine.expect("the first argument must be redb or sled");
     let keys = args.next().map_or(300_000, |text| text.parse().unwrap());
     let dir = tempfile::tempdir_in(".").unwrap();

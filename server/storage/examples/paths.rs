@@ -13,7 +13,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::tree::{Live, Tree};
 use ballast_storage::mvcc::{InstallOptions, Pace, RangeOptions, Store, StoreOptions, View};
 use ballast_storage::{LogPosition, clock};
@@ -99,7 +99,7 @@ fn tree(keys: usize) {
     });
 }
 
-fn options(dir: &Path, engine: Kind) -> StoreOptions {
+fn options(dir: &Path, engine: EngineKind) -> StoreOptions {
     StoreOptions {
         dir: dir.to_owned(),
         engine,
@@ -112,7 +112,7 @@ fn options(dir: &Path, engine: Kind) -> StoreOptions {
     }
 }
 
-fn store(keys: usize, engine: Kind) {
+fn store(keys: usize, engine: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path(), engine);
     let store = Store::open(options.clone()).unwrap();
@@ -206,7 +206,7 @@ fn ranges(view: &View) {
 }
 
 /// Times the transfer of a snapshot with 1 KiB values from one store to another.
-fn snapshot(keys: usize, engine: Kind) {
+fn snapshot(keys: usize, engine: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let leader = Store::open(options(&dir.path().join("leader"), engine)).unwrap();
     leader.set_log_synced(u64::MAX);
@@ -247,9 +247,9 @@ fn snapshot(keys: usize, engine: Kind) {
 fn main() {
     let mut args = std::env::args().skip(1);
     let keys = args.next().map_or(200_000, |text| text.parse().unwrap());
-    let engine = args
-        .next()
-        .map_or_else(Kind::default, |name| Kind::named(&name).unwrap());
+    let engine = args.next().map_or_else(EngineKind::default, |name| {
+        EngineKind::named(&name).unwrap()
+    });
     let only = args.next();
     let wanted = |part| only.as_deref().is_none_or(|only| only == part);
     if wanted("tree") {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{HashKv, Pace, Store, StoreOptions};
 use ballast_storage::schema::Table;
 use ballast_storage::{LogPosition, StorageError};
 
-fn open(dir: &Path, engine: Kind) -> Arc<Store> {
+fn open(dir: &Path, engine: EngineKind) -> Arc<Store> {
     let store = Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine,
@@ -80,7 +80,7 @@ fn names(dir: &Path) -> Vec<String> {
 fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
     let dir = tempfile::tempdir().unwrap();
     let mut number = 0;
-    let store = open(dir.path(), Kind::Redb);
+    let store = open(dir.path(), EngineKind::Redb);
     for _ in 0..1500 {
         number += 1;
         write(&store, number);
@@ -88,7 +88,10 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
     let mut before = state(&store);
     store.close().unwrap();
     drop(store);
-    for (from, to) in [(Kind::Redb, Kind::Sled), (Kind::Sled, Kind::Redb)] {
+    for (from, to) in [
+        (EngineKind::Redb, EngineKind::Sled),
+        (EngineKind::Sled, EngineKind::Redb),
+    ] {
         // An existing database opens with its own engine, whatever the options say.
         let store = open(dir.path(), to);
         assert_eq!((store.engine(), store.converts_to()), (from, Some(to)));
@@ -129,8 +132,8 @@ fn a_database_goes_from_redb_to_sled_and_back_with_writes_going_on() {
 #[test]
 fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
     let dir = tempfile::tempdir().unwrap();
-    let mut to = Kind::Sled;
-    let store = open(dir.path(), Kind::Redb);
+    let mut to = EngineKind::Sled;
+    let store = open(dir.path(), EngineKind::Redb);
     for number in 1..=4000 {
         write(&store, number);
     }
@@ -161,10 +164,10 @@ fn a_conversion_that_is_cut_short_leaves_one_engine_or_the_other() {
         }
         assert_eq!(state(&store), expected);
         if store.engine() == to {
-            to = if to == Kind::Sled {
-                Kind::Redb
+            to = if to == EngineKind::Sled {
+                EngineKind::Redb
             } else {
-                Kind::Sled
+                EngineKind::Sled
             };
         }
         store.close().unwrap();

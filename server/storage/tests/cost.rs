@@ -5,7 +5,7 @@
 mod entries;
 mod stores;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Pace, Store};
 use rand::prelude::*;
 use stores::{compact, open, pod, put};
@@ -23,7 +23,7 @@ fn values_that_cannot_be_compressed_fill_their_pages() {
         1_000, 1_900, 3_000, 4_096, 5_000, 9_000, 16_384, 40_000, 65_536,
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let store = open(Kind::Redb, dir.path()).unwrap();
+        let store = open(EngineKind::Redb, dir.path()).unwrap();
         for number in 0..(32 << 20) / bytes {
             put(&store, number, noise[..bytes].to_vec());
         }
@@ -38,7 +38,7 @@ fn values_that_cannot_be_compressed_fill_their_pages() {
 #[test]
 fn objects_take_less_than_half_of_etcds_space_and_sizes_show_it() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(Kind::Redb, dir.path()).unwrap();
+    let store = open(EngineKind::Redb, dir.path()).unwrap();
     (0..8_000).for_each(|number| put(&store, number % 4_000, pod(number)));
     store.flush().unwrap();
     let (full, etcds) = (store.sizes(), etcds_bytes(&store));
@@ -51,7 +51,7 @@ fn objects_take_less_than_half_of_etcds_space_and_sizes_show_it() {
 #[test]
 fn a_value_of_one_repeated_byte_is_not_compressed() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(Kind::Redb, dir.path()).unwrap();
+    let store = open(EngineKind::Redb, dir.path()).unwrap();
     (0..100).for_each(|number| put(&store, number, vec![b'x'; 20_000]));
     store.flush().unwrap();
     assert!(store.sizes().in_use > 1_900_000, "{:?}", store.sizes());

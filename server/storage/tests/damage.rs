@@ -16,7 +16,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{HashKv, Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::schema::Table;
 use ballast_storage::{ReadError, StorageError};
@@ -30,7 +30,7 @@ const KEYS: usize = 300;
 const COMPACTED: i64 = 350;
 const PAST: [i64; 3] = [COMPACTED, 500, 700];
 
-fn open(kind: Kind, dir: &Path) -> Result<Arc<Store>, StorageError> {
+fn open(kind: EngineKind, dir: &Path) -> Result<Arc<Store>, StorageError> {
     let store = Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine: kind,
@@ -215,12 +215,12 @@ fn read_in_child(dir: &Path, expected_sum: u32) -> Detected {
 fn child_process_reads_the_damaged_database() {
     if let Some(dir) = env::var_os(DIRECTORY) {
         let expected_sum = env::var(SUM).unwrap().parse().unwrap();
-        let found = read_damaged(Kind::Redb, Path::new(&dir), expected_sum);
+        let found = read_damaged(EngineKind::Redb, Path::new(&dir), expected_sum);
         eprintln!("it was found: {found:?}");
     }
 }
 
-fn read_damaged(kind: Kind, dir: &Path, expected_sum: u32) -> Detected {
+fn read_damaged(kind: EngineKind, dir: &Path, expected_sum: u32) -> Detected {
     let store = match open(kind, dir) {
         Ok(store) => store,
         Err(error) => {
@@ -258,7 +258,7 @@ fn seed() -> u64 {
     seed
 }
 
-fn flip_bits_in_closed_store(kind: Kind) {
+fn flip_bits_in_closed_store(kind: EngineKind) {
     let random = &mut StdRng::seed_from_u64(seed());
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path()).unwrap();
@@ -296,7 +296,7 @@ fn flip_bits_in_closed_store(kind: Kind) {
 }
 
 /// The file is damaged while the store is open.
-fn flip_bits_in_open_store(kind: Kind) {
+fn flip_bits_in_open_store(kind: EngineKind) {
     let random = &mut StdRng::seed_from_u64(seed());
     let mut later = 0;
     for _ in 0..FLIPS / 8 {
@@ -332,10 +332,10 @@ fn flip_bits_in_open_store(kind: Kind) {
 // covers it.
 #[test]
 fn redb_never_returns_a_flipped_bit() {
-    flip_bits_in_closed_store(Kind::Redb);
+    flip_bits_in_closed_store(EngineKind::Redb);
 }
 
 #[test]
 fn redb_never_returns_a_bit_that_flips_while_the_store_is_open() {
-    flip_bits_in_open_store(Kind::Redb);
+    flip_bits_in_open_store(EngineKind::Redb);
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ballast_storage::backend::{Batch, Engine, Kind, Pairs, RESERVED_PREFIX, Tally};
+use ballast_storage::backend::{Batch, Engine, EngineKind, Pairs, RESERVED_PREFIX, Tally};
 use bytes::Bytes;
 use rand::prelude::*;
 use rand::rngs::StdRng;
@@ -22,7 +22,7 @@ const CACHE_BYTES: u64 = 1 << 20;
 /// Sorts after all keys.
 const END: [u8; 1] = [RESERVED_PREFIX];
 
-fn open(kind: Kind, dir: &Path) -> Arc<dyn Engine> {
+fn open(kind: EngineKind, dir: &Path) -> Arc<dyn Engine> {
     kind.open(&dir.join(format!("000001.{kind}")), CACHE_BYTES)
         .unwrap()
 }
@@ -37,7 +37,7 @@ fn keys(pairs: &Pairs) -> Vec<&[u8]> {
     pairs.iter().map(|(key, _)| &key[..]).collect()
 }
 
-fn a_scan_begins_at_its_start_ends_before_its_end_and_stops_at_its_limit(kind: Kind) {
+fn a_scan_begins_at_its_start_ends_before_its_end_and_stops_at_its_limit(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(kind, dir.path());
     for key in ["a", "b", "ba", "c"] {
@@ -57,7 +57,7 @@ fn a_scan_begins_at_its_start_ends_before_its_end_and_stops_at_its_limit(kind: K
     assert_eq!(scan(b"c", b"a", usize::MAX), []);
 }
 
-fn empty_values_are_values_and_the_last_write_of_a_batch_counts(kind: Kind) {
+fn empty_values_are_values_and_the_last_write_of_a_batch_counts(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(kind, dir.path());
     let mut batch = Batch::default();
@@ -94,7 +94,7 @@ fn some_value(rng: &mut StdRng, longest: usize) -> Bytes {
 }
 
 /// Compares batches of all sizes with a map, reopening the database now and then.
-fn random_batches_match_a_map(kind: Kind) {
+fn random_batches_match_a_map(kind: EngineKind) {
     let seed = rand::rng().random();
     eprintln!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
@@ -171,7 +171,7 @@ fn random_batches_match_a_map(kind: Kind) {
 }
 
 /// An overwrite must be atomic even if the engine splits the value.
-fn a_long_value_is_never_seen_in_parts(kind: Kind) {
+fn a_long_value_is_never_seen_in_parts(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(kind, dir.path());
     let value = |i: u8| vec![i; 250_000 + usize::from(i)];
@@ -204,7 +204,7 @@ fn a_long_value_is_never_seen_in_parts(kind: Kind) {
     });
 }
 
-fn the_size_grows_with_what_is_stored(kind: Kind) {
+fn the_size_grows_with_what_is_stored(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(kind, dir.path());
     let empty = engine.size().unwrap().allocated;
@@ -219,7 +219,7 @@ fn the_size_grows_with_what_is_stored(kind: Kind) {
     assert!((4_000_000..40_000_000).contains(&again), "{again}");
 }
 
-fn an_invalid_database_file_is_refused_and_named(kind: Kind) {
+fn an_invalid_database_file_is_refused_and_named(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(format!("000001.{kind}"));
     std::fs::write(&path, vec![7; 100_000]).unwrap();

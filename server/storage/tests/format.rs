@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ballast_storage::backend::{Batch, Kind, Tally, current};
+use ballast_storage::backend::{Batch, EngineKind, Tally, current};
 use ballast_storage::bolt::Writer;
 use ballast_storage::mvcc::{FORMAT_VERSION, InstallOptions, Pace, Store};
 use ballast_storage::schema::{Table, meta};
@@ -54,7 +54,7 @@ fn put_into_redb(dir: &Path, table: &str, key: &[u8], value: &[u8]) {
     txn.commit().unwrap();
 }
 
-fn refused_after(kind: Kind, named: &str, change: impl FnOnce(&Path)) {
+fn refused_after(kind: EngineKind, named: &str, change: impl FnOnce(&Path)) {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let store = open(kind, dir).unwrap();
@@ -71,7 +71,7 @@ fn refused_after(kind: Kind, named: &str, change: impl FnOnce(&Path)) {
     assert!(files(dir) == before, "{named}: a file changed");
 }
 
-fn a_newer_database_is_refused_and_unchanged(kind: Kind) {
+fn a_newer_database_is_refused_and_unchanged(kind: EngineKind) {
     let next = FORMAT_VERSION + 1;
     let format = format!("format {next}");
     for (key, named) in [
@@ -94,7 +94,7 @@ fn a_newer_database_is_refused_and_unchanged(kind: Kind) {
     }
 }
 
-fn a_newer_field_is_refused_and_unchanged(kind: Kind) {
+fn a_newer_field_is_refused_and_unchanged(kind: EngineKind) {
     // Field 1 is an id or a key; no release has field 15.
     let (with_id, with_key) = (b"\x08\x07\x78\x01", b"\x0a\x01a\x78\x01");
     let with_members = b"\x12\x01\x07\x78\x01";
@@ -113,12 +113,12 @@ fn a_newer_field_is_refused_and_unchanged(kind: Kind) {
 
 #[test]
 fn an_unknown_table_of_redb_is_refused_and_unchanged() {
-    refused_after(Kind::Redb, "table \"more\"", |dir| {
+    refused_after(EngineKind::Redb, "table \"more\"", |dir| {
         put_into_redb(dir, "more", b"a", b"b");
     });
 }
 
-fn a_newer_snapshot_is_refused_and_the_database_stays(kind: Kind) {
+fn a_newer_snapshot_is_refused_and_the_database_stays(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path()).unwrap();
     put(&store, 0, pod(0));
@@ -181,13 +181,13 @@ fn format_2_is_kept_until_a_defragmentation_converts_it_to_format_3() {
         (store.hash_kv(0).unwrap(), store.hash().unwrap(), sha)
     };
     make_format_2(dir);
-    let store = open(Kind::Redb, dir).unwrap();
+    let store = open(EngineKind::Redb, dir).unwrap();
     (0..3_000).for_each(|number| put(&store, number % 2_000, pod(number)));
     compact(&store);
     let before = contents(&store);
     store.close().unwrap();
 
-    let store = open(Kind::Redb, dir).unwrap();
+    let store = open(EngineKind::Redb, dir).unwrap();
     assert_eq!(format(&store), (2, "000001.redb\n".to_owned()));
     let report = store.defragment(Pace::Background).unwrap();
     assert!(report.after.in_use * 2 < report.before.in_use, "{report:?}");
@@ -196,7 +196,7 @@ fn format_2_is_kept_until_a_defragmentation_converts_it_to_format_3() {
     store.close().unwrap();
 
     // Converting to sled returns to format 2, which the first release can open.
-    let store = open(Kind::Sled, dir).unwrap();
+    let store = open(EngineKind::Sled, dir).unwrap();
     assert_eq!((format(&store), contents(&store)), converted);
     assert_eq!(store.sizes().in_use, report.after.in_use);
     store.defragment(Pace::Urgent).unwrap();

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{EventKind, Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::{LogPosition, MvccError, ReadError};
 use rand::prelude::*;
@@ -140,7 +140,7 @@ struct Run {
     store: Arc<Store>,
     options: StoreOptions,
     /// Each reopen configures one of these, and the next defragmentation converts to it.
-    engines: &'static [Kind],
+    engines: &'static [EngineKind],
 }
 
 fn open(options: &StoreOptions) -> Arc<Store> {
@@ -148,7 +148,7 @@ fn open(options: &StoreOptions) -> Arc<Store> {
 }
 
 impl Run {
-    fn new(seed: u64, dir: &Path, engines: &'static [Kind]) -> Self {
+    fn new(seed: u64, dir: &Path, engines: &'static [EngineKind]) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let options = StoreOptions {
             dir: dir.to_owned(),
@@ -406,7 +406,7 @@ impl Run {
     }
 }
 
-fn random_histories_match_a_naive_map(engines: &'static [Kind]) {
+fn random_histories_match_a_naive_map(engines: &'static [EngineKind]) {
     let number = |name| {
         std::env::var(name)
             .ok()
@@ -427,15 +427,15 @@ fn random_histories_match_a_naive_map(engines: &'static [Kind]) {
 
 #[test]
 fn random_histories_match_a_naive_map_on_redb() {
-    random_histories_match_a_naive_map(&[Kind::Redb]);
+    random_histories_match_a_naive_map(&[EngineKind::Redb]);
 }
 
 #[test]
 fn random_histories_match_a_naive_map_on_sled() {
-    random_histories_match_a_naive_map(&[Kind::Sled]);
+    random_histories_match_a_naive_map(&[EngineKind::Sled]);
 }
 
 #[test]
 fn random_histories_match_a_naive_map_while_the_engine_changes() {
-    random_histories_match_a_naive_map(&Kind::ALL);
+    random_histories_match_a_naive_map(&EngineKind::ALL);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 mod engines;
 
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Pace, RangeOptions, Store, StoreOptions};
 use ballast_storage::{LogPosition, MvccError, ReadError};
 
@@ -100,7 +100,7 @@ fn follow(store: &Store, stop: &AtomicBool) -> u64 {
     seen
 }
 
-fn reads_stay_consistent_during_compaction_and_defragmentation(kind: Kind) {
+fn reads_stay_consistent_during_compaction_and_defragmentation(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreOptions {
         dir: dir.path().to_owned(),

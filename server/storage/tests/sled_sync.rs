@@ -2,7 +2,7 @@
 //!
 //! This is a separate test binary, because the injected failure affects the whole process.
 
-use ballast_storage::backend::{Batch, Kind};
+use ballast_storage::backend::{Batch, EngineKind};
 use bytes::Bytes;
 
 fn batch(number: u8) -> Batch {
@@ -19,7 +19,7 @@ fn a_failed_sync_ends_the_write_with_an_error_whichever_call_it_is() {
     for skipped in 1..=4 {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("000001.sled");
-        let engine = Kind::Sled.open(&path, 1 << 20).unwrap();
+        let engine = EngineKind::Sled.open(&path, 1 << 20).unwrap();
         engine.write(&batch(1)).unwrap();
         ballast_sync_shim::fail_from(ballast_sync_shim::calls() + skipped);
         let mut failed = None;
@@ -35,7 +35,7 @@ fn a_failed_sync_ends_the_write_with_an_error_whichever_call_it_is() {
         ballast_sync_shim::fail_from(u64::MAX);
         engine.write(&batch(30)).unwrap_err();
         drop(engine);
-        let engine = Kind::Sled.open(&path, 1 << 20).unwrap();
+        let engine = EngineKind::Sled.open(&path, 1 << 20).unwrap();
         let found = engine.get(b"number").unwrap().unwrap()[0];
         // The failed batch is either complete or absent, and no later batch exists.
         assert!(

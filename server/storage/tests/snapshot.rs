@@ -10,7 +10,7 @@ use std::time::Duration;
 mod engines;
 
 use ballast_api::etcdserverpb::Member;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::{BoltFile, Planner, Trailer, Writer, check, status, verify_trailer};
 use ballast_storage::mvcc::{
     HashKv, IncomingSnapshot, InstallOptions, Pace, Pages, RangeOptions, RestoreOptions, Store,
@@ -21,7 +21,7 @@ use ballast_storage::{LogPosition, ReadError, StorageError};
 use bytes::Bytes;
 use prost::Message;
 
-fn open(kind: Kind, dir: &Path) -> Arc<Store> {
+fn open(kind: EngineKind, dir: &Path) -> Arc<Store> {
     Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine: kind,
@@ -141,7 +141,7 @@ fn save(store: &Store, path: &Path, chunk_bytes: usize) -> u64 {
     stream.size()
 }
 
-fn options(engine: Kind, bump: u64) -> RestoreOptions {
+fn options(engine: EngineKind, bump: u64) -> RestoreOptions {
     RestoreOptions {
         cluster_id: 5,
         member_id: 6,
@@ -156,7 +156,7 @@ fn hash_at(store: &Store, revision: i64) -> HashKv {
     store.hash_kv(revision).unwrap()
 }
 
-fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: Kind) {
+fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     fill(&store);
@@ -208,7 +208,7 @@ fn a_snapshot_passes_the_checks_and_restores_to_the_same_hash(kind: Kind) {
     assert_eq!(hash_at(&restored, 0).hash, hash_at(&store, 0).hash);
 }
 
-fn a_snapshot_is_isolated_from_later_writes_and_compactions(kind: Kind) {
+fn a_snapshot_is_isolated_from_later_writes_and_compactions(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let mut log = fill(&store);
@@ -241,7 +241,7 @@ fn a_snapshot_is_isolated_from_later_writes_and_compactions(kind: Kind) {
     );
 }
 
-fn a_cancelled_snapshot_does_not_block_compaction(kind: Kind) {
+fn a_cancelled_snapshot_does_not_block_compaction(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let mut log = fill(&store);
@@ -252,7 +252,7 @@ fn a_cancelled_snapshot_does_not_block_compaction(kind: Kind) {
 }
 
 /// The index has dropped records that the engine still has.
-fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: Kind) {
+fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let mut log = fill(&store);
@@ -279,7 +279,7 @@ fn a_snapshot_begun_while_a_compaction_waits_is_whole(kind: Kind) {
 }
 
 /// Members whose compactions have progressed differently must still agree.
-fn the_hash_of_an_emptied_store_does_not_depend_on_compaction_progress(kind: Kind) {
+fn the_hash_of_an_emptied_store_does_not_depend_on_compaction_progress(kind: EngineKind) {
     for compact_at in 3..=7 {
         let dir = tempfile::tempdir().unwrap();
         let store = open(kind, dir.path());
@@ -301,7 +301,7 @@ fn the_hash_of_an_emptied_store_does_not_depend_on_compaction_progress(kind: Kin
     }
 }
 
-fn a_store_closes_while_a_snapshot_holds_up_a_compaction(kind: Kind) {
+fn a_store_closes_while_a_snapshot_holds_up_a_compaction(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let mut log = fill(&store);
@@ -315,7 +315,7 @@ fn a_store_closes_while_a_snapshot_holds_up_a_compaction(kind: Kind) {
 
 /// After a restore, a revision that a client has seen must not be reused
 /// (kubernetes/kubernetes#107457).
-fn a_bump_compacts_everything_before_it_and_keeps_the_keys(kind: Kind) {
+fn a_bump_compacts_everything_before_it_and_keeps_the_keys(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     fill(&store);
@@ -374,7 +374,7 @@ fn index_contents(store: &Store) -> (u64, Vec<Vec<IndexedKey>>) {
 
 /// The first open loads the index file. A torn or stale index file is ignored in favour of the
 /// records.
-fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: Kind) {
+fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     fill(&store);
@@ -403,7 +403,7 @@ fn a_restored_database_opens_the_same_with_and_without_its_index_file(kind: Kind
     assert!(!index.exists());
 }
 
-fn a_bump_beyond_the_last_revision_is_refused(kind: Kind) {
+fn a_bump_beyond_the_last_revision_is_refused(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     Log::new(&store).put("k", b"v", 0);
@@ -420,7 +420,7 @@ fn a_bump_beyond_the_last_revision_is_refused(kind: Kind) {
     }
 }
 
-fn a_directory_with_a_database_is_not_restored_into(kind: Kind) {
+fn a_directory_with_a_database_is_not_restored_into(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     Log::new(&store).put("k", b"v", 0);
@@ -435,7 +435,7 @@ fn a_directory_with_a_database_is_not_restored_into(kind: Kind) {
     assert!(matches!(refused, Err(StorageError::Refused { .. })));
 }
 
-fn an_empty_store_has_a_snapshot_too(kind: Kind) {
+fn an_empty_store_has_a_snapshot_too(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     let path = dir.path().join("snapshot.db");
@@ -446,7 +446,7 @@ fn an_empty_store_has_a_snapshot_too(kind: Kind) {
     assert_eq!(open(kind, &to).view().revision(), 1);
 }
 
-fn a_bolt_file_without_etcds_buckets_is_not_restored(kind: Kind) {
+fn a_bolt_file_without_etcds_buckets_is_not_restored(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let mut planner = Planner::new();
     planner.begin_bucket(5).unwrap();
@@ -528,7 +528,7 @@ fn assert_same_file(all: &[Pages], path: &Path, size: u64) {
     assert!(put_together == file[..usize::try_from(size).unwrap()]);
 }
 
-fn the_page_stream_equals_the_file_with_the_meta_pages_last(kind: Kind) {
+fn the_page_stream_equals_the_file_with_the_meta_pages_last(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, &dir.path().join("a"));
     fill(&store);
@@ -543,13 +543,13 @@ fn the_page_stream_equals_the_file_with_the_meta_pages_last(kind: Kind) {
 }
 
 /// Covers both kinds of transfer.
-fn a_snapshot_from_another_member_replaces_the_database(kind: Kind) {
+fn a_snapshot_from_another_member_replaces_the_database(kind: EngineKind) {
     assert_installs(kind, 64 << 10, Transfer::InPages);
     assert_installs(kind, 1_000, Transfer::InPages);
     assert_installs(kind, 64 << 10, Transfer::AsFile);
 }
 
-fn assert_installs(kind: Kind, chunk_bytes: usize, transfer: Transfer) {
+fn assert_installs(kind: EngineKind, chunk_bytes: usize, transfer: Transfer) {
     let dir = tempfile::tempdir().unwrap();
     let leader = open(kind, &dir.path().join("a"));
     fill(&leader);
@@ -601,7 +601,7 @@ fn assert_installs(kind: Kind, chunk_bytes: usize, transfer: Transfer) {
     assert_eq!(store.view().revision(), revision + 1);
 }
 
-fn a_damaged_or_mislabelled_snapshot_changes_nothing(kind: Kind) {
+fn a_damaged_or_mislabelled_snapshot_changes_nothing(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let leader = open(kind, &dir.path().join("a"));
     fill(&leader);

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ballast_storage::LogPosition;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::clock;
 use ballast_storage::mvcc::{Store, StoreOptions};
 use ballast_storage::observer::StoreObserver;
@@ -58,7 +58,7 @@ fn a_compaction_of_many_keys_never_holds_a_put_up_for_long() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreOptions {
         dir: dir.path().to_owned(),
-        engine: Kind::Redb,
+        engine: EngineKind::Redb,
         value_cache_bytes: 1 << 20,
         engine_cache_bytes: 64 << 20,
         compaction_batch_limit: 1_000,

@@ -9,14 +9,14 @@ use std::time::Duration;
 mod engines;
 mod entries;
 
-use ballast_storage::backend::{Batch, Kind};
+use ballast_storage::backend::{Batch, EngineKind};
 use ballast_storage::mvcc::{EventKind, Pace, RangeOptions, Store, StoreOptions, View};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, MvccError, ReadError, Revision, StorageError};
 use bytes::Bytes;
 use entries::apply;
 
-fn options(kind: Kind, dir: &Path) -> StoreOptions {
+fn options(kind: EngineKind, dir: &Path) -> StoreOptions {
     StoreOptions {
         dir: dir.to_owned(),
         engine: kind,
@@ -29,7 +29,7 @@ fn options(kind: Kind, dir: &Path) -> StoreOptions {
     }
 }
 
-fn open(kind: Kind, dir: &Path) -> Arc<Store> {
+fn open(kind: EngineKind, dir: &Path) -> Arc<Store> {
     let store = Store::open(options(kind, dir)).unwrap();
     store.set_log_synced(u64::MAX);
     store
@@ -93,7 +93,7 @@ fn events(view: &View, start: i64) -> Vec<String> {
         .collect()
 }
 
-fn a_new_store_is_at_revision_one_and_each_write_adds_one(kind: Kind) {
+fn a_new_store_is_at_revision_one_and_each_write_adds_one(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     assert_eq!(store.view().revision(), 1);
@@ -107,7 +107,7 @@ fn a_new_store_is_at_revision_one_and_each_write_adds_one(kind: Kind) {
     assert_eq!(dump(&store.view(), 1), [""; 0]);
 }
 
-fn create_revision_and_version_start_again_after_a_delete(kind: Kind) {
+fn create_revision_and_version_start_again_after_a_delete(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "k", "1");
@@ -131,7 +131,7 @@ fn create_revision_and_version_start_again_after_a_delete(kind: Kind) {
     assert_eq!(kvs(0), (5, 5, 1));
 }
 
-fn a_transaction_sees_its_own_writes_and_nobody_else_does_before_commit(kind: Kind) {
+fn a_transaction_sees_its_own_writes_and_nobody_else_does_before_commit(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "a", "1");
@@ -163,7 +163,7 @@ fn a_transaction_sees_its_own_writes_and_nobody_else_does_before_commit(kind: Ki
     assert_eq!(store.leased_keys(), [(Bytes::from("b"), 7)]);
 }
 
-fn a_dropped_transaction_changes_nothing(kind: Kind) {
+fn a_dropped_transaction_changes_nothing(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "a", "1");
@@ -177,7 +177,7 @@ fn a_dropped_transaction_changes_nothing(kind: Kind) {
     assert!(compaction.wait().is_err(), "the waiter must be released");
 }
 
-fn limit_count_and_keys_only_answer_as_etcd(kind: Kind) {
+fn limit_count_and_keys_only_answer_as_etcd(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     for i in 0..10 {
@@ -226,7 +226,7 @@ fn limit_count_and_keys_only_answer_as_etcd(kind: Kind) {
     );
 }
 
-fn compacted_and_future_revisions_are_mvcc_errors(kind: Kind) {
+fn compacted_and_future_revisions_are_mvcc_errors(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     for i in 0..6 {
@@ -274,7 +274,7 @@ fn compacted_and_future_revisions_are_mvcc_errors(kind: Kind) {
     assert_eq!(future, Err(MvccError::FutureRevision { current: 7 }));
 }
 
-fn etcd_18089_a_delete_at_the_compact_revision_is_still_an_event(kind: Kind) {
+fn etcd_18089_a_delete_at_the_compact_revision_is_still_an_event(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "w/a", "1");
@@ -288,7 +288,7 @@ fn etcd_18089_a_delete_at_the_compact_revision_is_still_an_event(kind: Kind) {
     assert_eq!(dump(&store.view(), 0), ["w/b=1@3"]);
 }
 
-fn etcd_6633_the_head_is_readable_after_all_of_it_was_compacted(kind: Kind) {
+fn etcd_6633_the_head_is_readable_after_all_of_it_was_compacted(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "hd/1", "v");
@@ -304,7 +304,7 @@ fn etcd_6633_the_head_is_readable_after_all_of_it_was_compacted(kind: Kind) {
     assert_eq!(put(&store, "hd/1", "v"), 4);
 }
 
-fn only_entries_synced_in_the_log_are_in_the_engine_after_a_crash(kind: Kind) {
+fn only_entries_synced_in_the_log_are_in_the_engine_after_a_crash(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(options(kind, dir.path())).unwrap();
     put(&store, "a", "1");
@@ -329,7 +329,7 @@ fn wait_until(deadline: Duration, holds: impl Fn() -> bool) {
     drop(done);
 }
 
-fn small_tables_come_back_in_order(kind: Kind) {
+fn small_tables_come_back_in_order(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     apply(&store, |txn| {
@@ -351,7 +351,7 @@ fn small_tables_come_back_in_order(kind: Kind) {
     check(&open(kind, dir.path()));
 }
 
-fn history_is_the_same_from_memory_and_from_the_engine(kind: Kind) {
+fn history_is_the_same_from_memory_and_from_the_engine(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     for i in 0..50 {
@@ -398,7 +398,7 @@ fn history_is_the_same_from_memory_and_from_the_engine(kind: Kind) {
     assert_eq!(pieces.len(), live.len());
 }
 
-fn defragmentation_gives_space_back_and_keeps_everything(kind: Kind) {
+fn defragmentation_gives_space_back_and_keeps_everything(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     let value = "v".repeat(10_000);
@@ -430,7 +430,7 @@ fn defragmentation_gives_space_back_and_keeps_everything(kind: Kind) {
     assert_eq!(dump(&store.view(), 0).len(), before.len() + 1);
 }
 
-fn an_unknown_format_and_a_lost_current_are_refused(kind: Kind) {
+fn an_unknown_format_and_a_lost_current_are_refused(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     apply(&store, |txn| {
@@ -449,7 +449,7 @@ fn an_unknown_format_and_a_lost_current_are_refused(kind: Kind) {
 }
 
 /// The expected hashes come from etcd v3.7.3 for the same requests.
-fn hash_kv_is_etcds_before_during_and_after_compactions(kind: Kind) {
+fn hash_kv_is_etcds_before_during_and_after_compactions(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     let hash = |store: &Store, revision| {
@@ -502,7 +502,7 @@ fn hash_kv_is_etcds_before_during_and_after_compactions(kind: Kind) {
     assert_eq!(hash(&store, 18), (2_251_615_204, 18, 18));
 }
 
-fn a_damaged_record_stops_the_open_and_is_named(kind: Kind) {
+fn a_damaged_record_stops_the_open_and_is_named(kind: EngineKind) {
     for (key, value, expected) in [
         (
             Revision::new(3, 0).to_bytes().to_vec(),
@@ -536,7 +536,7 @@ fn a_damaged_record_stops_the_open_and_is_named(kind: Kind) {
     }
 }
 
-fn an_interrupted_compaction_resumes_at_the_next_open(kind: Kind) {
+fn an_interrupted_compaction_resumes_at_the_next_open(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let slow = StoreOptions {
         compaction_batch_limit: 1,
@@ -575,7 +575,7 @@ fn an_interrupted_compaction_resumes_at_the_next_open(kind: Kind) {
     assert_eq!(store.hash_kv(0).unwrap(), hash);
 }
 
-fn a_close_ends_a_defragmentation_and_leaves_no_orphan(kind: Kind) {
+fn a_close_ends_a_defragmentation_and_leaves_no_orphan(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let value = "v".repeat(1 << 20);
     for round in 0..3 {

@@ -23,7 +23,7 @@ use ballast_server::raft::{End, PeerNode, RaftNode, RaftOptions};
 use ballast_server::replica::Replica;
 use ballast_server::watch::Hub;
 use ballast_storage::LogPosition;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Store, StoreOptions};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -282,7 +282,7 @@ impl Drop for Process {
 fn options(dir: &std::path::Path) -> StoreOptions {
     StoreOptions {
         dir: dir.join("db"),
-        engine: Kind::Redb,
+        engine: EngineKind::Redb,
         value_cache_bytes: 1 << 20,
         engine_cache_bytes: 1 << 20,
         compaction_batch_limit: 1000,

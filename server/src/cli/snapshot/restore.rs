@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
 
@@ -39,7 +39,7 @@ pub(in crate::cli) struct Restore {
     skip_unknown: bool,
     /// The engine of the database: redb or sled.
     #[arg(long, value_parser = storage_engine, default_value_t)]
-    storage_engine: Kind,
+    storage_engine: EngineKind,
     /// Accepted for compatibility with etcdutl; has no effect.
     #[arg(long, default_value_t = 0)]
     initial_memory_map_size: u64,

@@ -27,7 +27,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Kind;
+use super::EngineKind;
 use crate::error::StorageError;
 use crate::files;
 use crate::schema::{FIRST_FORMAT, FORMAT_VERSION};
@@ -43,19 +43,19 @@ const INDEX: &str = "index";
 /// A database's engine and number. Numbers keep increasing when the engine changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name {
-    pub kind: Kind,
+    pub kind: EngineKind,
     pub id: u64,
 }
 
 impl Name {
     /// The name of a directory's first database.
-    pub const fn first(kind: Kind) -> Self {
+    pub const fn first(kind: EngineKind) -> Self {
         Self { kind, id: 1 }
     }
 
     /// The name of this database's successor.
     #[must_use]
-    pub const fn next(self, kind: Kind) -> Self {
+    pub const fn next(self, kind: EngineKind) -> Self {
         Self {
             kind,
             id: self.id + 1,
@@ -65,7 +65,7 @@ impl Name {
     fn parse(name: &str) -> Option<Self> {
         let (digits, extension) = name.split_once('.')?;
         let parsed = Self {
-            kind: Kind::named(extension)?,
+            kind: EngineKind::named(extension)?,
             id: digits.parse().ok()?,
         };
         (parsed.to_string() == name).then_some(parsed)
@@ -173,7 +173,7 @@ pub fn recover(dir: &Path) -> Result<Found, StorageError> {
 }
 
 /// Returns the live database's engine and path without changing the directory.
-pub fn find(dir: &Path) -> Result<(Kind, PathBuf), StorageError> {
+pub fn find(dir: &Path) -> Result<(EngineKind, PathBuf), StorageError> {
     let current = dir.join(CURRENT);
     let refused = |why: String| StorageError::Refused {
         path: current.clone(),
@@ -269,7 +269,7 @@ pub fn remove_slowly(
 fn is_database(file: &str) -> bool {
     Path::new(file)
         .extension()
-        .and_then(|extension| Kind::named(extension.to_str()?))
+        .and_then(|extension| EngineKind::named(extension.to_str()?))
         .is_some()
 }
 
@@ -344,8 +344,8 @@ mod tests {
 
     /// Runs `test` for every combination of old and new engine.
     fn for_each_engine_pair(test: impl Fn(&dyn Fn(&str) -> String, [Name; 2])) {
-        for first in Kind::ALL {
-            for second in Kind::ALL {
+        for first in EngineKind::ALL {
+            for second in EngineKind::ALL {
                 let names = [Name::first(first), Name::first(first).next(second)];
                 test(
                     &|text| {

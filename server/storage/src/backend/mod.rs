@@ -155,7 +155,7 @@ pub trait Engine: Send + Sync + std::fmt::Debug {
 
 /// A storage engine. Its name is the extension of the database's file or directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kind {
+pub enum EngineKind {
     /// One file.
     #[default]
     Redb,
@@ -163,22 +163,22 @@ pub enum Kind {
     Sled,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 2] = [Kind::Redb, Kind::Sled];
+impl EngineKind {
+    pub const ALL: [EngineKind; 2] = [EngineKind::Redb, EngineKind::Sled];
 
     /// The extension of the engine's files, and the value of `--storage-engine`.
     pub const fn extension(self) -> &'static str {
         match self {
-            Kind::Redb => "redb",
-            Kind::Sled => "sled",
+            EngineKind::Redb => "redb",
+            EngineKind::Sled => "sled",
         }
     }
 
     /// The format of new databases. Format 3 changes only the redb layout, so sled stays at 2.
     pub const fn format(self) -> u64 {
         match self {
-            Kind::Redb => FORMAT_VERSION,
-            Kind::Sled => FIRST_FORMAT,
+            EngineKind::Redb => FORMAT_VERSION,
+            EngineKind::Sled => FIRST_FORMAT,
         }
     }
 
@@ -190,8 +190,8 @@ impl Kind {
     /// Opens the database at `path`, creating it if necessary.
     pub fn open(self, path: &Path, cache_bytes: u64) -> Result<Arc<dyn Engine>, StorageError> {
         match self {
-            Kind::Redb => Ok(Arc::new(redb::Redb::open(path, cache_bytes)?)),
-            Kind::Sled => Ok(Arc::new(sled::Sled::open(path, cache_bytes)?)),
+            EngineKind::Redb => Ok(Arc::new(redb::Redb::open(path, cache_bytes)?)),
+            EngineKind::Sled => Ok(Arc::new(sled::Sled::open(path, cache_bytes)?)),
         }
     }
 
@@ -201,11 +201,11 @@ impl Kind {
         // Each page is read once.
         const CACHE_BYTES: u64 = 2 << 20;
         match self {
-            Kind::Redb => Ok(Some(Arc::new(redb::Redb::peek(path, CACHE_BYTES)?))),
-            Kind::Sled if contents::ContentsFile::has_unknown_label(path) => {
+            EngineKind::Redb => Ok(Some(Arc::new(redb::Redb::peek(path, CACHE_BYTES)?))),
+            EngineKind::Sled if contents::ContentsFile::has_unknown_label(path) => {
                 self.open_unchanged(path, CACHE_BYTES).map(Some)
             }
-            Kind::Sled => Ok(None),
+            EngineKind::Sled => Ok(None),
         }
     }
 
@@ -216,11 +216,11 @@ impl Kind {
         cache_bytes: u64,
     ) -> Result<Arc<dyn Engine>, StorageError> {
         match self {
-            Kind::Redb => Ok(Arc::new(redb::Redb::create_for_bulk_load(
+            EngineKind::Redb => Ok(Arc::new(redb::Redb::create_for_bulk_load(
                 path,
                 cache_bytes,
             )?)),
-            Kind::Sled => self.open(path, cache_bytes),
+            EngineKind::Sled => self.open(path, cache_bytes),
         }
     }
 
@@ -232,15 +232,15 @@ impl Kind {
         cache_bytes: u64,
     ) -> Result<Arc<dyn Engine>, StorageError> {
         match self {
-            Kind::Redb => Ok(Arc::new(redb::Redb::open_unchanged(path, cache_bytes)?)),
-            Kind::Sled => Ok(Arc::new(copied::Copied::open(path, |copy| {
+            EngineKind::Redb => Ok(Arc::new(redb::Redb::open_unchanged(path, cache_bytes)?)),
+            EngineKind::Sled => Ok(Arc::new(copied::Copied::open(path, |copy| {
                 sled::Sled::open(copy, cache_bytes)
             })?)),
         }
     }
 }
 
-impl std::fmt::Display for Kind {
+impl std::fmt::Display for EngineKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.extension())
     }

@@ -30,7 +30,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, Kind, RESERVED_PREFIX};
+use crate::backend::{Batch, Engine, EngineKind, RESERVED_PREFIX};
 use crate::background::{self, Priority};
 use crate::committer::{BATCH_BYTES_MAX, ChangeTracker, ChangedKey};
 use crate::error::StorageError;
@@ -104,8 +104,8 @@ pub enum Pace {
 pub struct DefragReport {
     pub before: Sizes,
     pub after: Sizes,
-    pub from: Kind,
-    pub to: Kind,
+    pub from: EngineKind,
+    pub to: EngineKind,
     pub took: Duration,
     /// A compaction ran concurrently, so the new database may already have unused space.
     pub overlapped_compaction: bool,
@@ -203,8 +203,8 @@ impl Shared {
         let dir = &self.options.dir;
         current::remove_database(dir, name)?; // left over from an earlier attempt
         let decompressed = match name.kind {
-            Kind::Redb => 0,
-            Kind::Sled => self.committer.size().saved,
+            EngineKind::Redb => 0,
+            EngineKind::Sled => self.committer.size().saved,
         };
         space::check(dir, self.sizes().copy_bytes() + decompressed)?;
         let path = name.unpublished_path(dir);
@@ -506,7 +506,7 @@ mod tests {
         let store = open(dir.path());
         put(&store, "key", vec![0; 10_000]);
         store.flush().unwrap();
-        let scratch = Kind::Redb
+        let scratch = EngineKind::Redb
             .open(&dir.path().join("scratch"), 1 << 20)
             .unwrap();
         with_copy_paused(&store, &dir.path().join("000002.redb.new"), || {

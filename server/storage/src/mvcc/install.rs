@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use crate::LogPosition;
 use crate::backend::current::Name;
-use crate::backend::{Kind, current};
+use crate::backend::{EngineKind, current};
 use crate::bolt::etcd::{self, meta_key};
 use crate::bolt::{BoltFile, PageReceiver, Value};
 use crate::committer::encode_position;
@@ -51,7 +51,7 @@ pub struct InstallOptions {
 pub struct IncomingSnapshot {
     /// None once installation has started.
     parts: Option<(PageReceiver, BulkLoader)>,
-    kind: Kind,
+    kind: EngineKind,
     file: PathBuf,
     database: PathBuf,
     /// Released last, after the files are removed or published.

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::backend::current::{self, Name};
-use crate::backend::{Batch, Engine, Kind, contents};
+use crate::backend::{Batch, Engine, EngineKind, contents};
 use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
@@ -47,7 +47,7 @@ pub struct RestoreOptions {
     pub member_id: u64,
     /// The new cluster's initial members.
     pub members: Vec<Member>,
-    pub engine: Kind,
+    pub engine: EngineKind,
     /// If not 0, raises the revision by this amount and marks all earlier revisions compacted.
     pub revision_bump: u64,
     /// Switch authentication off, as `etcdctl auth disable` does. Users and roles stay.
@@ -115,7 +115,7 @@ pub(super) struct BulkLoader {
 impl BulkLoader {
     /// Creates the database.
     pub(super) fn open(
-        kind: Kind,
+        kind: EngineKind,
         path: &Path,
         batch_bytes_max: usize,
     ) -> Result<Self, StorageError> {

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 
 use crate::LogPosition;
 use crate::backend::current::Name;
-use crate::backend::{Closed, EngineSize, Kind};
+use crate::backend::{Closed, EngineKind, EngineSize};
 use crate::committer::{Committer, FlushCall};
 use crate::error::StorageError;
 use crate::mvcc::compact::CompactQueue;
@@ -56,7 +56,7 @@ pub struct StoreOptions {
     pub dir: PathBuf,
     /// The engine for a new or defragmented database. An existing database opens with its own
     /// engine.
-    pub engine: Kind,
+    pub engine: EngineKind,
     /// Bytes of current values kept in memory.
     pub value_cache_bytes: u64,
     /// Bytes of the engine's own page cache.
@@ -240,12 +240,12 @@ impl Store {
     }
 
     /// The engine of the live database.
-    pub fn engine(&self) -> Kind {
+    pub fn engine(&self) -> EngineKind {
         self.shared.database.lock().kind
     }
 
     /// The engine that the next defragmentation converts to, if it differs from the current one.
-    pub fn converts_to(&self) -> Option<Kind> {
+    pub fn converts_to(&self) -> Option<EngineKind> {
         let wanted = self.shared.options.engine;
         (wanted != self.engine()).then_some(wanted)
     }

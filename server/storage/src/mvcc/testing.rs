@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::LogPosition;
-use crate::backend::Kind;
+use crate::backend::EngineKind;
 use crate::mvcc::{Store, StoreOptions};
 
 pub(super) fn options(dir: &Path) -> StoreOptions {
     StoreOptions {
         dir: dir.to_owned(),
-        engine: Kind::Redb,
+        engine: EngineKind::Redb,
         value_cache_bytes: 1 << 20,
         engine_cache_bytes: 1 << 20,
         compaction_batch_limit: 10,

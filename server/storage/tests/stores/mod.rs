@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_storage::StorageError;
-use ballast_storage::backend::Kind;
+use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Store, StoreOptions};
 use rand::prelude::*;
 
 use crate::entries::apply;
 
-pub(crate) fn open(engine: Kind, dir: &Path) -> Result<Arc<Store>, StorageError> {
+pub(crate) fn open(engine: EngineKind, dir: &Path) -> Result<Arc<Store>, StorageError> {
     let store = Store::open(StoreOptions {
         dir: dir.to_owned(),
         engine,
