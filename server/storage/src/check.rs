@@ -20,7 +20,7 @@ use crate::LogPosition;
 use crate::backend::{Engine, Tally, contents, current};
 use crate::committer::decode_position;
 use crate::error::{Cause, StorageError};
-use crate::mvcc::history::History;
+use crate::history::History;
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::wal::Identity;
 

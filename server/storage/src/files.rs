@@ -1,9 +1,10 @@
-//! Frees and prefetches large files in small steps, so that log syncs are not delayed.
+//! Frees and prefetches large files in steps that do not delay log syncs, and tells files apart.
 //!
 //! A file system frees a large file in one journal transaction and discards all its blocks at once.
 //! That blocks log syncs for tens of milliseconds.
 
 use std::fs::File;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -55,6 +56,11 @@ pub(crate) fn read_ahead(
             return Ok(());
         }
     }
+}
+
+/// A random number, to tell a file from all others of its kind.
+pub(crate) fn nonce() -> u64 {
+    RandomState::new().build_hasher().finish()
 }
 
 #[cfg(test)]

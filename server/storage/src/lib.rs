@@ -21,8 +21,10 @@ pub mod committer;
 pub mod dirs;
 pub mod error;
 mod files;
+mod history;
 pub mod mvcc;
 pub mod observer;
+mod revision;
 pub mod runner;
 pub mod schema;
 pub mod space;
@@ -31,7 +33,7 @@ mod unsynced;
 pub mod wal;
 
 pub use error::{MvccError, ReadError, StorageError};
-pub use mvcc::revision::Revision;
+pub use revision::Revision;
 
 /// An entry's position in the replicated log. Index 0 means "before the first entry".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 
 /// The newest format of a database that this release reads and writes.
 pub const FORMAT_VERSION: u64 = 3;

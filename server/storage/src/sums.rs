@@ -10,7 +10,7 @@
 
 use crc32c::crc32c_append;
 
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 
 /// An extent ends once it reaches this size. It takes 24 bytes of memory, and is read in full to
 /// delete one record.

@@ -23,7 +23,7 @@ impl<E> Copied<E> {
         path: &Path,
         open: impl FnOnce(&Path) -> Result<E, StorageError>,
     ) -> Result<Self, StorageError> {
-        let name = format!("ballast-check-{:016x}", crate::wal::nonce());
+        let name = format!("ballast-check-{:016x}", crate::files::nonce());
         let mut copy = Self {
             engine: None,
             dir: std::env::temp_dir().join(name),

@@ -22,7 +22,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::LogPosition;
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 use crate::schema::{Table, auth, meta};
 
 /// The revisioned records' bucket.

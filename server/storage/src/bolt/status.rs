@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use super::{BoltFile, Value, check, etcd};
 use crate::error::StorageError;
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 
 /// Bytes of the hash at the end of a snapshot.
 pub const SHA256_BYTES: u64 = 32;

@@ -2,7 +2,7 @@
 //!
 //!     trailing SHA-256 -> pages (like bbolt's check) -> each record -> the history as a whole
 //!
-//! Not here: statistics (`status.rs`), the rules for records (`mvcc/history.rs`).
+//! Not here: statistics (`status.rs`), the rules for records (`history.rs`).
 //!
 //! etcd: etcdutl snapshot status, which checks the pages' order only.
 
@@ -19,7 +19,7 @@ use super::etcd::{self, MetaEntry};
 use super::{BoltFile, Trailer, check, verify_trailer};
 use crate::check::Problems;
 use crate::error::StorageError;
-use crate::mvcc::history::History;
+use crate::history::History;
 
 /// A summary of the verified file.
 #[derive(Clone, Debug, Default)]

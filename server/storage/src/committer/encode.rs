@@ -8,7 +8,7 @@ use prost::Message;
 use super::Pending;
 use crate::LogPosition;
 use crate::backend::Batch;
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 use crate::schema::{Table, meta};
 
 /// Appends a record's engine key to `out`.

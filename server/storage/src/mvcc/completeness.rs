@@ -12,10 +12,10 @@ use std::path::Path;
 use crate::backend::mix64;
 use crate::error::StorageError;
 use crate::mvcc::key_index::KeyIndex;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::sorted::{Revisions, Sorter};
 use crate::mvcc::store::Keyspace;
 use crate::mvcc::tree::Tree;
+use crate::revision::Revision;
 
 /// The count and order-independent checksum of a set of revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -35,8 +35,8 @@ use crate::background::{self, Priority};
 use crate::committer::{BATCH_BYTES_MAX, ChangeTracker, ChangedKey};
 use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Shared, Sizes, Store};
+use crate::revision::Revision;
 use crate::schema::{Table, auth, declared_format, meta};
 use crate::space;
 

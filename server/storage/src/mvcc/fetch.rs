@@ -14,8 +14,8 @@ use prost::Message;
 use crate::backend::{Engine, Pairs};
 use crate::committer::{PendingRecord, put_record_key};
 use crate::error::StorageError;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Shared;
+use crate::revision::Revision;
 use crate::schema::Table;
 
 /// Bytes per engine read in a scan: enough to amortize the call without pinning pages for long.
@@ -209,7 +209,7 @@ impl Shared {
 
 /// The engine key of the put at `revision`.
 pub(super) fn record_key(revision: Revision) -> Bytes {
-    let mut key = BytesMut::with_capacity(1 + crate::mvcc::revision::REVISION_BYTES);
+    let mut key = BytesMut::with_capacity(1 + crate::revision::REVISION_BYTES);
     put_record_key(&mut key, revision, false);
     key.freeze()
 }

@@ -20,8 +20,8 @@
 use parking_lot::Mutex;
 
 use crate::error::{MvccError, ReadError, StorageError};
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Keyspace, Store};
+use crate::revision::Revision;
 use crate::schema::{FIRST_FORMAT, Table, meta};
 use crate::sums::Sum;
 

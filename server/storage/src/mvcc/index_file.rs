@@ -27,7 +27,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use crate::backend::{Tally, contents, current};
 use crate::error::StorageError;
 use crate::mvcc::key_index::Record;
-use crate::mvcc::revision::{REVISION_BYTES, Revision};
+use crate::revision::{REVISION_BYTES, Revision};
 use crate::schema::{self, Table};
 use crate::sums::Sum;
 

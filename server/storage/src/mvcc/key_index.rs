@@ -18,8 +18,8 @@
 
 use std::sync::Arc;
 
-use crate::mvcc::revision::Revision;
 use crate::mvcc::tree::{Live, Size};
+use crate::revision::Revision;
 
 /// The newest chunk is closed when it has this many records.
 const CHUNK_MIN: usize = 16;

@@ -20,10 +20,10 @@ use crate::committer::PendingRecord;
 use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::fetch::StoredRecord;
 use crate::mvcc::key_index::KeyIndex;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
+use crate::revision::Revision;
 
 /// What a key of a result counts towards [`RangeOptions::bytes_max`] besides its content.
 const KEY_OVERHEAD_BYTES: u64 = 64;

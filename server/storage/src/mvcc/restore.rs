@@ -29,7 +29,7 @@ use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
 use crate::mvcc::index_file::{self, Entry, IndexWriter};
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 use crate::schema::{Table, declared_format, meta};
 use crate::sums::Sum;
 

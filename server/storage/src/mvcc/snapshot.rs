@@ -31,9 +31,9 @@ use crate::mvcc::completeness::CompletenessCheck;
 use crate::mvcc::fetch::RecordScan;
 use crate::mvcc::hold::Hold;
 use crate::mvcc::key_index::KeyIndex;
-use crate::mvcc::revision::{REVISION_BYTES, Revision};
 use crate::mvcc::store::{Keyspace, Shared, Store};
 use crate::mvcc::tree::Tree;
+use crate::revision::{REVISION_BYTES, Revision};
 use crate::schema::{Table, meta};
 
 /// A snapshot file as a stream of chunks. Blocking; may be dropped at any time.

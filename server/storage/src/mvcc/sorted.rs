@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::encoding::{decode_varint, encode_varint};
 
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 
 /// Serializes sorts.
 #[derive(Debug, Default)]

@@ -34,12 +34,12 @@ use crate::mvcc::compact::CompactQueue;
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::hold::Holds;
 use crate::mvcc::key_index::KeyIndex;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::small::SmallTables;
 use crate::mvcc::sorted::Sorter;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::values::Values;
 use crate::observer::StoreObserver;
+use crate::revision::Revision;
 use crate::schema::{Table, auth};
 
 pub use crate::mvcc::compact::Compaction;

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use crate::error::StorageError;
 use crate::mvcc::fetch::record_key;
 use crate::mvcc::hash::{Hasher, StoredHash};
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::Shared;
+use crate::revision::Revision;
 use crate::sums::{Extent, Sum, Sums};
 
 /// A record that was dropped from the index.

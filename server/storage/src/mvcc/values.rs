@@ -13,8 +13,8 @@ use parking_lot::RwLock;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Event, EventKind};
+use crate::revision::Revision;
 
 /// Memory per cached record besides key and value: the message, its Arc and the cache entry.
 const RECORD_OVERHEAD_BYTES: usize = 192;
@@ -204,7 +204,7 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::revision::Revision;
+    use crate::revision::Revision;
 
     fn event(kind: EventKind, key: &str, prev: Option<i64>) -> Event {
         Event {

@@ -21,8 +21,8 @@ use crate::error::{MvccError, ReadError, StorageError};
 use crate::mvcc::compact::{CompactJob, Compaction};
 use crate::mvcc::key_index::{KeyIndex, Record};
 use crate::mvcc::read::{self, RangeOptions, RangeResult, ReadStop, Span, View};
-use crate::mvcc::revision::{REVISION_BYTES, Revision};
 use crate::mvcc::store::{Event, EventKind, Keyspace, Shared};
+use crate::revision::{REVISION_BYTES, Revision};
 use crate::schema::{FORMAT_VERSION, Table, auth, declared_format, meta};
 
 /// Values up to this size are copied out of their network frame, so that a small value cannot keep

@@ -34,7 +34,6 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use record::{Identity, WalEntry, WalVote};
 pub use recover::{LogFacts, inspect, refuse_newer};
-pub(crate) use writer::nonce;
 
 use crate::LogPosition;
 use crate::error::StorageError;

@@ -26,12 +26,13 @@ use std::sync::Arc;
 
 use crate::LogPosition;
 use crate::error::StorageError;
+use crate::files;
 use crate::wal::record::{
     FORMAT, Identity, MARK_OVERLAP, Metadata, Record, WalEntry, WalVote, find_marks,
 };
 use crate::wal::segment::{self, Placed, Reader, Segment, Step};
 use crate::wal::sidecar::{self, Sidecar, Synced};
-use crate::wal::writer::{Beginning, Tail, begin, nonce};
+use crate::wal::writer::{Beginning, Tail, begin};
 use crate::wal::{EntryRef, Place, State, WalOptions};
 
 /// Recovers the log in `options.dir`, or creates one.
@@ -249,7 +250,7 @@ fn create(options: &WalOptions) -> Result<(State, Tail), StorageError> {
     let metadata = Metadata {
         format: FORMAT,
         identity: options.identity,
-        nonce: nonce(),
+        nonce: files::nonce(),
         sequence: 0,
         previous: options.start,
         previous_crc: 0,

@@ -469,7 +469,7 @@ impl Writer {
         let metadata = Metadata {
             format: FORMAT,
             identity: options.identity,
-            nonce: nonce(),
+            nonce: files::nonce(),
             sequence: self.tail.segment.metadata.sequence + 1,
             previous: self.tail.last,
             previous_crc: self.tail.crc,
@@ -563,12 +563,4 @@ pub(crate) fn begin(
         metadata,
     });
     Ok((segment, offset, encoder.crc))
-}
-
-/// A random number that identifies a segment.
-pub(crate) fn nonce() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::collections::hash_map::RandomState::new()
-        .build_hasher()
-        .finish()
 }

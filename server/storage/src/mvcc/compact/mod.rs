@@ -28,9 +28,9 @@ use crate::backend::Batch;
 use crate::background::{self, Priority};
 use crate::error::StorageError;
 use crate::mvcc::hash::STORED_MAX;
-use crate::mvcc::revision::Revision;
 use crate::mvcc::store::{Keyspace, Shared};
 use crate::mvcc::sweep::{Garbage, Sweep};
+use crate::revision::Revision;
 use crate::schema::{Table, meta};
 use crate::sums::Sums;
 

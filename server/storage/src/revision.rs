@@ -12,7 +12,7 @@ pub struct Revision {
 }
 
 /// Bytes of a revision without the tombstone mark.
-pub const REVISION_BYTES: usize = 17;
+pub(crate) const REVISION_BYTES: usize = 17;
 
 impl Revision {
     pub const fn new(main: i64, sub: i64) -> Self {

@@ -14,11 +14,11 @@ use ballast_api::mvccpb::KeyValue;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::mvcc::revision::Revision;
+use crate::revision::Revision;
 
 /// The state of the check after the records seen so far.
 #[derive(Debug)]
-pub struct History {
+pub(crate) struct History {
     /// Records up to this revision may be missing; -1 if nothing was ever compacted.
     compact_revision: i64,
     last: Option<Revision>,
@@ -28,16 +28,16 @@ pub struct History {
 
 /// A key's newest record.
 #[derive(Clone, Copy, Debug)]
-pub struct Newest {
-    pub revision: Revision,
-    pub tombstone: bool,
-    pub create: i64,
-    pub version: i64,
-    pub lease: i64,
+pub(crate) struct Newest {
+    pub(crate) revision: Revision,
+    pub(crate) tombstone: bool,
+    pub(crate) create: i64,
+    pub(crate) version: i64,
+    pub(crate) lease: i64,
 }
 
 impl History {
-    pub fn new(compact_revision: i64) -> Self {
+    pub(crate) fn new(compact_revision: i64) -> Self {
         Self {
             compact_revision,
             last: None,
@@ -46,24 +46,24 @@ impl History {
         }
     }
 
-    pub fn records(&self) -> u64 {
+    pub(crate) fn records(&self) -> u64 {
         self.records
     }
 
     /// The current revision of a store with these records. An empty store is at 1, as in etcd.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         let last = self.last.map_or(0, |last| last.main);
         last.max(self.compact_revision).max(1)
     }
 
     /// The keys that currently exist, with their newest records, in no particular order.
-    pub fn live(&self) -> impl Iterator<Item = (&Bytes, &Newest)> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = (&Bytes, &Newest)> {
         self.keys.iter().filter(|(_, newest)| !newest.tombstone)
     }
 
     /// Checks the next record; `key` has no table prefix. An inconsistent record still becomes part
     /// of the history, so that one fault is reported only once.
-    pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
+    pub(crate) fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         let (revision, tombstone) =
             Revision::from_bytes(key).ok_or("its key is not a revision".to_owned())?;
         self.records += 1;
