@@ -274,7 +274,8 @@ fn compacted_and_future_revisions_are_mvcc_errors(kind: EngineKind) {
     assert_eq!(future, Err(MvccError::FutureRevision { current: 7 }));
 }
 
-fn etcd_18089_a_delete_at_the_compact_revision_is_still_an_event(kind: EngineKind) {
+/// Reported in etcd-io/etcd#18089.
+fn a_delete_at_the_compact_revision_is_still_an_event(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "w/a", "1");
@@ -288,7 +289,8 @@ fn etcd_18089_a_delete_at_the_compact_revision_is_still_an_event(kind: EngineKin
     assert_eq!(dump(&store.view(), 0), ["w/b=1@3"]);
 }
 
-fn etcd_6633_the_head_is_readable_after_all_of_it_was_compacted(kind: EngineKind) {
+/// Reported in etcd-io/etcd#6633.
+fn the_head_is_readable_after_all_of_it_was_compacted(kind: EngineKind) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(kind, dir.path());
     put(&store, "hd/1", "v");
@@ -623,8 +625,8 @@ on_each_engine!(
     a_dropped_transaction_changes_nothing,
     limit_count_and_keys_only_answer_as_etcd,
     compacted_and_future_revisions_are_mvcc_errors,
-    etcd_18089_a_delete_at_the_compact_revision_is_still_an_event,
-    etcd_6633_the_head_is_readable_after_all_of_it_was_compacted,
+    a_delete_at_the_compact_revision_is_still_an_event,
+    the_head_is_readable_after_all_of_it_was_compacted,
     only_entries_synced_in_the_log_are_in_the_engine_after_a_crash,
     small_tables_come_back_in_order,
     history_is_the_same_from_memory_and_from_the_engine,

@@ -40,9 +40,9 @@ async fn assert_refused(session: &Session, method: &str, key: &str, error: Error
     refused(result, error.code(), error.text());
 }
 
-/// etcd-io/etcd#14355, #8494, #13144: permissions were not loaded at a restart.
+/// Reported in etcd-io/etcd#14355, #8494, #13144: permissions were not loaded at a restart.
 #[tokio::test]
-async fn p19_permissions_are_in_force_after_all_members_restart() {
+async fn permissions_are_in_force_after_all_members_restart() {
     let mut cluster = Cluster::start(3, &[FAST]).await;
     let root = anonymous(&cluster, 0).enable_auth().await.unwrap();
     root.add_user("ro", &[["READ", "r/", "r0"], ["READ", "x", "\0"]])

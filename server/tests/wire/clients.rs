@@ -44,7 +44,7 @@ async fn silent_call(server: &Server, path: &str, name: &str, value: &[u8]) -> R
 }
 
 #[tokio::test]
-async fn r01_answers_are_compressed_when_the_request_was_and_only_then() {
+async fn answers_are_compressed_when_the_request_was_and_only_then() {
     let server = Server::start();
     let mut kv = gzip!(server.kv().await);
     // Large enough to need a share of the budget for responses.

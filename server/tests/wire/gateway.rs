@@ -67,9 +67,9 @@ async fn no_watch_is_left(server: &Server) {
     .await;
 }
 
-/// patroni/patroni#3382.
+/// Reported in patroni/patroni#3382.
 #[tokio::test]
-async fn r06_one_client_takes_a_leader_key_and_keeps_its_lease() {
+async fn one_client_takes_a_leader_key_and_keeps_its_lease() {
     let server = Server::start();
     let (_, granted) = post(&server, "lease/grant", r#"{"TTL":600}"#).await;
     let id = granted[0]["ID"].as_str().unwrap();
@@ -264,7 +264,7 @@ async fn a_plain_http_url_does_not_bypass_client_certificates() {
 #[tokio::test]
 async fn a_response_that_is_converted_in_pieces_has_the_same_json() {
     let server = Server::start();
-    crate::cases_revisions::fill(&server, 0..5000).await;
+    crate::harness::fill(&server, 0..5000).await;
     let range = json!({"key": "AA==", "range_end": "AA==", "limit": 4999});
     let (_, whole) = post(&server, "kv/range", &range.to_string()).await;
     let txn = json!({"success": [{"request_range": range}, {"request_txn": {}}]});

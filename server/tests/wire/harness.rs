@@ -235,3 +235,22 @@ pub(crate) fn keys(response: &pb::RangeResponse) -> Vec<String> {
         .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
         .collect()
 }
+
+/// Puts `p/NNNN` for each number, a hundred to a revision.
+pub(crate) async fn fill(server: &Server, numbers: impl Iterator<Item = usize>) {
+    let op = |n| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(put(
+            format!("p/{n:04}"),
+            "v",
+        ))),
+    };
+    let mut kv = server.kv().await;
+    for puts in numbers.map(op).collect::<Vec<_>>().chunks(100) {
+        kv.txn(pb::TxnRequest {
+            success: puts.to_vec(),
+            ..Default::default()
+        })
+        .await
+        .unwrap();
+    }
+}

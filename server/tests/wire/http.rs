@@ -145,3 +145,29 @@ async fn profiles_are_served_only_with_enable_pprof() {
         .factor_first();
     assert_eq!(refused, (500, "cpu profiling already in use\n".to_owned()));
 }
+
+fn healthy_body(path: &str) -> String {
+    match path {
+        "/health" => r#"{"health":"true","reason":""}"#.to_owned(),
+        _ => "ok\n".to_owned(),
+    }
+}
+
+/// Reported in etcd-io/etcd#13144.
+#[tokio::test]
+async fn health_asks_for_no_credentials() {
+    let mut server = Server::start();
+    for restarted in [false, true] {
+        if restarted {
+            server.restart();
+        }
+        // No retry: the server is healthy as soon as it logs that it is ready.
+        for path in ["/health", "/livez", "/readyz"] {
+            assert_eq!(
+                http_get(&server, path).await,
+                (200, healthy_body(path)),
+                "{path}"
+            );
+        }
+    }
+}

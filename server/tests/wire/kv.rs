@@ -1,11 +1,11 @@
-//! Put, range and delete: bounds, counting, sizes.
+//! Put, range and delete: bounds, counting, sizes, revisions.
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;
 use ballast_testkit::wait::TIMEOUT;
 use tonic::Code;
 
-use crate::harness::{Server, get, keys, prefix, put};
+use crate::harness::{Server, fill, get, keys, prefix, put};
 
 #[tokio::test]
 async fn puts_and_deletes_get_etcds_revisions_and_versions() {
@@ -63,9 +63,9 @@ async fn puts_and_deletes_get_etcds_revisions_and_versions() {
     assert_eq!((again.deleted, again.header.unwrap().revision), (0, 4));
 }
 
-/// P03: etcd-io/etcd#18267, #20745.
+/// Reported in etcd-io/etcd#18267, #20745.
 #[tokio::test]
-async fn p03_count_ignores_revision_filters_and_limit() {
+async fn count_ignores_revision_filters_and_limit() {
     let server = Server::start();
     let mut kv = server.kv().await;
     let mut revisions = Vec::new();
@@ -100,9 +100,9 @@ async fn p03_count_ignores_revision_filters_and_limit() {
     assert_eq!((response.kvs.len(), response.count), (0, 3));
 }
 
-/// P04: etcd-io/etcd#9833, #4697.
+/// Reported in etcd-io/etcd#9833, #4697.
 #[tokio::test]
-async fn p04_the_edges_of_the_key_space_are_ranges_too() {
+async fn the_edges_of_the_key_space_are_ranges_too() {
     let server = Server::start();
     let mut kv = server.kv().await;
     for key in [&b"\0"[..], b"p\xfe", b"p\xff", b"p\xff\xff", b"q"] {
@@ -146,9 +146,9 @@ async fn p04_the_edges_of_the_key_space_are_ranges_too() {
     refused(kv.txn(compare).await, Code::InvalidArgument, empty);
 }
 
-/// P05: etcd-io/etcd PR#7968, #10749.
+/// Reported in etcd-io/etcd PR#7968, #10749.
 #[tokio::test]
-async fn p05_oversized_requests_get_etcds_two_errors_and_the_connection_survives() {
+async fn oversized_requests_get_etcds_two_errors_and_the_connection_survives() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("a", vec![b'x'; 1_400_000])).await.unwrap();
@@ -299,4 +299,149 @@ async fn acknowledged_writes_survive_kill_and_stop() {
         (response.count, response.header.unwrap().revision),
         (101, 102)
     );
+}
+
+async fn compact(server: &Server, revision: i64) {
+    server
+        .kv()
+        .await
+        .compact(pb::CompactionRequest {
+            revision,
+            physical: true,
+        })
+        .await
+        .unwrap();
+}
+
+fn delete(key: &'static str, end: &'static str) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest {
+        key: key.into(),
+        range_end: end.into(),
+        prev_kv: false,
+    }
+}
+
+/// Reported in k3s-io/kine#255.
+#[tokio::test]
+async fn every_header_has_the_current_revision() {
+    let mut server = Server::start();
+    fill(&server, 0..400).await;
+    for compacted in [2, 3] {
+        let mut kv = server.kv().await;
+        let grant = pb::LeaseGrantRequest { ttl: 600, id: 0 };
+        let mut headers = vec![
+            kv.delete_range(delete("none", ""))
+                .await
+                .unwrap()
+                .into_inner()
+                .header,
+            kv.txn(pb::TxnRequest::default())
+                .await
+                .unwrap()
+                .into_inner()
+                .header,
+            server
+                .leases()
+                .await
+                .lease_grant(grant)
+                .await
+                .unwrap()
+                .into_inner()
+                .header,
+        ];
+        for (start, revision, count_only) in
+            [("p/", 3, false), ("none/", 0, false), ("p/", 0, true)]
+        {
+            let range = pb::RangeRequest {
+                revision,
+                count_only,
+                ..prefix(start)
+            };
+            headers.push(kv.range(range).await.unwrap().into_inner().header);
+        }
+        assert!(
+            headers.iter().all(|header| header.unwrap().revision == 5),
+            "{headers:?}"
+        );
+        compact(&server, compacted).await;
+        server.kill_and_restart();
+    }
+}
+
+/// Reported in etcd-io/etcd#16510.
+#[tokio::test]
+async fn pages_of_an_old_revision_keep_their_keys_and_counts() {
+    let mut server = Server::start();
+    fill(&server, (0..600).step_by(2)).await;
+    let original = server
+        .kv()
+        .await
+        .range(prefix("p/"))
+        .await
+        .unwrap()
+        .into_inner();
+    let revision = original.header.unwrap().revision;
+    fill(&server, (1..600).step_by(2)).await;
+    server
+        .kv()
+        .await
+        .delete_range(delete("p/0150", "p/0420"))
+        .await
+        .unwrap();
+    let page = |at: usize| pb::RangeRequest {
+        key: original.kvs[at].key.clone(),
+        limit: 50,
+        revision,
+        ..prefix("p/")
+    };
+    for _ in 0..2 {
+        for at in (0..300).step_by(50) {
+            let found = server
+                .kv()
+                .await
+                .range(page(at))
+                .await
+                .unwrap()
+                .into_inner();
+            assert_eq!(
+                (found.count, &found.kvs[..]),
+                (300 - at as i64, &original.kvs[at..at + 50])
+            );
+        }
+        server.kill_and_restart();
+    }
+    compact(&server, revision + 1).await;
+    refused(
+        server.kv().await.range(page(0)).await,
+        Code::OutOfRange,
+        "etcdserver: mvcc: required revision has been compacted",
+    );
+}
+
+/// Reported in kubernetes/kubernetes#139692.
+#[tokio::test]
+async fn a_range_stream_beside_a_writer_equals_the_range_at_its_revision() {
+    let server = Server::start();
+    fill(&server, (0..2000).step_by(2)).await;
+    let read = async {
+        let mut kv = server.kv().await;
+        for _ in 0..5 {
+            let mut parts = kv.range_stream(prefix("p/")).await.unwrap().into_inner();
+            let (mut streamed, mut revision) = (Vec::new(), 0);
+            while let Some(part) = parts.message().await.unwrap() {
+                let part = part.range_response.unwrap();
+                streamed.extend(keys(&part));
+                revision = part.header.unwrap_or_default().revision;
+            }
+            let whole = kv
+                .range(pb::RangeRequest {
+                    revision,
+                    ..prefix("p/")
+                })
+                .await
+                .unwrap();
+            assert_eq!(streamed, keys(whole.get_ref()));
+        }
+    };
+    tokio::join!(read, fill(&server, (1..2000).step_by(2)));
 }

@@ -9,15 +9,15 @@ use futures::StreamExt;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::harness::{Server, get, put};
+use crate::harness::{Server, get, prefix, put};
 
 fn grant(ttl: i64, id: i64) -> pb::LeaseGrantRequest {
     pb::LeaseGrantRequest { ttl, id }
 }
 
-/// P17: etcd-io/etcd#9374, #14857, #19261, PR#5197.
+/// Reported in etcd-io/etcd#9374, #14857, #19261, PR#5197.
 #[tokio::test]
-async fn p17_extreme_ttls_and_unknown_leases_get_etcds_responses() {
+async fn extreme_ttls_and_unknown_leases_get_etcds_responses() {
     let server = Server::start();
     let mut leases = server.leases().await;
     for ttl in [1, 0, -5] {
@@ -73,9 +73,9 @@ async fn p17_extreme_ttls_and_unknown_leases_get_etcds_responses() {
     );
 }
 
-/// P18: etcd-io/etcd#6102, #14758.
+/// Reported in etcd-io/etcd#6102, #14758.
 #[tokio::test]
-async fn p18_a_restart_knows_which_lease_owns_a_key() {
+async fn a_restart_knows_which_lease_owns_a_key() {
     let mut server = Server::start();
     let mut leases = server.leases().await;
     let mut kv = server.kv().await;
@@ -226,7 +226,7 @@ async fn applied_index(server: &Server) -> u64 {
     status.unwrap().into_inner().raft_applied_index
 }
 
-/// etcd-io/etcd#9888, #13294.
+/// Reported in etcd-io/etcd#9888, #13294.
 #[tokio::test]
 async fn a_restart_does_not_reset_a_long_lease() {
     let interval = "--lease-checkpoint-interval=1s";
@@ -327,4 +327,35 @@ async fn a_revocation_is_one_revision_and_deletes_in_order_of_keys() {
         .collect();
     let expected = ["r/a", "r/b", "r/c"].map(|key| (bytes::Bytes::from(key), revision));
     assert_eq!(seen, expected);
+}
+
+/// Reported in etcd-io/etcd#6887, #9726.
+#[tokio::test]
+async fn negative_and_maximal_lease_ids_survive_a_restart() {
+    let mut server = Server::start();
+    let mut client = server.client().await;
+    for id in [-2, i64::MAX] {
+        client
+            .lease
+            .lease_grant(pb::LeaseGrantRequest { ttl: 600, id })
+            .await
+            .unwrap();
+        client
+            .kv
+            .put(pb::PutRequest {
+                lease: id,
+                ..put(format!("l/{id}"), "v")
+            })
+            .await
+            .unwrap();
+    }
+    server.restart();
+    let mut client = server.client().await;
+    client
+        .lease
+        .lease_revoke(pb::LeaseRevokeRequest { id: -2 })
+        .await
+        .unwrap();
+    let left = client.kv.range(prefix("l/")).await.unwrap().into_inner();
+    assert_eq!((left.count, left.kvs[0].lease), (1, i64::MAX));
 }

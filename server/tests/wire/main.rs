@@ -1,6 +1,6 @@
 //! Tests one member, run as the real binary, through its network interface.
 //!
-//! Case numbers (P01...) refer to public bug reports, which are cited above each test.
+//! A test of a bug that was reported in another project cites the report.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -10,12 +10,9 @@ mod auth;
 mod authority;
 #[path = "../common/binary.rs"]
 mod binary;
-mod cases_config;
-mod cases_maintenance;
-mod cases_revisions;
-mod cases_watch;
 mod clients;
 mod compaction;
+mod config;
 mod connection;
 mod defrag;
 mod discovery;
@@ -39,3 +36,4 @@ mod spans;
 mod tls;
 mod tools;
 mod txn;
+mod watch;

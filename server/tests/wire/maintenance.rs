@@ -303,3 +303,81 @@ async fn an_abandoned_snapshot_stream_does_not_block_compaction() {
     let response = maintenance.status(pb::StatusRequest {}).await.unwrap();
     assert!(response.into_inner().db_size < 1_000_000);
 }
+
+async fn hash_kv(server: &Server, revision: i64) -> Result<pb::HashKvResponse, tonic::Status> {
+    let mut maintenance = server.maintenance().await;
+    let response = maintenance.hash_kv(pb::HashKvRequest { revision }).await;
+    response.map(tonic::Response::into_inner)
+}
+
+/// Reported in etcd-io/etcd PR#14457, #18337. Three separate servers get the same history, and one
+/// is killed halfway. A compaction caches its hash, computed with the previous compact revision,
+/// and a restart drops that cache. So, as in etcd, hashes are compared only at equal compact
+/// revisions.
+#[tokio::test]
+async fn hashes_agree_around_a_compacted_delete() {
+    const KEYS: i64 = 50;
+    let mut servers: Vec<Server> = (0..3).map(|_| Server::start()).collect();
+    let head = 1 + 2 * KEYS;
+    // The revision of a delete in the middle of the deletes.
+    let compacted = 1 + KEYS + KEYS / 2;
+    for (at, server) in servers.iter_mut().enumerate() {
+        let mut kv = server.kv().await;
+        for i in 0..KEYS {
+            kv.put(put(format!("h/{i:02}"), i.to_string()))
+                .await
+                .unwrap();
+        }
+        if at == 1 {
+            server.kill_and_restart();
+            kv = server.kv().await;
+        }
+        for i in 0..KEYS {
+            let delete = pb::DeleteRangeRequest {
+                key: format!("h/{i:02}").into(),
+                ..Default::default()
+            };
+            kv.delete_range(delete).await.unwrap();
+        }
+        kv.compact(pb::CompactionRequest {
+            revision: compacted,
+            physical: true,
+        })
+        .await
+        .unwrap();
+    }
+    let mut heads = Vec::new();
+    for compact_revision in [-1, compacted] {
+        let mut found = Vec::new();
+        for server in &servers {
+            let at = hash_kv(server, compacted).await.unwrap();
+            let last = hash_kv(server, head).await.unwrap();
+            let now = hash_kv(server, 0).await.unwrap();
+            assert_eq!(
+                (at.compact_revision, at.hash_revision),
+                (compact_revision, compacted)
+            );
+            assert_eq!(
+                (last.hash, last.hash_revision, last.compact_revision),
+                (now.hash, now.hash_revision, compacted)
+            );
+            refused(
+                hash_kv(server, compacted - 1).await,
+                Code::OutOfRange,
+                "etcdserver: mvcc: required revision has been compacted",
+            );
+            refused(
+                hash_kv(server, head + 1).await,
+                Code::OutOfRange,
+                "etcdserver: mvcc: required revision is a future revision",
+            );
+            found.push(at.hash);
+            heads.push(last.hash);
+        }
+        assert!(found.iter().all(|hash| *hash == found[0]), "{found:?}");
+        for server in &mut servers {
+            server.restart();
+        }
+    }
+    assert!(heads.iter().all(|hash| *hash == heads[0]), "{heads:?}");
+}

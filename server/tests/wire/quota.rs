@@ -86,9 +86,9 @@ async fn disarm_the_only_alarm(server: &Server) {
     assert_eq!(disarmed.alarms, raised);
 }
 
-/// P20: etcd-io/etcd#16779, #9992, PR#12880.
+/// Reported in etcd-io/etcd#16779, #9992, PR#12880.
 #[tokio::test]
-async fn p20_a_full_store_reads_deletes_and_compacts_until_disarmed() {
+async fn a_full_store_reads_deletes_and_compacts_until_disarmed() {
     let server = Server::start_with(&["--quota-backend-bytes", "16777216"]);
     let mut kv = server.kv().await;
     let mut leases = server.leases().await;

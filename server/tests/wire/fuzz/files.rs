@@ -18,8 +18,7 @@ use x509_parser::pem::parse_x509_pem;
 use super::Fuzzer;
 use crate::authority::Authority;
 use crate::binary::ballast;
-use crate::cases_revisions::fill;
-use crate::harness::{Server, put};
+use crate::harness::{Server, fill, put};
 
 fn open_log(dir: &Path) -> Result<Arc<Wal>, StorageError> {
     Wal::open(WalOptions {

@@ -1,6 +1,6 @@
 //! TLS on client and peer ports: serving, client authentication, renewal and logged rejections.
 
-mod cases;
+mod kubeadm;
 mod revocation;
 mod rotation;
 

@@ -33,9 +33,9 @@ fn range_op(request: pb::RangeRequest) -> pb::RequestOp {
     }
 }
 
-/// P01: etcd-io/etcd#19678.
+/// Reported in etcd-io/etcd#19678.
 #[tokio::test]
-async fn p01_a_value_compare_on_a_missing_key_is_false() {
+async fn a_value_compare_on_a_missing_key_is_false() {
     let server = Server::start();
     let mut kv = server.kv().await;
     let value = || TargetUnion::Value("x".into());
@@ -87,9 +87,9 @@ async fn p01_a_value_compare_on_a_missing_key_is_false() {
     }
 }
 
-/// P02: etcd-io/etcd#4656.
+/// Reported in etcd-io/etcd#4656.
 #[tokio::test]
-async fn p02_a_write_that_names_an_unknown_lease_writes_nothing() {
+async fn a_write_that_names_an_unknown_lease_writes_nothing() {
     let server = Server::start();
     let mut kv = server.kv().await;
     let text = "etcdserver: requested lease not found";

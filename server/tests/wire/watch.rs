@@ -1,7 +1,7 @@
-//! Regression tests for reported bugs in watches.
+//! Watches: ranges, IDs, compaction, progress and fragments.
 //!
-//! Cases that need a member without a leader, or a client that does not read, are in
-//! `rpc::watch::tests` and `e2e/tests/wire/cases.rs`.
+//! Tests that need a member without a leader, or a client that does not read, are in
+//! `rpc::watch::tests` and `e2e/tests/wire`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use prost::Message;
 
-use crate::harness::{Server, WatchStream, put};
+use crate::harness::{Server, WatchStream, fill, put};
 
 fn watch(
     key: &'static str,
@@ -34,9 +34,9 @@ fn compact(revision: i64) -> pb::CompactionRequest {
     }
 }
 
-/// P04: etcd-io/etcd#9833, zhongwencool/eetcd#18.
+/// Reported in etcd-io/etcd#9833, zhongwencool/eetcd#18.
 #[tokio::test]
-async fn p04_the_edges_of_the_key_space_are_watched_too() {
+async fn the_edges_of_the_key_space_are_watched_too() {
     let server = Server::start();
     let mut kv = server.kv().await;
     let keys = [&b"\0"[..], b"p\xfe", b"p\xff", b"p\xff\xff", b"q"];
@@ -58,9 +58,9 @@ async fn p04_the_edges_of_the_key_space_are_watched_too() {
     assert_eq!(events[0].kv.as_ref().unwrap().key.as_ref(), b"\0");
 }
 
-/// P07: etcd-io/etcd#18089.
+/// Reported in etcd-io/etcd#18089.
 #[tokio::test]
-async fn p07_a_delete_at_the_compacted_revision_is_delivered() {
+async fn a_delete_at_the_compacted_revision_is_delivered() {
     let mut server = Server::start();
     let mut kv = server.kv().await;
     kv.put(put("w/a", "1")).await.unwrap();
@@ -89,9 +89,9 @@ async fn p07_a_delete_at_the_compacted_revision_is_delivered() {
     }
 }
 
-/// P09: etcd-io/etcd#15220.
+/// Reported in etcd-io/etcd#15220.
 #[tokio::test]
-async fn p09_progress_agrees_with_the_events_around_it() {
+async fn progress_agrees_with_the_events_around_it() {
     const WRITES: i64 = 300;
     let server = Server::start();
     let mut kv = server.kv().await;
@@ -134,9 +134,9 @@ async fn p09_progress_agrees_with_the_events_around_it() {
     writer.await.unwrap();
 }
 
-/// P10: etcd-io/etcd#19441, #9294.
+/// Reported in etcd-io/etcd#19441, #9294.
 #[tokio::test]
-async fn p10_a_large_history_is_fragmented_only_on_request() {
+async fn a_large_history_is_fragmented_only_on_request() {
     const PIECE_BYTES_MAX: usize = 1_572_864 + 512 * 1024;
     let server = Server::start();
     let mut kv = server.kv().await;
@@ -192,9 +192,9 @@ async fn p10_a_large_history_is_fragmented_only_on_request() {
     assert_eq!(seen, received);
 }
 
-/// P11 on one member: etcd-io/etcd#10743. `p11_streams_that_require_a_leader` covers the rest.
+/// Reported in etcd-io/etcd#10743.
 #[tokio::test]
-async fn p11_watch_ids_are_returned_and_unique() {
+async fn watch_ids_are_returned_and_unique() {
     let server = Server::start();
     let mut stream = WatchStream::open(&server).await;
     let with_id = |watch_id| pb::WatchCreateRequest {
@@ -219,9 +219,9 @@ async fn p11_watch_ids_are_returned_and_unique() {
     assert_eq!(received, BTreeSet::from([0, 1, 7]));
 }
 
-/// P12: k3s-io/kine PR#747, k3s-io/kine#215, etcd-io/etcd#11370.
+/// Reported in k3s-io/kine PR#747, k3s-io/kine#215, etcd-io/etcd#11370.
 #[tokio::test]
-async fn p12_a_watch_starts_at_the_compacted_revision_and_is_cancelled_below_it() {
+async fn a_watch_starts_at_the_compacted_revision_and_is_cancelled_below_it() {
     let server = Server::start();
     let mut kv = server.kv().await;
     kv.compact(compact(1)).await.unwrap();
@@ -284,4 +284,34 @@ async fn an_idle_watcher_gets_progress_notifications_at_the_configured_interval(
         assert_eq!(received.header.unwrap().revision, 1);
     }
     assert!(begin.elapsed() >= Duration::from_millis(600));
+}
+
+/// Reported in k3s-io/kine#577.
+#[tokio::test]
+async fn progress_of_a_quiet_watch_starts_at_the_current_revision_and_follows_it() {
+    let mut server = Server::start_with(&["--watch-progress-notify-interval=100ms"]);
+    for start in [1, 4] {
+        let mut watch = WatchStream::open(&server).await;
+        watch
+            .create(pb::WatchCreateRequest {
+                key: "quiet".into(),
+                progress_notify: true,
+                ..Default::default()
+            })
+            .await;
+        watch.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        let header = watch.next().await.header.unwrap();
+        assert_eq!(
+            (header.revision, header.leader_id),
+            (start, header.member_id)
+        );
+        fill(&server, 0..300).await;
+        let mut last = start;
+        while last < start + 3 {
+            let revision = watch.next().await.header.unwrap().revision;
+            assert!(revision >= last);
+            last = revision;
+        }
+        server.kill_and_restart();
+    }
 }

@@ -1,4 +1,4 @@
-//! Regression tests for reported bugs in configuration.
+//! Configuration from flags, variables and a file, and what a member advertises.
 //!
 //! Reports: etcd-io/etcd#10747, #19704, #17443.
 
@@ -37,7 +37,7 @@ async fn over_unix(path: &Path) -> Channel {
 }
 
 #[tokio::test]
-async fn p27_a_config_file_overrides_flags_and_variables_and_logs_that() {
+async fn a_config_file_overrides_flags_and_variables_and_logs_that() {
     let dir = tempfile::tempdir().unwrap();
     let (port, peer_port) = (free_port(), free_port());
     let (by_file, by_flag) = (dir.path().join("file"), dir.path().join("flag"));
@@ -68,7 +68,7 @@ async fn p27_a_config_file_overrides_flags_and_variables_and_logs_that() {
 }
 
 #[tokio::test]
-async fn p27_an_unknown_variable_is_warned_of_and_not_fatal() {
+async fn an_unknown_variable_is_warned_of_and_not_fatal() {
     let dir = tempfile::tempdir().unwrap();
     let url = local_url(free_port());
     let mut command = ballast();
@@ -95,7 +95,7 @@ async fn p27_an_unknown_variable_is_warned_of_and_not_fatal() {
 }
 
 #[tokio::test]
-async fn p27_a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
+async fn a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("s.sock");
     let v6 = format!("http://[::1]:{}", free_port());
@@ -129,7 +129,7 @@ async fn p27_a_socket_file_and_a_v6_address_are_listened_on_and_advertised() {
 
 // Long because it is one table of inputs and expected errors.
 #[test]
-fn p27_invalid_configuration_exits_with_an_error_that_names_it() {
+fn invalid_configuration_exits_with_an_error_that_names_it() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("c.yaml");
     let run = |args: &[&str], env: &[(&str, &str)], text: &str| {
@@ -270,7 +270,7 @@ fn member(dir: &Path, peer_url: &str) -> Command {
 }
 
 #[tokio::test]
-async fn r21_a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_once() {
+async fn a_member_joins_by_its_initial_cluster_entry_and_advertises_each_url_once() {
     let first = Server::start_with(&["--initial-advertise-peer-urls=http://127.0.0.1:{peer_port}"]);
     let url = local_url(free_port());
     let mut cluster = first.cluster().await;

@@ -1,4 +1,4 @@
-//! Reported problems with certificates, on a member that is configured as kubeadm does it.
+//! Certificates on a member that is configured as kubeadm does it.
 
 use std::fs;
 
@@ -35,9 +35,9 @@ fn start(authority: &Authority) -> (Server, String) {
     )
 }
 
-/// kubernetes/kubeadm#3240.
+/// Reported in kubernetes/kubeadm#3240.
 #[tokio::test]
-async fn r13_kubeadms_flags_start_and_restart_a_member() {
+async fn kubeadms_flags_start_and_restart_a_member() {
     let authority = issued();
     let (mut server, metrics) = start(&authority);
     server.restart();
@@ -51,9 +51,9 @@ async fn r13_kubeadms_flags_start_and_restart_a_member() {
         .unwrap();
 }
 
-/// etcd-io/etcd#8268, #10637, #9653.
+/// Reported in etcd-io/etcd#8268, #10637, #9653.
 #[tokio::test]
-async fn p28_only_peers_must_match_their_address_and_renewals_and_plain_metrics_work() {
+async fn only_peers_must_match_their_address_and_renewals_and_plain_metrics_work() {
     let authority = issued();
     authority.issue("elsewhere", "elsewhere", &["10.9.9.9"]);
     let (server, metrics) = start(&authority);
