@@ -16,8 +16,8 @@ use crate::member::Member;
 /// Relative to the package, where cargo runs tests.
 const FOLDER: &str = "tests/released";
 /// The folders of the releases.
-pub(crate) const V0_1: &str = "118d90e";
-pub(crate) const V0_2: &str = "7e08721";
+pub(crate) const V0_1: &str = "0.1.0";
+pub(crate) const V0_2: &str = "0.2.0";
 
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
