@@ -1,4 +1,4 @@
-//! Provides the programs that are never built here: kubeadm and promtool.
+//! Provides the programs that are never built here: kubeadm, promtool and a registry.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,18 +21,28 @@ pub fn kubeadm(progress: &Progress) -> Result<PathBuf> {
     Ok(path("kubeadm")?.canonicalize()?.with_file_name(""))
 }
 
-/// Extracts promtool from Debian's package. Installing the package would start a Prometheus.
 pub fn promtool() -> Result<PathBuf> {
-    let _lock = tool("promtool", "", &[]).lock()?;
+    from_debian("prometheus", "promtool")
+}
+
+pub fn docker_registry() -> Result<PathBuf> {
+    from_debian("docker-registry", "docker-registry")
+}
+
+/// Extracts a program from Debian's package. Installing the package would start its service.
+fn from_debian(package: &str, name: &'static str) -> Result<PathBuf> {
+    let _lock = tool(name, "", &[]).lock()?;
     let tools = paths::cache()?.join("tools");
-    let program = tools.join("promtool");
+    let program = tools.join(name);
     if program.exists() {
         return Ok(program);
     }
     fs::create_dir_all(&tools)?;
     let dir = tempfile::tempdir_in(&tools)?;
-    let script = "apt-get update -qq && apt-get download -qq prometheus && dpkg-deb -x *.deb .";
-    command::stdout(Command::new("sh").args(["-c", script]).current_dir(&dir))?;
-    fs::rename(dir.path().join("usr/bin/promtool"), &program).context("extracting promtool")?;
+    let script = r#"apt-get update -qq && apt-get download -qq "$0" && dpkg-deb -x *.deb ."#;
+    let mut extract = Command::new("sh");
+    command::stdout(extract.args(["-c", script, package]).current_dir(&dir))?;
+    let extracted = dir.path().join("usr/bin").join(name);
+    fs::rename(extracted, &program).with_context(|| format!("extracting {name}"))?;
     Ok(program)
 }
