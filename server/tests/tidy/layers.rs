@@ -1,0 +1,232 @@
+//! Checks that a module names only the modules below it, so that no folder has a circle.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use crate::source::{Source, assert_none, sources};
+
+/// The modules of a folder, top first. A module may name only those that come after it.
+struct Layers {
+    folder: &'static str,
+    modules: &'static str,
+}
+
+const SERVER: Layers = Layers {
+    folder: "server/src/",
+    modules: "
+        cli migrate offline node
+        serve gateway rpc http jobs
+        context replica bootstrap
+        raft
+        apply auth watch lease cluster
+        insight
+        client peer defrag spool data_dir config
+        audit metrics spans loggable command
+        caller net tls logging
+        fatal signals version text_file test_seams tasks clock",
+};
+
+const STORAGE: Layers = Layers {
+    folder: "server/storage/src/",
+    modules: "
+        mvcc
+        bolt check history
+        committer wal
+        sums unsynced backend
+        schema revision
+        background runner observer
+        space dirs files error clock",
+};
+
+const ALL: [Layers; 2] = [SERVER, STORAGE];
+/// The layers that ARCHITECTURE.md draws.
+const DRAWN: [Layers; 2] = [SERVER, STORAGE];
+/// In a drawing, the modules follow a label of this width. Three spaces or more end them.
+const LABEL_COLUMNS: usize = 12;
+
+/// The module path of a file or folder within its crate: `["rpc", "kv"]`.
+fn module_path(path: &str) -> Vec<&str> {
+    let (_, path) = path.split_once("/src/").unwrap_or_default();
+    let parts = path.trim_end_matches(".rs").split('/');
+    parts
+        .filter(|part| !["", "lib", "main", "mod"].contains(part))
+        .collect()
+}
+
+/// Splits code into words and single characters, without blanks.
+fn tokens(code: &str) -> Vec<&str> {
+    let is_sign = |c: char| !c.is_alphanumeric() && c != '_';
+    let pieces = code.split_inclusive(is_sign).flat_map(|piece| {
+        let (word, sign) = piece.split_at(piece.trim_end_matches(is_sign).len());
+        [word, sign.trim()]
+    });
+    pieces.filter(|token| !token.is_empty()).collect()
+}
+
+/// Adds the paths of the tree at the start of `tokens`, such as `a::{b, c::d}`, to `found`. They
+/// continue `path`. Returns the tokens after the tree.
+fn read_tree<'t, 'a>(
+    mut tokens: &'t [&'a str],
+    mut path: Vec<&'a str>,
+    found: &mut Vec<Vec<&'a str>>,
+) -> &'t [&'a str] {
+    loop {
+        match tokens {
+            ["{", ..] => {
+                while let ["{" | ",", rest @ ..] = tokens {
+                    tokens = read_tree(rest, path.clone(), found);
+                }
+                return tokens.get(1..).unwrap_or_default();
+            }
+            [] | ["}", ..] => return tokens,
+            ["crate", ..] => path.clear(),
+            ["super", ..] => drop(path.pop()),
+            [name, ..] => path.push(name),
+        }
+        if let [_, ":", ":", rest @ ..] = tokens {
+            tokens = rest;
+        } else {
+            found.push(path);
+            return match tokens {
+                [_, "as", _, rest @ ..] => rest,
+                _ => &tokens[1..],
+            };
+        }
+    }
+}
+
+/// The paths in `code` that begin with `crate` or `super`, from the crate's root.
+fn paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Vec<&'a str>> {
+    let tokens = tokens(code);
+    let (mut module, mut rest, mut found) = (module.to_vec(), &tokens[..], Vec::new());
+    // For each open brace, whether it begins a module.
+    let mut braces = Vec::new();
+    loop {
+        rest = match rest {
+            [] => return found,
+            ["crate" | "super", ":", ":", ..] => read_tree(rest, module.clone(), &mut found),
+            ["mod", name, "{", rest @ ..] => {
+                module.push(name);
+                braces.push(true);
+                rest
+            }
+            ["{", rest @ ..] => {
+                braces.push(false);
+                rest
+            }
+            ["}", rest @ ..] => {
+                if braces.pop() == Some(true) {
+                    module.pop();
+                }
+                rest
+            }
+            [_, rest @ ..] => rest,
+        };
+    }
+}
+
+impl Layers {
+    /// The module of this folder to which a path leads.
+    fn module_in<'a>(&self, path: &[&'a str]) -> Option<&'a str> {
+        let folder = module_path(self.folder);
+        let below = path.strip_prefix(&folder[..])?;
+        below.first().copied()
+    }
+
+    /// The module of this folder that holds a file. Programs in `bin` stand above all.
+    fn module_of<'a>(&self, source: &'a Source) -> Option<&'a str> {
+        let module = self.module_in(&module_path(&source.path));
+        module.filter(|module| source.path.starts_with(self.folder) && *module != "bin")
+    }
+
+    /// Describes each reference from `source` to a layer above its own.
+    fn upward_references(&self, source: &Source) -> Vec<String> {
+        let Some(own) = self.module_of(source) else {
+            return Vec::new();
+        };
+        let layers = self.modules.split_whitespace();
+        let above: Vec<_> = layers.take_while(|layer| *layer != own).collect();
+        let code = source.code();
+        paths(&code, &module_path(&source.path))
+            .iter()
+            .filter_map(|path| self.module_in(path))
+            .filter(|name| above.contains(name))
+            .map(|name| format!("{} names {name}, a layer above {own}", source.path))
+            .collect()
+    }
+
+    fn is_drawn_in(&self, page: &str) -> bool {
+        page.split("```").any(|drawing| {
+            let rows = drawing.lines().filter_map(|row| row.get(LABEL_COLUMNS..));
+            let modules = rows.filter_map(|row| row.split("   ").next());
+            let drawn = modules.flat_map(str::split_whitespace);
+            drawn.eq(self.modules.split_whitespace())
+        })
+    }
+}
+
+#[test]
+fn no_file_names_a_layer_above_its_own() {
+    let sources = sources("rs");
+    let check = |source| ALL.iter().flat_map(move |it| it.upward_references(source));
+    assert_none(sources.iter().flat_map(check));
+}
+
+#[test]
+fn every_module_has_a_place_in_the_layers() {
+    let sources = sources("rs");
+    for layers in ALL {
+        let modules: BTreeSet<_> = sources
+            .iter()
+            .filter_map(|it| layers.module_of(it))
+            .collect();
+        let listed = layers.modules.split_whitespace().collect();
+        let wrong = modules.symmetric_difference(&listed);
+        assert_none(wrong.map(|name| format!("{}{name} is unlisted or gone", layers.folder)));
+    }
+}
+
+#[test]
+fn the_architecture_draws_the_same_layers() {
+    let page = fs::read_to_string("../ARCHITECTURE.md").unwrap();
+    let missing = DRAWN.iter().filter(|layers| !layers.is_drawn_in(&page));
+    assert_none(
+        missing.map(|layers| format!("no drawing of {}:{}", layers.folder, layers.modules)),
+    );
+}
+
+const SAMPLE: Layers = Layers {
+    folder: "app/src/cluster/",
+    modules: "plan view quorum",
+};
+
+#[test]
+fn an_upward_import_is_found_however_it_is_written() {
+    let path = "app/src/cluster/view/slot.rs";
+    let check = |text| SAMPLE.upward_references(&Source::new(path, text));
+    for text in [
+        "use crate::cluster::plan::Step;",
+        "use crate::cluster::{\n    quorum::{self as q, Votes},\n    plan,\n};",
+        "use crate::{clock, cluster::{quorum, plan::*}};",
+        "use super::super::plan as planner;",
+        "mod tests {\n    fn f() {}\n    use super::super::super::plan;\n}",
+        "mod a {}\nuse super::super::plan;",
+        "let step = crate::cluster::plan::next(&view);",
+    ] {
+        let expected = format!("{path} names plan, a layer above view");
+        assert_eq!(check(text), [expected], "{text}");
+    }
+    assert_none(check(
+        "// crate::cluster::plan\nuse crate::{plan, cluster::{quorum::{plan}}};",
+    ));
+    assert_none(check("use super::plan;"));
+}
+
+#[test]
+fn a_drawing_with_other_modules_or_another_order_is_found() {
+    let page = |top| format!("```text\ndecide      {top}   plan it\ncount       quorum\n```\n");
+    assert!(SAMPLE.is_drawn_in(&page("plan  view")));
+    for top in ["view  plan", "plan", "plan  view  build"] {
+        assert!(!SAMPLE.is_drawn_in(&page(top)), "{top}");
+    }
+}
