@@ -1,4 +1,4 @@
-//! Formats the Markdown that the benchmarks and the nemesis write into docs.
+//! Formats the Markdown that the benchmarks write into docs, and the nemesis into its report.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -29,7 +29,7 @@ pub fn with_section(page: &str, title: &str, body: &str) -> String {
 }
 
 /// Returns the text from its first `##` heading on, including the line break before it.
-pub fn sections(text: &str) -> &str {
+fn sections(text: &str) -> &str {
     text.find("\n## ").map_or("", |start| &text[start..])
 }
 

@@ -14,7 +14,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::cost::{Cost, MIB, database_bytes};
 use super::load::{Load, Measured, load_during, milliseconds};
@@ -22,7 +22,7 @@ use super::machine;
 use super::requests::{NO_AUTO_DEFRAG, compact, current_revision, defragment, fill};
 use super::table::figure;
 use crate::host::tools;
-use crate::markdown::wrap;
+use crate::markdown::{self, wrap};
 use crate::progress::{Progress, say};
 use crate::servers::store_server::{Client, Program, StoreServer};
 
@@ -51,7 +51,7 @@ pub struct Args {
     /// Skip the comparison with etcd's database size.
     #[arg(long)]
     without_etcd: bool,
-    /// Write the results to this Markdown page.
+    /// Write the results to this Markdown page, if they are within the limits.
     #[arg(long)]
     write: Option<PathBuf>,
     /// An extra flag for the server under test; may be repeated.
@@ -123,15 +123,18 @@ pub async fn run(args: &Args) -> Result<()> {
              {ratio:.2} times etcd's {theirs} MiB for the same data.\n"
         ));
     }
-    for violation in &violations {
-        text += &wrap(&format!("\nThis run failed: {violation}.\n"));
-    }
     say(&text);
-    if let Some(path) = &args.write {
-        std::fs::write(path, document(args, &setup, &text))
-            .with_context(|| format!("write {}", path.display()))?;
-    }
     ensure!(violations.is_empty(), "{}", violations.join("; "));
+    if let Some(path) = &args.write {
+        let conditions = wrap(&format!(
+            "Measured with {setup}, on {} keys. Latencies are in milliseconds, and `max at` is how \
+             far into the operation the slowest request was due.\n\n",
+            figure(args.keys as f64)
+        ));
+        markdown::update(path, |page| {
+            markdown::with_section(page, "Results under maintenance", &(conditions + &text))
+        })?;
+    }
     Ok(())
 }
 
@@ -215,22 +218,4 @@ fn table(pairs: &[Pair]) -> String {
         }
     }
     text
-}
-
-fn document(args: &Args, setup: &str, table: &str) -> String {
-    let (keys, quiet, rise) = (figure(args.keys as f64), args.quiet, args.rise);
-    let method = format!(
-        "# Latency under maintenance\n\n\
-         `make latency` writes this page. One member holds {keys} keys with random values of \
-         1 KiB. Each round overwrites them 1.5 times, compacts that history away and defragments. \
-         A quiet run of {quiet} s precedes each operation. The command fails if p99.9 rises by \
-         more than {rise} ms over the quiet run.\n\n\
-         One put and one get are due every millisecond, from a load generator that shares the \
-         cores with the server. Latencies are in milliseconds and count from when a request was \
-         due. `max at` is how far into the operation the slowest request was due. \
-         A [virtual machine](../e2e/README.md#latency-under-maintenance) can cause a failure by \
-         itself.\n\n\
-         Measured with {setup}.\n\n"
-    );
-    wrap(&method) + table
 }

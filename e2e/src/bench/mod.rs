@@ -116,19 +116,21 @@ pub async fn run(args: &Args) -> Result<()> {
             }
             say(&format!("{label} took {} s", started.elapsed().as_secs()));
             row.table.rounds.push(results);
-            // Written after every row, so that an interrupted run keeps its results.
-            if let Some(path) = &args.write {
-                let section = page::section(&describe_method(row)?, &setup, &row.table);
-                markdown::update(path, |old| {
-                    page::with_row(old, args.members, row.name, &section)
-                })?;
-            }
         }
     }
     for row in &rows {
         say(&row.table.markdown(&programs[0].name));
     }
     ensure!(failures.is_empty(), "rows failed: {}", failures.join("; "));
+    let Some(path) = &args.write else {
+        return Ok(());
+    };
+    for row in &rows {
+        let section = page::section(&describe_method(row)?, &setup, &row.table);
+        markdown::update(path, |old| {
+            page::with_row(old, args.members, row.name, &section)
+        })?;
+    }
     Ok(())
 }
 

@@ -5,18 +5,6 @@
 use super::table::Table;
 use crate::markdown::{self, wrap};
 
-const INTRODUCTION: &str = "\
-In each round a row runs on etcd and then on Ballast, each with a new data directory. A cell shows
-the median of the rounds and, if they differ, (minimum - maximum). The ratio is Ballast's median
-over etcd's, with the lowest and highest ratio that those extremes give. Higher is better for
-throughput, lower for times and sizes.
-
-The load generator shares the cores with the servers, so CPU time says more than throughput. CPU,
-memory and bytes written to disk are those of the server processes, summed over the members. `file`
-is the allocated size of the database without the log, or the size of a snapshot. A single Ballast
-member runs with `--auto-defrag=off` unless the row says otherwise. `benchmark` is etcd's own tool.
-";
-
 /// Renders the body of a row's section. `setup` describes the programs and the machine.
 pub fn section(method: &str, setup: &str, table: &Table) -> String {
     let rounds = table.rounds.len();
@@ -25,20 +13,19 @@ pub fn section(method: &str, setup: &str, table: &Table) -> String {
     format!("{method}\n\n{conditions}\n\n{}", table.markdown("etcd"))
 }
 
-/// Returns `page` with a row's section replaced. The other sections are kept, provided that the
-/// page is about the same number of members.
+/// Returns `page` with a row's section replaced. The rest is kept, provided that the page
+/// is about the same number of members.
 pub fn with_row(page: &str, members: usize, row: &str, section: &str) -> String {
     let title = match members {
         1 => "# Benchmark\n".to_owned(),
         _ => format!("# Benchmark of {members} members\n"),
     };
-    let kept = page.strip_prefix(&title).map_or("", markdown::sections);
-    let page = format!(
-        "{title}\n`make bench MEMBERS={members}` writes this page. To replace only some sections, \
-         run\n`ballast-e2e bench --members {members} --rows NAME,NAME --write FILE`.\n\n\
-         {INTRODUCTION}{kept}"
-    );
-    markdown::with_section(&page, row, section)
+    let page = if page.starts_with(&title) {
+        page
+    } else {
+        &title
+    };
+    markdown::with_section(page, row, section)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Summarizes a nemesis run, as one line and as a section of docs/internals/failure-modes.md.
+//! Summarizes a nemesis run, as one line and as a report.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -75,8 +75,8 @@ impl Summary {
 
     fn section(&self) -> String {
         let mut text = format!(
-            "`make nemesis MINUTES=N` writes this section. It injects one fault at a time into {} \
-             members, with\nclients and watchers on all of them.\n\n\
+            "One fault at a time was injected into {} members, with clients and watchers on all of \
+             them.\n\n\
              | measure | result |\n|---|---|\n\
              | duration, seed | {} minutes, {} |\n\
              | requests | {}, of which {} of unknown outcome |\n\
