@@ -252,6 +252,9 @@ fn run_suite(args: &Args, program: &Program, extent: Extent, skips: &str) -> Res
     collect_outcomes(command, budget, args.verbose)
 }
 
+/// Compiles tests without vetting them, which would check the types of every package once more.
+const COMPILE: &[&str] = &["test", "-c", "-vet=off", "-ldflags=-s -w"];
+
 struct Built {
     binary: PathBuf,
     /// The package's folder in the copy: its tests read files beside and above it.
@@ -265,7 +268,9 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
         .join(definition.module_folder);
     let cache = paths::cache()?.join("peers");
     let go = |folder: &Path, arguments: &[&str]| run_go(definition, folder, arguments);
-    let hash = hash(&source, &go(&source, &["env", "GOVERSION"])?)?;
+    // What starts a server is the same for each release of Kubernetes.
+    let shared = source.with_file_name("testserver");
+    let hash = hash(&[&source, &shared], &go(&source, &["env", "GOVERSION"])?)?;
     let work = cache.join(format!("{}-{hash}", definition.name));
     let copy = work.join("module");
     let built = Built {
@@ -295,36 +300,19 @@ fn build(suite: Suite, definition: &Definition) -> Result<Built> {
             let replace = format!("-replace={}=./module", definition.module);
             go(&work, &["mod", "edit", &replace])?;
             let package = format!("{}/{}", definition.module, definition.package);
-            go(
-                &work,
-                &[
-                    "test",
-                    "-c",
-                    "-mod=mod",
-                    "-tags",
-                    "e2e",
-                    "-o",
-                    "suite.tmp",
-                    &package,
-                ],
-            )?;
+            let arguments = ["-mod=mod", "-tags=e2e", "-o", "suite.tmp", &package];
+            go(&work, &[COMPILE, tools::GO_FLAGS, &arguments].concat())?;
         }
         Suite::K8sStorage | Suite::K8sStorage138 => {
             let testserver = built.folder.join("testserver");
             std::fs::remove_dir_all(&testserver)?;
             copy_tree(&source.join("testserver"), &testserver)?;
+            copy_tree(&shared, &testserver)?;
             let output = work.join("suite.tmp");
             let output = output.to_str().context("the cache path is not UTF-8")?;
-            go(
-                &copy,
-                &[
-                    "test",
-                    "-c",
-                    "-o",
-                    output,
-                    &format!("./{}", definition.package),
-                ],
-            )?;
+            let arguments = ["-o", output, &format!("./{}", definition.package)];
+            let flags = [COMPILE, tools::GO_FLAGS, tools::LARGE_MODULE_FLAGS];
+            go(&copy, &[&flags.concat(), &arguments[..]].concat())?;
         }
     }
     // Renamed last, so that an interrupted build is not mistaken for a finished one.
@@ -359,16 +347,18 @@ fn remove_data_dirs(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Hashes the Go version and all files in the folder.
-fn hash(folder: &Path, go_version: &str) -> Result<String> {
-    let mut files = Vec::new();
-    list_files(folder, &mut files)?;
-    files.sort();
+/// Hashes the Go version and all files in the folders.
+fn hash(folders: &[&Path], go_version: &str) -> Result<String> {
     let mut hash = Sha256::new();
     hash.update(go_version);
-    for file in files {
-        hash.update(file.strip_prefix(folder)?.to_string_lossy().as_bytes());
-        hash.update(std::fs::read(&file)?);
+    for folder in folders {
+        let mut files = Vec::new();
+        list_files(folder, &mut files)?;
+        files.sort();
+        for file in files {
+            hash.update(file.strip_prefix(folder)?.to_string_lossy().as_bytes());
+            hash.update(std::fs::read(&file)?);
+        }
     }
     Ok(hex::encode(&hash.finalize()[..8]))
 }

@@ -17,11 +17,12 @@ use crate::progress::Progress;
 
 /// Flags of every build. Builds with equal flags share compiled packages. Go's stack traces do not
 /// need DWARF.
-const COMMON_FLAGS: &[&str] = &["-trimpath", "-gcflags=all=-dwarf=false"];
+pub const GO_FLAGS: &[&str] = &["-trimpath", "-gcflags=all=-dwarf=false"];
 
-/// Flags of the module `kubernetes`, which dominates a first build: no inlining outside the
+/// Flags of Kubernetes' modules, which dominate a first build: no inlining outside the
 /// standard library. etcd and its benchmark are measured, so they keep every optimisation.
-const KUBERNETES_FLAGS: &[&str] = &["-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false"];
+pub const LARGE_MODULE_FLAGS: &[&str] =
+    &["-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false"];
 
 /// Flags of the module `certmanager`, which is large and has little to do: no optimisation at all.
 const CERT_MANAGER_FLAGS: &[&str] = &[
@@ -54,7 +55,7 @@ impl<'a> Build<'a> {
     pub(super) fn new(tool: &'a Tool) -> Result<Self> {
         let sources = paths::repository().join("e2e/go").join(tool.module);
         let flags = match tool.module {
-            "kubernetes" => KUBERNETES_FLAGS,
+            "kubernetes" => LARGE_MODULE_FLAGS,
             "certmanager" => CERT_MANAGER_FLAGS,
             _ => &[],
         };
@@ -119,7 +120,7 @@ impl<'a> Build<'a> {
         fs::create_dir_all(&partial)?;
         for (name, package) in self.tool.binaries {
             let mut build = go(&self.sources);
-            build.arg("build").args(COMMON_FLAGS).args(self.flags);
+            build.arg("build").args(GO_FLAGS).args(self.flags);
             build.arg(format!("-ldflags=-s -w {}", self.tool.ldflags.join(" ")));
             stdout(build.arg("-o").arg(partial.join(name)).arg(package))?;
         }

@@ -15,6 +15,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
 
+pub use self::go::{GO_FLAGS, LARGE_MODULE_FLAGS};
 use crate::host::{command, paths};
 use crate::progress::Progress;
 

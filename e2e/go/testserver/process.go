@@ -2,7 +2,8 @@
 //
 // The harness copies this directory over the package of the same name, which embeds etcd, in a copy
 // of the module. Every test gets its own empty store, with flags derived from the test's
-// embed.Config. This file suits every Kubernetes release; run.go holds the differences.
+// embed.Config. This file suits every Kubernetes release; the run.go in each
+// module's own testserver directory holds the differences.
 package testserver
 
 import (

@@ -1,1 +1,0 @@
-../../k8sstorage/testserver/process.go
