@@ -20,7 +20,7 @@ BUILD_PRODUCTS = cargo build --locked -p ballast-server -p ballast-operator
 BUILD = $(if $(filter quick,$(PROFILE)),$(BUILD_QUICK),$(BUILD_PRODUCTS) --profile $(PROFILE))
 
 QUICK_E2E := $(CARGO_TARGET_DIR)/quick/ballast-e2e
-# The suites use the dev build of the harness, which `check` builds anyway.
+# The targets for one kind of test use the dev build of the harness, which `check` builds anyway.
 E2E := $(CARGO_TARGET_DIR)/debug/ballast-e2e
 
 MEMBERS ?= 1
@@ -80,57 +80,76 @@ status: $(ANY_E2E) ## the processes of `make up` and their logs
 
 # ---- build ---------------------------------------------------------------------------------------
 
-.PHONY: packages build build-server
+.PHONY: packages build build-server build-release
 packages: ## install the missing Debian packages that the build needs
 	./.ci/packages
 
 build-server: packages
 	cargo build --release --locked -p ballast-server
 
-build: packages ## the release builds of the server and the operator, and the harness
+build-release: packages
 	$(BUILD_PRODUCTS) --release
+
+build: build-release ## the release builds of the server and the operator, and the harness
 	cargo build --locked --workspace
 
 include packaging/packaging.mk
 
 # ---- check: the inner loop. Never writes into the tree -------------------------------------------
 
-.PHONY: check fix crds
-check: packages ## format, lints, unit and integration tests: minutes
+# `make test` and `make test-all` check on the quick build, so that they compile no crate twice.
+CHECK_PROFILE = dev
+
+.PHONY: check lint test-cargo fix crds commands
+check: lint ## format, lints, unit and integration tests: minutes
+	@$(MAKE) --no-print-directory test-cargo
+
+# The suites have `test = false`, so --all-targets leaves them out.
+lint: packages
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --locked -- -D warnings
-	@# The suites have `test = false`, so --all-targets leaves them out.
-	cargo clippy --workspace --test '*' --locked -- -D warnings
+	cargo clippy --workspace --locked --profile $(CHECK_PROFILE) --all-targets --test '*' -- -D warnings
 	./.ci/deny
 	./.ci/layers
-	cargo test --workspace --locked --no-fail-fast
+
+test-cargo: packages
+	cargo test --workspace --locked --profile $(CHECK_PROFILE) --no-fail-fast
 
 fix: ## apply rustfmt's and clippy's automatic fixes
 	cargo fmt --all
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-crds: ## regenerate crds/ and the chart's copy from the Rust types
+crds: ## regenerate crds/, the chart's copy and their reference page from the Rust types
 	cargo run --locked --bin ballast-operator -- crds --write
 
-# ---- test: check, then the wire, peer and Kubernetes suites --------------------------------------
+commands: ## regenerate the reference page of the commands from their help
+	BALLAST_WRITE=1 cargo test --workspace --locked --test commands
+
+# ---- test: see docs/internals/testing.md ---------------------------------------------------------
 
 RUNS ?= 10
 
-.PHONY: test test-busy test-full test-wire test-peers test-kube test-install
-test: check build ## everything that CI runs
-	$(E2E) test
+# Builds the harness, which builds the rest and prints how long each phase took.
+RUN_TIER = started=$$(date +%s); $(BUILD_QUICK) --bin ballast-e2e --bin ballast-packaging; \
+	$(1) $(QUICK_E2E) test --started $$started --tier
 
-test-busy: ## `make test` RUNS times while one core is kept busy; stops at the first failure
-	./.ci/busy $(RUNS) $(MAKE) test
+.PHONY: test test-all test-busy test-full test-wire test-peers test-kube test-install
+test: packages ## unit and integration tests, the short suites, and one real Kubernetes
+	$(call RUN_TIER,BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/quick/ballast)) first
 
-test-full: check build ## also the long suites; resumable; writes test-report.md in the cache
+test-all: packages ## what CI runs after `make test`: the lints, and the other suites on the release build
+	$(call RUN_TIER) second
+
+test-busy: ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure
+	./.ci/busy $(RUNS) ./.ci/run
+
+test-full: check build ## both tiers on the release build, and the long suites; resumable; writes test-report.md in the cache
 	$(E2E) test --full --report $(BALLAST_CACHE)/test-report.md
 
 test-wire: build ## etcdctl, snapshots, kill -9, differential
 	$(E2E) test --only wire
 
 test-peers: build ## Kubernetes' storage tests, etcd's own black-box tests
-	$(E2E) test --only peers
+	$(E2E) test --only upstream
 
 test-kube: build ## the suites that need the Kubernetes of `make up`
 	$(E2E) test --only kube
@@ -165,8 +184,8 @@ diff: build ## compare etcd and Ballast on SEEDS random scripts of OPS operation
 	$(E2E) diff --seeds $(SEEDS) --ops $(OPS) $(if $(ENGINE),--engine $(ENGINE))
 
 MINUTES ?= 10
-nemesis: build ## MINUTES of faults on three members under load, to docs/internals/failure-modes.md
-	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report docs/internals/failure-modes.md
+nemesis: build ## MINUTES of faults on three members under load; writes nemesis.md in the cache
+	$(E2E) nemesis --minutes $(MINUTES) $(if $(OTHER),--other $(OTHER)) --report $(BALLAST_CACHE)/nemesis.md
 
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture \
@@ -178,5 +197,5 @@ fuzz: packages ## fuzz the parsers FUZZ_SCALE times as long as `check` does, wit
 	BALLAST_FUZZ_SCALE=$(FUZZ_SCALE) BALLAST_FUZZ_SEED=$${BALLAST_FUZZ_SEED:-$$RANDOM} \
 		cargo test --workspace --locked --test wire fuzz:: -- --nocapture
 
-planted: build ## check that tests catch each bug in e2e/planted, to docs/planted.md
-	$(E2E) planted --report docs/planted.md
+planted: build ## check that tests catch each bug in e2e/planted; writes planted.md in the cache
+	$(E2E) planted --report $(BALLAST_CACHE)/planted.md

@@ -3,7 +3,7 @@
 //!     tree --copy--> cache/planted/tree --patch--> build --> the suite named in it --> must fail
 //!
 //! A patch is `e2e/planted/NAME.patch`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
-//! then a unified diff. SUITE is `diff`, `nemesis` or a test file in `e2e/tests`, and every named
+//! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
 //! the operator's planner names only `operator-sim`.
 //!
@@ -36,8 +36,8 @@ const NEMESIS_MINUTES: &str = "10";
 const SHOWN_BYTES_MAX: usize = 4_000;
 const REPORT_HEAD: &str = "# Planted bugs
 
-`make planted` writes this page. It applies each patch in `e2e/planted` to a copy of the source, one
-at a time, and every suite that the patch names must fail. The last column shows where it did.
+`make planted` applies each patch in `e2e/planted` to a copy of the source, one at a time, and every
+suite that the patch names must fail. The last column shows where it did.
 
 `diff` runs its fixed edge cases (`edges`) and 10 random scripts of 1,000 operations from seed 1
 (`random`). One of the two must catch the bug. The nemesis runs for at most ten minutes.
@@ -53,7 +53,7 @@ pub struct Args {
     /// Skip bugs that were already caught with the current sources.
     #[arg(long)]
     resume: bool,
-    /// Write the results to this Markdown page.
+    /// Write the results to this file, as Markdown.
     #[arg(long)]
     report: Option<PathBuf>,
 }
@@ -169,9 +169,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     // Undo the last patch.
     copy(&root, &folder.join("tree"))?;
-    let before = args.report.as_deref().map(fs::read_to_string);
-    let before = before.and_then(Result::ok).unwrap_or_default();
-    let table = table(&read_patches(&root, None)?, &outcomes, &before);
+    let table = table(&read_patches(&root, None)?, &outcomes);
     say(&table);
     if let Some(path) = &args.report {
         let text = format!("{REPORT_HEAD}{table}");
@@ -259,13 +257,7 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
                 found.push((suite.to_owned(), when));
             }
             test => {
-                let (program, module) = suites::place_of(test);
-                let mut suite = Command::new("cargo");
-                suite
-                    .args(["test", "--workspace", "--locked", "--test", &program])
-                    .args(["--", &module, "--nocapture", "--test-threads=1"])
-                    .current_dir(root);
-                let when = failure_place(suite, &server, "round ")?;
+                let when = failure_place(suites::command(test)?, &server, "round ")?;
                 found.push((test.to_owned(), when));
             }
         }
@@ -435,25 +427,14 @@ fn copy(root: &Path, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Renders the table. A patch without an outcome keeps its row from the previous report, `before`.
-fn table(present: &[Patch], outcomes: &[Outcome], before: &str) -> String {
+fn table(present: &[Patch], outcomes: &[Outcome]) -> String {
     let mut text =
         String::from("| bug | description | caught by | caught at |\n|---|---|---|---|\n");
     for plant in present {
         let outcome = outcomes.iter().find(|o| o.plant.name == plant.name);
-        let _ = match (outcome, suites::row_of(before, &plant.name)) {
-            (None, Some(row)) => writeln!(text, "{row}"),
-            (outcome, _) => {
-                let Patch {
-                    name,
-                    bug,
-                    caught_by,
-                    ..
-                } = plant;
-                let found = outcome.map_or_else(|| "not planted".to_owned(), Outcome::text);
-                writeln!(text, "| {name} | {bug} | {caught_by} | {found} |")
-            }
-        };
+        let found = outcome.map_or_else(|| "not planted".to_owned(), Outcome::text);
+        let (name, bug, caught_by) = (&plant.name, &plant.bug, &plant.caught_by);
+        let _ = writeln!(text, "| {name} | {bug} | {caught_by} | {found} |");
     }
     text
 }
@@ -473,20 +454,18 @@ mod tests {
     }
 
     #[test]
-    fn a_report_keeps_the_rows_of_patches_that_did_not_run() {
-        let present = ["a", "b", "c"].map(|name| plant(name, "diff"));
+    fn a_report_also_lists_the_patches_that_did_not_run() {
+        let present = ["a", "c"].map(|name| plant(name, "diff"));
         let here = Outcome {
             plant: present[0].clone(),
             tree: String::new(),
             found: vec![("edges".to_owned(), Some("operation 3".to_owned()))],
             failure: None,
         };
-        let before = "| a | old | diff | edges: old |\n| b | old | diff | edges: old |\n";
-        let table = table(&present, &[here], before);
+        let table = table(&present, &[here]);
         let rows: Vec<_> = table.lines().skip(2).collect();
         let expected = [
             "| a | a bug | diff | edges: operation 3 |",
-            "| b | old | diff | edges: old |",
             "| c | a bug | diff | not planted |",
         ];
         assert_eq!(rows, expected);

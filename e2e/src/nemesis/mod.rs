@@ -11,7 +11,7 @@
 //! inconclusive fails the run, which then keeps the history, the members' logs and porcupine's
 //! visualization. The members run the server under test or real etcd.
 //!
-//! Not here: the members (`members.rs`), their network (`network.rs`), their disks (`power_cut_fs`).
+//! Not here: the members (`servers`), their network and their disks (`faults`).
 
 pub mod faults;
 pub mod linearize;

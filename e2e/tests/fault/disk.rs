@@ -1,7 +1,7 @@
 //! Runs a member on a disk whose syncs fail or are slow, or which is full.
 //!
 //! No acknowledged write may be lost. An I/O error must stop the member, with the operation and the
-//! file in its log. A full disk must be an error response for as long as possible (case P25).
+//! file in its log. A full disk must be an error response for as long as possible.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
-use ballast_e2e::suites::rounds;
+use ballast_e2e::suites::is_long;
 use ballast_e2e::wait;
 use ballast_testkit::http;
 use tonic::Code;
@@ -368,12 +368,12 @@ async fn a_learner_without_space_for_the_snapshot_waits_for_some() -> Result<()>
     members.all[learner].kill()
 }
 
-/// P25: etcd-io/etcd#18810, cberner/redb#620, spacejam/sled#1533.
+/// Reported in etcd-io/etcd#18810, cberner/redb#620, spacejam/sled#1533.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p25_a_full_disk_loses_no_acknowledged_write() -> Result<()> {
+async fn a_full_disk_loses_no_acknowledged_write() -> Result<()> {
     a_full_disk(REDB).await?;
     // sled writes each record several times, which is too slow for the short run.
-    if rounds(0, 1) == 1 {
+    if is_long() {
         a_full_disk(SLED).await?;
     }
     Ok(())
@@ -388,7 +388,7 @@ async fn a_full_disk(engine: &str) -> Result<()> {
         "--max-wals=1",
     ];
     let (disk, mut server) = start(&flags).await?;
-    let disk_bytes = (rounds(256, 512) as u64) << 20;
+    let disk_bytes = if is_long() { 512 << 20 } else { 256 << 20 };
     disk.ask(&format!("full {disk_bytes}"))?;
     let client = server.client()?;
     let mut acknowledged = Acknowledged::new();

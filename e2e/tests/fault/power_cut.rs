@@ -77,16 +77,14 @@ async fn power_cuts_lose_no_acknowledged_write_and_tear_no_transaction() -> Resu
 
 /// Shows that sled's sync needs its replacement, and that this suite detects a missing sync.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "only in the long run: sled may survive dozens of power cuts by luck"]
 async fn sled_with_its_sync_as_published_does_not_survive() -> Result<()> {
     let plan = Plan {
         engine: SLED,
         names: Names::Journal,
-        rounds: rounds(0, 60),
+        rounds: 60,
         as_published: true,
     };
-    if plan.rounds == 0 {
-        return Ok(());
-    }
     let failure = cuts(plan)
         .await
         .expect_err("sled's own sync should lose data");

@@ -1,10 +1,9 @@
 //! Suites that talk to real servers as etcd's clients and tools do.
 
 mod auth;
-mod cases;
-mod cases_cluster;
 mod clients;
 mod cluster_growth;
+mod cluster_reports;
 mod diff_kv;
 mod discovery;
 mod etcdctl;
@@ -14,6 +13,7 @@ mod mixed_releases;
 mod names;
 mod pprof;
 mod puts;
+mod reports;
 mod snapshot;
 mod snapshot_hundred;
 mod tls;

@@ -5,8 +5,8 @@
 //! cut: live := durable, plus a random part of the rest
 //! ```
 //!
-//! It runs as a separate process (`ballast-e2e power-cut-fs`) with a control socket. Each command and each
-//! reply is one line.
+//! It runs as a separate process (`ballast-e2e power-cut-fs`) with a control socket. Each command
+//! and each reply is one line.
 //!
 //! | command | effect |
 //! |---|---|

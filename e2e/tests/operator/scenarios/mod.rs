@@ -22,7 +22,7 @@ use std::sync::Mutex;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_e2e::progress::say;
-use ballast_e2e::suites::rounds;
+use ballast_e2e::suites::is_long;
 use ballast_e2e::wait::now;
 
 use store::Store;
@@ -42,7 +42,7 @@ struct Scenario {
     /// Whether a writer runs throughout the steps.
     load: bool,
     operator: Operator,
-    full_only: bool,
+    long_only: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -60,7 +60,7 @@ const DEFAULT: Scenario = Scenario {
     steps: &[],
     load: true,
     operator: Operator::Shared,
-    full_only: false,
+    long_only: false,
 };
 
 /// The steps that stop all writes on purpose.
@@ -134,7 +134,7 @@ const SCENARIOS: &[Scenario] = &[
             ("expiry", cert_manager::expiry),
         ],
         load: false,
-        full_only: true,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
@@ -145,7 +145,7 @@ const SCENARIOS: &[Scenario] = &[
             ("refuse-plaintext", certificates::refuse_plaintext),
             ("own-secrets", certificates::own_secrets),
         ],
-        full_only: true,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
@@ -157,14 +157,14 @@ const SCENARIOS: &[Scenario] = &[
             ("storage-class", members::storage_class),
             ("no-space", data::no_space),
         ],
-        full_only: true,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
         name: "single",
         create: |store| store.create("replicas: 1, update: {strategy: Surge}"),
         steps: &[("surge", updates::options)],
-        full_only: true,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
@@ -179,7 +179,7 @@ const SCENARIOS: &[Scenario] = &[
             ("crash-authority", certificates::rotate_authority),
         ],
         operator: Operator::Crashing,
-        full_only: true,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
@@ -187,7 +187,7 @@ const SCENARIOS: &[Scenario] = &[
         create: data::create_fragmented,
         steps: &[("defragment", data::defragment)],
         operator: Operator::Exclusive,
-        full_only: true,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {
@@ -196,14 +196,9 @@ const SCENARIOS: &[Scenario] = &[
         steps: &[("idle", hundred::idle)],
         load: false,
         operator: Operator::Exclusive,
-        full_only: true,
+        long_only: true,
     },
 ];
-
-/// Whether this is `make test-full`.
-fn is_full() -> bool {
-    rounds(0, 1) == 1
-}
 
 #[test]
 fn stores_keep_every_write_and_explain_their_problems() -> Result<()> {
@@ -258,7 +253,7 @@ fn stores_keep_every_write_and_explain_their_problems() -> Result<()> {
 impl Scenario {
     fn selected(&self, names: &[&str]) -> impl Iterator<Item = &(&'static str, Action)> {
         let whole =
-            names.contains(&self.name) || names.is_empty() && (is_full() || !self.full_only);
+            names.contains(&self.name) || names.is_empty() && (is_long() || !self.long_only);
         self.steps
             .iter()
             .filter(move |(step, _)| whole || names.contains(step))
@@ -287,16 +282,14 @@ impl Scenario {
                 // In a surge the writer's only connection may end with each of three members.
                 let gaps_max = if *step == "surge" { 3 } else { 1 };
                 if !report.is_within_bound(gaps_max) && !OUTAGES.contains(step) {
-                    line += "  OVER THE BOUND";
                     interrupted.push(step);
                 }
             }
             store.say(&line);
         }
         writer.as_ref().map(Writer::verify).transpose()?;
-        // `make test` must pass on a loaded machine.
         ensure!(
-            interrupted.is_empty() || !is_full(),
+            interrupted.is_empty(),
             "writes paused too long or too often in {interrupted:?}"
         );
         Ok(())

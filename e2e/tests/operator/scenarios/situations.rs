@@ -8,7 +8,7 @@ use super::store::Store;
 use super::world::{list, text, until};
 use super::{Action, DEFAULT, Scenario, certificates, data, members, updates};
 
-const PAGE: &str = include_str!("../../../../docs/internals/failure-modes.md");
+const PAGE: &str = include_str!("../../../../docs/kubernetes/troubleshooting.md");
 
 const SITUATIONS: [(&str, Action); 10] = [
     ("node-down", |store| {
@@ -53,7 +53,6 @@ pub(crate) fn all() -> [Scenario; 10] {
         create,
         steps: &[("explained", explained)],
         load: false,
-        full_only: true,
         ..DEFAULT
     })
 }

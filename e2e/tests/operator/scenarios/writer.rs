@@ -3,13 +3,17 @@
 use std::fmt;
 
 use anyhow::{Result, ensure};
+use ballast_e2e::suites::is_long;
 use serde::Deserialize;
 
 use super::store::Store;
 use super::world::{list, text, until};
 
-/// A gap between acknowledged writes must be shorter than this.
+/// A gap between acknowledged writes must be shorter than this in the long run, which has the
+/// machine to itself.
 const GAP_SECONDS_MAX: f64 = 2.5;
+/// The bound of the other runs, which share two cores with a second suite.
+const LOADED_GAP_SECONDS_MAX: f64 = 15.0;
 
 const POD: &str = r"
 apiVersion: v1
@@ -110,9 +114,14 @@ impl<'a> Writer<'a> {
 }
 
 impl Report {
+    /// Only the long run bounds the number of gaps: a loaded machine causes short ones by itself.
     pub(crate) fn is_within_bound(&self, gaps_max: usize) -> bool {
-        self.gap_seconds.len() <= gaps_max
-            && self.gap_seconds.iter().all(|gap| *gap < GAP_SECONDS_MAX)
+        let all_below = |bound| self.gap_seconds.iter().all(|gap| *gap < bound);
+        if is_long() {
+            self.gap_seconds.len() <= gaps_max && all_below(GAP_SECONDS_MAX)
+        } else {
+            all_below(LOADED_GAP_SECONDS_MAX)
+        }
     }
 }
 

@@ -1,9 +1,8 @@
 //! Exchanges snapshots with real etcd in both directions, checked by bbolt, etcdutl and HashKV.
 //!
-//! It includes the cases P26 (a bad file is rejected before anything is written) and P29 (no
-//! revision is reused after a restore).
+//! A bad file is rejected before anything is written, and no revision is reused after a restore.
 
-mod cases;
+mod unusual;
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -332,7 +331,7 @@ async fn an_abandoned_snapshot_does_not_block_compaction() -> Result<()> {
     Ok(())
 }
 
-/// P26, etcd-io/etcd#18340, k3s-io/k3s#8824, openshift/cluster-etcd-operator#1626.
+/// Reported in etcd-io/etcd#18340, k3s-io/k3s#8824, openshift/cluster-etcd-operator#1626.
 #[tokio::test]
 async fn a_bad_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let program = Program::under_test()?;
@@ -410,9 +409,9 @@ async fn a_restore_refuses_an_existing_directory() -> Result<()> {
     Ok(())
 }
 
-/// P29, kubernetes/kubernetes#107457: a restore must not reuse revisions that clients have seen.
+/// Reported in kubernetes/kubernetes#107457: a restore must not reuse revisions that clients have seen.
 #[tokio::test]
-async fn p29_a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
+async fn a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
     const BUMP: i64 = 1_000_000;
     let program = Program::under_test()?;
     let server = StoreServer::start(&program, &[]).await?;

@@ -1,7 +1,7 @@
 //! Reproduces public bug reports that need a paused server, a stalled client or much data.
 //!
 //! It also checks the flags for log retention, and compares `--help` with etcd's. The other reports
-//! are in `cases_cluster.rs` and `server/tests/wire`.
+//! are in `cluster_reports.rs` and `server/tests/wire`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -145,7 +145,7 @@ async fn cancelled_reads() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p06_canceled_reads_neither_crash_nor_delay_the_server() {
+async fn canceled_reads_neither_crash_nor_delay_the_server() {
     if let Err(error) = cancelled_reads().await {
         panic!("{error:#}");
     }
@@ -272,7 +272,7 @@ async fn slow_reader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p08_a_slow_reader_misses_no_event_and_delays_no_other_client() {
+async fn a_slow_reader_misses_no_event_and_delays_no_other_client() {
     if let Err(error) = slow_reader().await {
         panic!("{error:#}");
     }
@@ -370,7 +370,7 @@ async fn paused_leader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p15_a_paused_leader_renews_no_expired_lease() {
+async fn a_paused_leader_renews_no_expired_lease() {
     if let Err(error) = paused_leader().await {
         panic!("{error:#}");
     }

@@ -39,7 +39,7 @@ fn assert_refused(file: &Path, flags: &[&str]) -> Result<()> {
 
 /// etcd-io/etcd#13511, #13271.
 #[tokio::test]
-async fn r05_make_mirror_copies_the_keys_and_follows_later_changes() -> Result<()> {
+async fn make_mirror_copies_the_keys_and_follows_later_changes() -> Result<()> {
     let (source, copy) = (start().await?, start().await?);
     fill(&source).await?;
     let mut mirror = ServerProcess::spawn(Command::new(tools::path("etcdctl")?).args([
@@ -69,7 +69,7 @@ async fn r05_make_mirror_copies_the_keys_and_follows_later_changes() -> Result<(
 
 /// etcd-io/etcd#10518.
 #[tokio::test]
-async fn r22_a_database_copied_from_etcd_restores_without_the_hash_check() -> Result<()> {
+async fn a_database_copied_from_etcd_restores_without_the_hash_check() -> Result<()> {
     let mut etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
     fill(&etcd).await?;
     etcd.stop().await?;
@@ -82,7 +82,7 @@ async fn r22_a_database_copied_from_etcd_restores_without_the_hash_check() -> Re
 
 /// rancher/rke#1501.
 #[tokio::test]
-async fn r23_a_compressed_snapshot_is_refused() -> Result<()> {
+async fn a_compressed_snapshot_is_refused() -> Result<()> {
     let server = start().await?;
     let file = save(&server)?;
     command::stdout(Command::new("gzip").arg(&file))?;
@@ -94,7 +94,7 @@ async fn r23_a_compressed_snapshot_is_refused() -> Result<()> {
 ///
 /// A bump starts at the empty store's revision, 1; etcdutl starts at 0.
 #[tokio::test]
-async fn r24_a_snapshot_of_an_empty_store_restores() -> Result<()> {
+async fn a_snapshot_of_an_empty_store_restores() -> Result<()> {
     let empty = start().await?;
     let file = save(&empty)?;
     for (flags, first_write) in [
@@ -112,7 +112,7 @@ async fn r24_a_snapshot_of_an_empty_store_restores() -> Result<()> {
 
 /// etcd-io/etcd#7192, #7533.
 #[tokio::test]
-async fn r25_a_restored_lease_expires_and_takes_only_its_own_keys() -> Result<()> {
+async fn a_restored_lease_expires_and_takes_only_its_own_keys() -> Result<()> {
     let source = start().await?;
     let mut client = source.client()?;
     for (id, ttl) in [(LEASE, 900), (1, 6)] {
@@ -147,7 +147,7 @@ async fn r25_a_restored_lease_expires_and_takes_only_its_own_keys() -> Result<()
 
 /// etcd-io/etcd#13189.
 #[tokio::test]
-async fn r27_a_file_of_etcd_3_4_with_64_kib_pages_restores() -> Result<()> {
+async fn a_file_of_etcd_3_4_with_64_kib_pages_restores() -> Result<()> {
     let etcd = StoreServer::start(&Program::etcd()?, &[]).await?;
     fill(&etcd).await?;
     let file = save(&etcd)?;

@@ -1,6 +1,6 @@
 //! Reproduces public bug reports that need several members.
 //!
-//! `BALLAST_STORE=etcd` runs them on real etcd. The single-member cases are in `cases.rs` and
+//! `BALLAST_STORE=etcd` runs them on real etcd. Those of one member are in `reports.rs` and
 //! `server/tests/wire`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,7 +106,7 @@ impl WatchStream {
 /// etcd-io/etcd#17529 on a follower: a stalled watcher receives every event in order, or is
 /// canceled as compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p08_a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
+async fn a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
     const WATCHERS: usize = 20;
     const REVISIONS: i64 = 3_000;
     let members = start_three(&[STEADY_LEADER]).await?;
@@ -142,7 +142,7 @@ async fn p08_a_slow_reader_on_a_follower_is_never_skipped() -> Result<()> {
 
 /// etcd-io/etcd#15220, on every member at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p09_progress_agrees_with_the_events_around_it_on_every_member() -> Result<()> {
+async fn progress_agrees_with_the_events_around_it_on_every_member() -> Result<()> {
     const WRITES: usize = 600;
     let members = start_three(&[STEADY_LEADER]).await?;
     let mut watchers = tokio::task::JoinSet::new();
@@ -191,7 +191,7 @@ async fn p09_progress_agrees_with_the_events_around_it_on_every_member() -> Resu
 
 /// etcd-io/etcd#10743, #10819: watch streams when two of three members are down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p11_without_a_quorum_a_stream_that_requires_a_leader_ends() -> Result<()> {
+async fn without_a_quorum_a_stream_that_requires_a_leader_ends() -> Result<()> {
     let mut members = start_three(&[]).await?;
     let client = members.client(0)?;
     let mut strict = WatchStream::open(&client, true, ("jk/1", "")).await?;
@@ -245,7 +245,7 @@ async fn hash(client: &Client, revision: i64) -> Result<pb::HashKvResponse, Stat
 /// etcd-io/etcd#14457, #18337: members have equal hashes around a compacted deletion, also after a
 /// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p14_members_hash_alike_around_a_compacted_delete() -> Result<()> {
+async fn members_hash_alike_around_a_compacted_delete() -> Result<()> {
     const KEYS: i64 = 50;
     let mut members = start_three(&[]).await?;
     let mut kv = members.client(0)?.kv;
@@ -324,7 +324,7 @@ fn isolate(members: &Members, member: usize, others: &[usize]) -> Result<()> {
 /// etcd-io/etcd#15247, #12528: the leader is paused while clients renew a lease through the other
 /// members, and resumes partitioned. It must neither expire the lease nor renew it alone.
 #[test]
-fn p15_a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<()> {
+fn a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<()> {
     const TTL: i64 = 6;
     Network::run(|network| async move {
         let mut setup = Setup::new(Program::chosen()?, &[]);
@@ -406,7 +406,7 @@ fn p15_a_paused_leader_expires_no_lease_that_other_members_renewed() -> Result<(
 /// etcd-io/etcd#12291, #13019: a lease keeps its TTL although the wall clocks of the leader and of
 /// its successor jump.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p16_clock_jumps_do_not_affect_leases_across_a_leader_change() -> Result<()> {
+async fn clock_jumps_do_not_affect_leases_across_a_leader_change() -> Result<()> {
     const TTL: i64 = 10;
     let program = Program::chosen()?;
     if program.is_etcd() {
@@ -455,7 +455,7 @@ async fn p16_clock_jumps_do_not_affect_leases_across_a_leader_change() -> Result
 
 /// etcd-io/etcd#9374, #14857, #19261, #5197, with the requests sent to a follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p17_a_follower_answers_extreme_ttls_like_etcd() -> Result<()> {
+async fn a_follower_answers_extreme_ttls_like_etcd() -> Result<()> {
     let members = start_three(&[]).await?;
     let mut client = members.client(members.follower().await?)?;
     let grant = |ttl, id| pb::LeaseGrantRequest { ttl, id };
@@ -516,7 +516,7 @@ async fn member_list(client: &Client, linearizable: bool) -> Result<Vec<pb::Memb
 
 /// etcd-io/etcd#11633, #19557: only a learner in sync is promoted, and that survives a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p21_a_learner_is_promoted_once_it_is_in_sync_and_stays_promoted() -> Result<()> {
+async fn a_learner_is_promoted_once_it_is_in_sync_and_stays_promoted() -> Result<()> {
     let mut members = Members::start(Setup::new(Program::chosen()?, &[]), 1).await?;
     let mut client = members.client(0)?;
     let joining = members.add_unstarted(true).await?;
@@ -576,7 +576,7 @@ async fn p21_a_learner_is_promoted_once_it_is_in_sync_and_stays_promoted() -> Re
 /// etcd-io/etcd#15243, #7134. On etcd, a voter that never starts costs the quorum, and only local
 /// reads still work. On Ballast it votes only once it has caught up, so all requests work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p22_a_voter_that_never_starts_does_not_cost_the_quorum() -> Result<()> {
+async fn a_voter_that_never_starts_does_not_cost_the_quorum() -> Result<()> {
     let members = Members::start(Setup::new(Program::chosen()?, &[]), 1).await?;
     let mut client = members.client(0)?;
     client.kv.put(put("k", "v")).await?;
@@ -622,7 +622,7 @@ async fn p22_a_voter_that_never_starts_does_not_cost_the_quorum() -> Result<()> 
 /// openstack-experimental/keystone#1329, databendlabs/openraft#1808: a member that joins after the
 /// log was purged gets the data and the member list by snapshot, even across a leader change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p23_a_learner_catches_up_by_snapshot_though_the_leader_dies() -> Result<()> {
+async fn a_learner_catches_up_by_snapshot_though_the_leader_dies() -> Result<()> {
     const PUTS: usize = 5_000;
     let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=50"];
     let mut members = start_three(&flags).await?;

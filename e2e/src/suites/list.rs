@@ -1,0 +1,214 @@
+//! Lists the suites: what each needs, how it is started, and the tier that it belongs to.
+
+use anyhow::Result;
+
+use crate::host::{debian, packages, tools};
+use crate::progress::Progress;
+use crate::up;
+
+/// Which make target runs a suite.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Tier {
+    /// `make test`, on the build of `make up`.
+    First,
+    /// `make test-all`, on the release build.
+    Second,
+    /// Only `make test-full`.
+    #[value(skip)]
+    Long,
+}
+
+/// What a suite needs running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(super) enum Group {
+    /// Nothing but the sources: the lints and `cargo test`.
+    #[value(skip)]
+    Sources,
+    /// A server on loopback and etcd's own tools.
+    Wire,
+    /// Other projects' suites against our server.
+    #[value(alias = "peers")]
+    Upstream,
+    /// The Kubernetes of `make up`.
+    Kube,
+    /// A minimal Debian, a bare API server or a new Kubernetes to install on.
+    Install,
+}
+
+impl Group {
+    /// Builds and installs what the group needs. This can take minutes, so no timeout covers it.
+    pub(super) fn prepare(self, progress: &Progress) -> Result<()> {
+        match self {
+            Group::Sources => Ok(()),
+            Group::Wire => {
+                packages::ensure_named(&["iproute2", "libfaketime", "nftables"])?;
+                tools::ensure(&["etcd", "boltcheck", "linearize"], progress)
+            }
+            Group::Upstream => tools::ensure(&["etcd"], progress),
+            Group::Kube => {
+                up::prepare(progress)?;
+                tools::ensure(&["etcd", "writer"], progress)
+            }
+            Group::Install => {
+                up::prepare(progress)?;
+                packages::ensure_named(&["dpkg-dev", "jsonnet", "lua5.1", "openssl", "skopeo"])?;
+                tools::prebuilt::docker_registry()?;
+                tools::prebuilt::promtool()?;
+                debian::root_archive(progress).map(drop)
+            }
+        }
+    }
+
+    pub(super) fn starts_kubernetes(self) -> bool {
+        matches!(self, Group::Kube | Group::Install)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Suite {
+    pub name: &'static str,
+    pub tier: Tier,
+    pub group: Group,
+    /// Long enough for two busy cores, and short enough to expose a hang.
+    pub timeout_secs: u64,
+    pub start: Start,
+    pub environment: &'static [(&'static str, &'static str)],
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Start {
+    /// The tests of `e2e/tests/PROGRAM/MODULE`, given as `PROGRAM/MODULE`.
+    Tests(&'static str),
+    /// A subcommand of this program.
+    Subcommand(&'static str),
+    /// A Makefile target.
+    Make(&'static str),
+}
+
+pub(super) const ROUNDS_VARIABLE: &str = "BALLAST_ROUNDS";
+
+const fn suite(tier: Tier, name: &'static str, group: Group, secs: u64, start: Start) -> Suite {
+    Suite {
+        name,
+        tier,
+        group,
+        timeout_secs: secs,
+        start,
+        environment: &[],
+    }
+}
+
+/// A suite of a lower tier once more, with more rounds.
+const fn long(name: &'static str, group: Group, secs: u64, tests: &'static str) -> Suite {
+    Suite {
+        environment: &[(ROUNDS_VARIABLE, "long")],
+        ..suite(Tier::Long, name, group, secs, Start::Tests(tests))
+    }
+}
+
+/// Within a tier the slow suites come first, so that the last ones to finish are short. A timeout
+/// also covers what a suite compiles at its first run.
+#[rustfmt::skip]
+pub(super) const SUITES: &[Suite] = {
+    use Group::{Install, Kube, Sources, Upstream, Wire};
+    use Start::{Make, Subcommand, Tests};
+    use Tier::{First, Long, Second};
+    &[
+    suite(First, "cargo_test", Sources, 1_800, Make("test-cargo")),
+    Suite {
+        environment: &[("BALLAST_STEPS", "samples,members")],
+        ..suite(First, "operator_basics", Kube, 600, Tests("operator/scenarios"))
+    },
+    suite(First, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),
+    suite(First, "fault_power_cut", Wire, 300, Tests("fault/power_cut")),
+    suite(First, "fault_flip", Wire, 300, Tests("fault/flip")),
+    suite(First, "wire_snapshot", Wire, 420, Tests("wire/snapshot")),
+    suite(First, "wire_tls", Wire, 180, Tests("wire/tls")),
+    suite(First, "fault_kill", Wire, 300, Tests("fault/kill")),
+    suite(First, "wire_etcdctl", Wire, 180, Tests("wire/etcdctl")),
+    suite(First, "diff_kv", Wire, 240, Tests("wire/diff_kv")),
+    suite(First, "fault_log_tail", Wire, 240, Tests("fault/log_tail")),
+    suite(First, "snapshot_hundred", Wire, 240, Tests("wire/snapshot_hundred")),
+    suite(First, "wire_gateway", Wire, 120, Tests("wire/gateway")),
+    suite(First, "wire_metrics", Wire, 120, Tests("wire/metrics")),
+
+    suite(Second, "lints", Sources, 1_200, Make("lint")),
+    suite(Second, "kube_compaction", Kube, 400, Tests("kube/compaction")),
+    suite(Second, "operator_storecluster", Kube, 1_000, Tests("operator/storecluster")),
+    suite(Second, "chart", Install, 400, Tests("install/chart")),
+    suite(Second, "migration", Kube, 400, Tests("kube/migration")),
+    suite(Second, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")),
+    suite(Second, "install_packages", Install, 240, Tests("install/packages")),
+    suite(Second, "kube_leader_kill", Kube, 400, Tests("kube/leader_kill")),
+    suite(Second, "kube_pods", Kube, 400, Tests("kube/pods")),
+    suite(Second, "kube_objects", Kube, 300, Tests("kube/objects")),
+    suite(Second, "k8s-storage-138", Upstream, 1_500, Subcommand("peers k8s-storage-138")),
+    suite(Second, "k8s-storage", Upstream, 1_500, Subcommand("peers k8s-storage")),
+    suite(Second, "etcd-common", Upstream, 900, Subcommand("peers etcd-common")),
+    suite(Second, "etcd-e2e", Upstream, 900, Subcommand("peers etcd-e2e")),
+    suite(Second, "cases_cluster", Wire, 240, Tests("wire/cluster_reports")),
+    suite(Second, "fault_disk", Wire, 400, Tests("fault/disk")),
+    suite(Second, "wire_auth", Wire, 600, Tests("wire/auth")),
+    suite(Second, "operator_model", Wire, 400, Tests("operator/real_members")),
+    suite(Second, "wire_names", Wire, 180, Tests("wire/names")),
+    suite(Second, "fault_one_member", Wire, 400, Tests("fault/one_member")),
+    suite(Second, "cases", Wire, 240, Tests("wire/reports")),
+    suite(Second, "fault_convert", Wire, 240, Tests("fault/convert")),
+    suite(Second, "fault_clock", Wire, 240, Tests("fault/clock")),
+    suite(Second, "wire_discovery", Wire, 240, Tests("wire/discovery")),
+
+    suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
+    suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),
+    suite(Long, "cluster_growth", Wire, 300, Tests("wire/cluster_growth")),
+    suite(Long, "mixed_releases", Wire, 3_600, Tests("wire/mixed_releases")),
+    suite(Long, "nemesis_lease_reads", Wire, 900,
+        Subcommand("nemesis --minutes 5 --flag=--leader-lease-reads")),
+    suite(Long, "nemesis", Wire, 4_500, Subcommand("nemesis --minutes 60")),
+    suite(Long, "diff", Wire, 3_000, Subcommand("diff --seeds 50 --ops 2000")),
+    suite(Long, "planted", Wire, 7_200, Subcommand("planted --resume")),
+    long("fault_kill_long", Wire, 1_800, "fault/kill"),
+    long("fault_power_cut_long", Wire, 1_800, "fault/power_cut"),
+    long("fault_convert_long", Wire, 1_200, "fault/convert"),
+    long("fault_lease_storm", Wire, 300, "fault/lease_storm"),
+    long("fault_disk_long", Wire, 900, "fault/disk"),
+    long("fault_flip_long", Wire, 1_800, "fault/flip"),
+    long("snapshot_hundred_long", Wire, 1_800, "wire/snapshot_hundred"),
+    suite(Long, "install_cargo", Install, 1_800, Tests("install/cargo")),
+    long("migration_long", Kube, 1_800, "kube/migration"),
+    suite(Long, "kube_kubeadm", Kube, 900, Tests("kube/kubeadm")),
+    suite(Long, "kamaji_tenant", Kube, 600, Tests("kube/kamaji_tenant")),
+    suite(Long, "kube_restores", Kube, 400, Tests("kube/restores")),
+    long("operator_scenarios_long", Kube, 3_600, "operator/scenarios"),
+    suite(Long, "etcd-common-long", Upstream, 3_000, Subcommand("peers etcd-common --long")),
+    suite(Long, "etcd-e2e-long", Upstream, 3_000, Subcommand("peers etcd-e2e --long")),
+    suite(Long, "latency", Wire, 3_600, Make("latency LATENCY_TABLE=")),
+    ]
+};
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+
+    use super::*;
+
+    /// The modules of the test programs that hold no tests.
+    const SUPPORT: [&str; 1] = ["wire/puts"];
+
+    #[test]
+    fn every_module_of_the_test_programs_is_run_by_a_suite() {
+        let mut modules = BTreeSet::new();
+        for program in ["fault", "install", "kube", "operator", "wire"] {
+            let main = fs::read_to_string(format!("tests/{program}/main.rs")).unwrap();
+            let declared = main
+                .lines()
+                .filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+            modules.extend(declared.map(|module| format!("{program}/{module}")));
+        }
+        let listed = SUITES.iter().filter_map(|suite| match suite.start {
+            Start::Tests(place) => Some(place),
+            _ => None,
+        });
+        assert_eq!(modules, listed.chain(SUPPORT).map(str::to_owned).collect());
+    }
+}

@@ -1,0 +1,135 @@
+//! Builds the test programs and the products, and makes the command that starts a suite.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use super::list::{Start, Suite, Tier};
+use crate::host::{command, paths};
+
+/// The programs of one run.
+pub(super) struct Programs {
+    harness: PathBuf,
+    /// The cargo profile of the harness. The tests share it, so that no crate is compiled twice.
+    profile: String,
+    /// By the name of their cargo target.
+    tests: BTreeMap<String, PathBuf>,
+}
+
+impl Programs {
+    pub(super) fn new() -> Result<Self> {
+        // Look this up first: a build may relink this program and delete the running file.
+        let harness = std::env::current_exe()?;
+        let folder = harness.parent().and_then(|folder| folder.file_name());
+        let profile = match folder.and_then(|name| name.to_str()) {
+            Some("quick") => "quick",
+            _ => "dev",
+        };
+        Ok(Self {
+            profile: profile.to_owned(),
+            harness,
+            tests: BTreeMap::new(),
+        })
+    }
+
+    /// Builds the tests that these suites run.
+    pub(super) fn build_tests(&mut self, suites: &[Suite]) -> Result<()> {
+        let mut targets = Vec::new();
+        for suite in suites {
+            match suite.start {
+                Start::Tests(place) => {
+                    targets.push(format!("--test={}", target_and_module(place).0))
+                }
+                Start::Make("test-cargo") => targets.push("--tests".to_owned()),
+                Start::Make(_) | Start::Subcommand(_) => {}
+            }
+        }
+        if targets.is_empty() {
+            return Ok(());
+        }
+        // The whole workspace is selected, so that features resolve as in every other build.
+        let mut cargo = Command::new("cargo")
+            .args(["test", "--workspace", "--locked", "--no-run"])
+            .args(["--message-format=json-render-diagnostics", "--profile"])
+            .arg(&self.profile)
+            .args(targets)
+            .current_dir(paths::repository())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("start cargo")?;
+        for line in BufReader::new(cargo.stdout.take().expect("it is piped")).lines() {
+            let message: Value = serde_json::from_str(&line?)?;
+            let name = message["target"]["name"].as_str();
+            if let Some((name, path)) = name.zip(message["executable"].as_str()) {
+                self.tests.insert(name.to_owned(), path.into());
+            }
+        }
+        ensure!(cargo.wait()?.success(), "the tests do not compile");
+        Ok(())
+    }
+
+    /// The command that runs a suite. Its tests must have been built.
+    pub(super) fn command(&self, suite: &Suite) -> Result<Command> {
+        let mut command = match suite.start {
+            Start::Tests(place) => self.tests_of(place, suite.tier)?,
+            Start::Subcommand(arguments) => {
+                let mut harness = Command::new(&self.harness);
+                harness.args(arguments.split(' '));
+                harness.current_dir(paths::repository());
+                harness
+            }
+            Start::Make(arguments) => {
+                let mut make = make(arguments);
+                make.arg(format!("CHECK_PROFILE={}", self.profile));
+                make
+            }
+        };
+        // An error's chain of causes says more than its backtrace, which would bury it.
+        command.env("RUST_LIB_BACKTRACE", "0");
+        command.envs(suite.environment.iter().copied());
+        Ok(command)
+    }
+
+    fn tests_of(&self, place: &str, tier: Tier) -> Result<Command> {
+        let (target, module) = target_and_module(place);
+        let program = self.tests.get(&target);
+        let program = program.with_context(|| format!("cargo has not built {target}"))?;
+        // A filter would also match a module of that name inside another suite.
+        let listed = command::stdout(Command::new(program).args(["--list", "--format=terse"]))?;
+        let prefix = format!("{module}::");
+        let names = listed.lines().filter_map(|l| l.strip_suffix(": test"));
+        let names: Vec<&str> = names.filter(|name| name.starts_with(&prefix)).collect();
+        ensure!(!names.is_empty(), "e2e/tests/{place} has no test");
+        let mut tests = Command::new(program);
+        tests.args(["--nocapture", "--test-threads=1", "--exact"]);
+        tests.args(names);
+        if tier == Tier::Long {
+            tests.arg("--include-ignored");
+        }
+        tests.current_dir(paths::repository().join("e2e"));
+        Ok(tests)
+    }
+}
+
+/// Builds what the suites test unless `BALLAST_BIN` names other programs.
+pub(super) fn build_release() -> Result<()> {
+    let status = make("build-release").status().context("start make")?;
+    ensure!(status.success(), "the release build failed");
+    Ok(())
+}
+
+fn target_and_module(place: &str) -> (String, &str) {
+    let (program, module) = place.split_once('/').expect("a test checks each place");
+    (format!("{program}_suites"), module)
+}
+
+fn make(arguments: &str) -> Command {
+    let mut make = Command::new("make");
+    make.arg("--no-print-directory").args(arguments.split(' '));
+    make.current_dir(paths::repository());
+    make
+}
