@@ -6,6 +6,8 @@
 #   BALLAST_ETCDCTL    etcd's client, for the images that stand in for etcd's
 
 OUT = $(BALLAST_CACHE)/packages
+# Where `make install-plugin` installs: the folder of `cargo install`.
+BINDIR = $(or $(CARGO_HOME),$(HOME)/.cargo)/bin
 
 PACKAGING = $(or $(BALLAST_PACKAGING),$(CARGO_TARGET_DIR)/quick/ballast-packaging)
 PACKAGED_ETCDCTL = $(or $(BALLAST_ETCDCTL),$(abspath $(BALLAST_CACHE))/packaging/etcdctl)
@@ -13,8 +15,8 @@ PACKAGED_ETCDCTL = $(or $(BALLAST_ETCDCTL),$(abspath $(BALLAST_CACHE))/packaging
 BUILD_ETCDCTL = CGO_ENABLED=0 GOWORK=off go build -C e2e/go/etcd -trimpath \
 	-gcflags=all=-dwarf=false -ldflags='-s -w' -o $(PACKAGED_ETCDCTL) go.etcd.io/etcd/etcdctl/v3
 
-.PHONY: packages-deb images
-packages-deb images: PROFILE = dist
+.PHONY: packages-deb images push install-plugin
+packages-deb images push install-plugin: PROFILE = dist
 
 packages-deb: ## a Debian package of the server, in OUT
 	./.ci/packages dpkg-dev
@@ -30,3 +32,13 @@ ifeq ($(BALLAST_ETCDCTL),)
 	$(BUILD_ETCDCTL)
 endif
 	$(PACKAGING) stand-ins $(SERVER) $(PACKAGED_ETCDCTL) $(OUT)
+
+# The script reads REGISTRY and PLAIN_HTTP from the environment, where make puts its arguments.
+push: ## build the images, and push them and the chart to REGISTRY; PLAIN_HTTP=true without TLS
+	@./packaging/push --check
+	@$(MAKE) --no-print-directory images PROFILE=$(PROFILE)
+	@./packaging/push $(OUT)
+
+install-plugin: packages ## install `kubectl ballast` in ~/.cargo/bin, or in BINDIR
+	$(if $(BALLAST_BIN),,$(BUILD) --bin kubectl-ballast)
+	install -D $(dir $(SERVER))kubectl-ballast $(BINDIR)/kubectl-ballast

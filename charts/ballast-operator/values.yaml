@@ -1,4 +1,5 @@
 # Image of the operator. Backup and restore pods also copy their agent from it.
+# No images are published: `make push` pushes them, with a chart whose repositories name them.
 image:
   repository: ballast-operator
   # The chart's appVersion when empty.
