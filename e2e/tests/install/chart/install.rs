@@ -1,9 +1,11 @@
 //! Installs, upgrades and uninstalls the chart, with the permissions that it grants.
 
 use std::fs;
+use std::process::Command;
 
 use anyhow::Result;
 use ballast_e2e::host::command::stdout;
+use ballast_e2e::host::paths;
 use ballast_e2e::kubernetes::addons;
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options};
 use ballast_e2e::progress::Progress;
@@ -29,6 +31,7 @@ async fn the_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {
         .start_controllers(&["--controllers=clusterrole-aggregation"])?;
     api.helm("install first .")?;
 
+    the_commands_of_the_notes_work(&api, "first", "default")?;
     helm_waits_for_a_store_by_its_conditions(&api)?;
     even_replicas_are_accepted_with_a_warning(&api)?;
     the_roles_view_edit_and_admin_cover_stores(&api)?;
@@ -44,7 +47,33 @@ async fn the_chart_is_installed_upgraded_and_uninstalled() -> Result<()> {
     assert_eq!(api.get(CRD)?.pointer(RELEASE), Some(&json!("99.0.0")));
     api.helm("uninstall namespaced")?;
     api.kubectl("delete storecluster sample --timeout=1m")?;
-    Ok(())
+
+    api.kubectl("create namespace tenants")?;
+    api.helm("install elsewhere . --skip-crds --set watchNamespaces={tenants}")?;
+    the_commands_of_the_notes_work(&api, "elsewhere", "tenants")
+}
+
+/// Runs the indented lines of a release's notes in the clone, as if they were pasted into a shell.
+fn the_commands_of_the_notes_work(api: &ApiServer, release: &str, namespace: &str) -> Result<()> {
+    let kubeconfig = api.0.kubeconfig(0);
+    let notes = addons::helm(&kubeconfig, &["get", "notes", release])?;
+    assert!(notes.contains("make push"), "{notes}");
+    let commands: Vec<&str> = notes
+        .lines()
+        .filter(|line| line.starts_with("  "))
+        .collect();
+    let mut bash = Command::new("bash");
+    bash.args(["-eu", "-o", "pipefail", "-c", &commands.join("\n")])
+        .current_dir(paths::repository())
+        .env(
+            "PATH",
+            format!("{}/bin:/usr/bin", paths::cache()?.display()),
+        )
+        .env("KUBECONFIG", kubeconfig);
+    stdout(&mut bash)?;
+    let store = format!("storecluster/store --namespace={namespace}");
+    assert_eq!(api.get(&store)?["spec"]["replicas"], 3);
+    api.kubectl(&format!("delete {store}")).map(drop)
 }
 
 fn assert_leads(api: &ApiServer, release: &str) -> Result<()> {
