@@ -1,10 +1,10 @@
-# A tenant's kube-apiserver, stored in the StoreCluster sample. All that it needs from the store is
-# in the Secret sample-client. `make up` provides the image and the Secret tenant-pki.
+# A tenant's kube-apiserver, stored in the StoreCluster of minimal.yaml. All that it needs from the
+# store is in the Secret store-client. Its own keys are in the Secret tenant-pki, which
+# docs/tutorial.md shows how to make.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: tenant-apiserver
-  namespace: default
 spec:
   selector:
     matchLabels: {app: tenant-apiserver}
@@ -15,12 +15,12 @@ spec:
       automountServiceAccountToken: false
       containers:
         - name: kube-apiserver
-          image: ballast.dev/e2e/kube-apiserver:1
-          imagePullPolicy: Never
+          image: registry.k8s.io/kube-apiserver:v1.36.3
+          command: [kube-apiserver]
           env:
             - name: ENDPOINTS
               valueFrom:
-                secretKeyRef: {name: sample-client, key: endpoints}
+                secretKeyRef: {name: store-client, key: endpoints}
           args:
             - --etcd-servers=$(ENDPOINTS)
             - --etcd-cafile=/store/ca.crt
@@ -31,7 +31,7 @@ spec:
             - --tls-cert-file=/pki/apiserver.crt
             - --tls-private-key-file=/pki/apiserver.key
             - --service-account-issuer=https://tenant-apiserver.default.svc
-            - --service-account-key-file=/pki/sa.pub
+            - --service-account-key-file=/pki/sa.key
             - --service-account-signing-key-file=/pki/sa.key
             - --service-cluster-ip-range=10.97.0.0/16
           readinessProbe:
@@ -43,7 +43,7 @@ spec:
             - {name: pki, mountPath: /pki}
       volumes:
         - name: store
-          secret: {secretName: sample-client}
+          secret: {secretName: store-client}
         - name: pki
           secret: {secretName: tenant-pki}
 ---
@@ -51,7 +51,6 @@ apiVersion: v1
 kind: Service
 metadata:
   name: tenant-apiserver
-  namespace: default
 spec:
   selector: {app: tenant-apiserver}
   ports:

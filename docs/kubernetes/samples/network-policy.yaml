@@ -1,24 +1,24 @@
-# Lets the StoreCluster sample work in a namespace that denies all traffic by default.
+# Lets the StoreCluster `store` work in a namespace that denies all traffic by default.
 # Adapt the store's name and the lines marked "Yours". The chart's value networkPolicy.enabled does
 # the same for the operator's namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: sample-members
+  name: store-members
 spec:
   podSelector:
-    matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+    matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
   policyTypes: [Ingress, Egress]
   ingress:
     - ports: [{port: 2380}]
       from:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
-    # Every port of the Service sample-client leads to this one.
+            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
+    # Every port of the Service store-client leads to this one.
     - ports: [{port: 2379}]
       from:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: backup}
+            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: backup}
         - podSelector:
             matchLabels: {app: tenant-apiserver} # Yours: the clients.
     - ports: [{port: 2379}, {port: 2381}]
@@ -35,7 +35,7 @@ spec:
     - ports: [{port: 2380}]
       to:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
     # DNS. There is no `to`, because no selector matches a cache on the node.
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
 ---
@@ -43,10 +43,10 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: sample-helpers
+  name: store-helpers
 spec:
   podSelector:
-    matchLabels: {ballast.dev/cluster: sample}
+    matchLabels: {ballast.dev/cluster: store}
     matchExpressions:
       - {key: app.kubernetes.io/component, operator: NotIn, values: [store, check]}
   policyTypes: [Egress]
@@ -54,7 +54,7 @@ spec:
     - ports: [{port: 2379}]
       to:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     # Yours: the bucket or its proxy, and the service that gives the pod its credentials.
     - ports: [{port: 443}]
@@ -62,7 +62,7 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: sample-clients
+  name: store-clients
 spec:
   podSelector:
     matchLabels: {app: tenant-apiserver} # Yours: the clients.
@@ -71,5 +71,5 @@ spec:
     - ports: [{port: 2379}]
       to:
         - podSelector:
-            matchLabels: {ballast.dev/cluster: sample, app.kubernetes.io/component: store}
+            matchLabels: {ballast.dev/cluster: store, app.kubernetes.io/component: store}
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]

@@ -3,7 +3,6 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreBackup
 metadata:
   name: before-upgrade
-  namespace: default
 spec:
   clusterRef:
-    name: sample
+    name: store

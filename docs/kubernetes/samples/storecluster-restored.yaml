@@ -4,7 +4,6 @@ apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:
   name: restored
-  namespace: default
 spec:
   version: 0.2.0
   replicas: 3

@@ -3,8 +3,7 @@
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:
-  name: sample
-  namespace: default
+  name: store
 spec:
   version: 0.2.0
   replicas: 3

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_mins(4);
 /// Returns when all members are ready, the tenant's API server answers, and a backup exists.
 pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
     progress.stage("Sample StoreCluster");
-    apply(cluster, "storecluster.yaml")?;
+    addons::apply(&cluster.kubeconfig(0), &read("storecluster.yaml")?)?;
     operator::import_tool(cluster, "kube-apiserver")?;
     let client = cluster.client(0).await?;
     operator::wait_cluster_ready(&client, NAME, TIMEOUT).await?;
@@ -37,12 +37,30 @@ pub async fn install(cluster: &Cluster, progress: &Progress) -> Result<()> {
         .map(drop)
 }
 
-fn apply(cluster: &Cluster, file: &str) -> Result<()> {
+/// A file of the samples, with the store called [`NAME`].
+fn read(file: &str) -> Result<String> {
     let path = paths::repository()
         .join("docs/kubernetes/samples")
         .join(file);
     let manifest = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    addons::apply(&cluster.kubeconfig(0), &manifest)
+    Ok(manifest
+        .replace(
+            "metadata:\n  name: store\n",
+            &format!("metadata:\n  name: {NAME}\n"),
+        )
+        .replace("store-client", &format!("{NAME}-client")))
+}
+
+/// The sample API server, from the image that [`install`] imports.
+fn tenant_manifest() -> Result<String> {
+    let manifest = read("apiserver.yaml")?;
+    let image = manifest
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("image: "));
+    Ok(manifest.replace(
+        image.context("the sample has no image")?,
+        "ballast.dev/e2e/kube-apiserver:1",
+    ))
 }
 
 async fn start_tenant(cluster: &Cluster) -> Result<()> {
@@ -54,17 +72,11 @@ async fn start_tenant(cluster: &Cluster) -> Result<()> {
     }
     let mut secret =
         json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "tenant-pki" } });
-    for file in [
-        "ca.crt",
-        "apiserver.crt",
-        "apiserver.key",
-        "sa.pub",
-        "sa.key",
-    ] {
+    for file in ["ca.crt", "apiserver.crt", "apiserver.key", "sa.key"] {
         secret["stringData"][file] = fs::read_to_string(pki.file(file))?.into();
     }
     addons::apply(&cluster.kubeconfig(0), &secret.to_string())?;
-    apply(cluster, "apiserver.yaml")?;
+    addons::apply(&cluster.kubeconfig(0), &tenant_manifest()?)?;
     cluster.wait_available("default", TENANT, TIMEOUT).await?;
 
     let service = operator::service_address(&cluster.client(0).await?, TENANT).await?;

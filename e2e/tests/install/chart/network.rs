@@ -17,6 +17,8 @@ const OUTSIDE: &Value = &Value::Null;
 
 fn read(path: &str) -> Result<Vec<Value>> {
     let yaml = fs::read_to_string(paths::repository().join(path))?;
+    // The samples call their store `store`, and the golden pods call theirs `sample`.
+    let yaml = yaml.replace("ballast.dev/cluster: store", "ballast.dev/cluster: sample");
     let documents = serde_yaml_ng::Deserializer::from_str(&yaml);
     Ok(documents
         .map(Value::deserialize)
