@@ -17,5 +17,6 @@ pub mod node_init;
 pub mod operator;
 pub mod pki;
 pub mod provisioner;
+pub mod registry;
 pub mod s3;
 pub mod sample;

@@ -1,7 +1,7 @@
 //! Starts a Kubernetes node: containerd, the kubelet, kube-proxy and a provisioner.
 //!
-//! The settings suit a machine that has no image registry, no cgroup v2, and no permission to lower
-//! a process's OOM score.
+//! The settings suit a machine that reaches no public registry, and has no cgroup v2 and no
+//! permission to lower a process's OOM score.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use super::cgroups;
 use super::network::{self, DNS_ADDRESS, DOMAIN, POD_NETWORK};
 use super::node_init::{NodeProgram, NodeSpec};
 use super::pki::Pki;
+use super::registry;
 use crate::host::process::{self, Process, Program};
 use crate::host::{command, paths, tools};
 use crate::images::PAUSE;
@@ -288,6 +289,8 @@ impl NodeOptions<'_> {
             ],
         });
         fs::write(cni.join("10-pods.conflist"), network.to_string())?;
+        let registries = folder.join("registries");
+        registry::allow_plain_http(&registries)?;
         // Without restrict_oom_score_adj, runc fails where it may not lower the score.
         // netns_mounts_under_state_dir keeps the pods' namespaces in the node's own /run.
         let config = format!(
@@ -308,8 +311,11 @@ disabled_plugins = ["io.containerd.snapshotter.v1.btrfs", "io.containerd.snapsho
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "{}"
+  [plugins."io.containerd.grpc.v1.cri".registry]
+    config_path = "{}"
 "#,
-            cni.display()
+            cni.display(),
+            registries.display()
         );
         let path = folder.join("containerd.toml");
         fs::write(&path, config)?;

@@ -135,6 +135,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Second, "lints", Sources, 1_200, Make("lint")),
     suite(Second, "kube_compaction", Kube, 400, Tests("kube/compaction")),
     suite(Second, "operator_storecluster", Kube, 1_000, Tests("operator/storecluster")),
+    suite(Second, "tutorial", Install, 1_200, Tests("install/tutorial")),
     suite(Second, "chart", Install, 400, Tests("install/chart")),
     suite(Second, "migration", Kube, 400, Tests("kube/migration")),
     suite(Second, "operator_scenarios", Kube, 1_800, Tests("operator/scenarios")),

@@ -1,5 +1,7 @@
-//! Suites that install Ballast as a user would: with cargo, from packages, with the chart.
+//! Suites that install Ballast as a user would: with cargo, from packages, with the chart, and by
+//! the tutorial.
 
 mod cargo;
 mod chart;
 mod packages;
+mod tutorial;

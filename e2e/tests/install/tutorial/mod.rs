@@ -1,0 +1,148 @@
+//! Runs docs/tutorial.md as it is written, on a Kubernetes that has never seen Ballast.
+//!
+//! The nodes pull every image of the page from a registry. Only the compiler is left out: `make` is
+//! given the programs under test.
+
+mod page;
+mod push;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::{paths, tools};
+use ballast_e2e::images;
+use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options, internal_api_url};
+use ballast_e2e::kubernetes::pki::Pki;
+use ballast_e2e::kubernetes::{addons, registry};
+use ballast_e2e::progress::Progress;
+use ballast_e2e::wait::wait_for_blocking;
+use ballast_packaging::image::Image;
+use ballast_testkit::process::ServerProcess;
+
+use self::page::Step;
+
+/// Longer than every wait of the page, whose own errors say more.
+const STEP_TIMEOUT: Duration = Duration::from_mins(11);
+/// The line that the shell prints after each step.
+const STEP_END: &str = "--- end of the step ---\n";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tutorial_works_as_written() -> Result<()> {
+    let progress = Progress::new();
+    let mut steps = page::steps(&fs::read_to_string(
+        paths::repository().join("docs/tutorial.md"),
+    )?)?;
+    let repository = format!("{}/team/stores", registry::ADDRESS);
+    let api_server = format!("{}/kube-apiserver:1", registry::ADDRESS);
+    steps[0].set_variables(&[
+        ("REGISTRY", &repository),
+        ("PLAIN_HTTP", "true"),
+        ("APISERVER_IMAGE", &api_server),
+    ])?;
+
+    let guard = Guard("tutorial".to_owned());
+    let cluster = Cluster::up(Options::full(&guard.0)?, &progress).await?;
+    progress.stage("A registry with kube-apiserver's image");
+    tools::ensure(&["helm"], &progress)?;
+    registry::start(&cluster)?;
+    let image = Image::of_program(&api_server, &tools::path("kube-apiserver")?, &[])?;
+    registry::push(&cluster, &images::cached(&image)?, &api_server)?;
+
+    let before = objects(&cluster)?;
+    run(&cluster, &steps, &progress).with_context(|| describe(&cluster))?;
+    progress.stage("Nothing is left");
+    wait_for_blocking("all is removed", Duration::from_mins(3), || {
+        let after = objects(&cluster)?;
+        ensure!(after == before, "before:\n{before}\nafter:\n{after}");
+        Ok(Some(()))
+    })?;
+    progress.finish();
+    push::the_registry_holds_all_that_is_promised(&cluster, &repository)
+}
+
+/// Runs all steps in one shell, and checks the output of each.
+fn run(cluster: &Cluster, steps: &[Step], progress: &Progress) -> Result<()> {
+    // Unlike `set -e`, the trap does not change how the page's functions behave.
+    let mut script = "set -o pipefail; trap exit ERR\n".to_owned();
+    for step in steps {
+        script.push_str(&format!("{}printf %s '{STEP_END}'\n", step.commands));
+    }
+    let mut shell = ServerProcess::spawn(reader(cluster)?.arg(script))?;
+    for (index, step) in steps.iter().enumerate() {
+        progress.stage(step.commands.lines().next().unwrap_or_default());
+        let outputs = |shell: &ServerProcess| -> Vec<String> {
+            shell
+                .log()
+                .split(STEP_END)
+                .skip(index)
+                .map(str::to_owned)
+                .collect()
+        };
+        let ended = wait_for_blocking("the step ends", STEP_TIMEOUT, || {
+            Ok((shell.try_wait()?.is_some() || outputs(&shell).len() > 1).then_some(()))
+        });
+        let outputs = outputs(&shell);
+        let failure = || format!("this step failed:\n{}\n{}", step.commands, outputs[0]);
+        ended.with_context(failure)?;
+        ensure!(outputs.len() > 1, failure());
+        step.check(&outputs[0])?;
+    }
+    Ok(())
+}
+
+/// `bash -c` as the reader has it: in the clone, with a new home, and on the cluster's network.
+/// Whatever it starts ends with it.
+fn reader(cluster: &Cluster) -> Result<Command> {
+    let home = cluster.state().join("reader");
+    fs::create_dir_all(home.join(".kube"))?;
+    let pki = Pki::open(&cluster.state().join("pki"));
+    fs::write(
+        home.join(".kube/config"),
+        pki.kubeconfig("admin", &internal_api_url())?,
+    )?;
+    let path = [
+        &home.join(".cargo/bin"),
+        &paths::cache()?.join("bin"),
+        Path::new("/usr/bin"),
+    ];
+    let packaging = paths::harness_binary()?.with_file_name("ballast-packaging");
+    ensure!(packaging.exists(), "{} is not built", packaging.display());
+    let mut bash = Command::new("nsenter");
+    bash.arg(cluster.namespace().nsenter())
+        .args([
+            "unshare",
+            "--pid",
+            "--mount-proc",
+            "--kill-child",
+            "bash",
+            "-c",
+        ])
+        .current_dir(paths::repository())
+        .env_clear()
+        .env("PATH", std::env::join_paths(path)?)
+        .env("HOME", &home)
+        .env("TMPDIR", &home)
+        .env("BALLAST_BIN", std::path::absolute(paths::server_binary())?)
+        .env("BALLAST_PACKAGING", packaging)
+        .env("BALLAST_ETCDCTL", tools::path("etcdctl")?);
+    Ok(bash)
+}
+
+/// The names of all objects of the kinds that the page creates.
+fn objects(cluster: &Cluster) -> Result<String> {
+    let kinds = "namespaces,crds,deployments,pods,services,secrets,pvc,pv,pdb,\
+                 validatingadmissionpolicies,clusterrolebindings";
+    addons::kubectl(&cluster.kubeconfig(0), &["get", "-A", "-oname", kinds], "")
+}
+
+/// The pods and the latest events, for the report of a failure.
+fn describe(cluster: &Cluster) -> String {
+    let get = |arguments: &[&str]| {
+        addons::kubectl(&cluster.kubeconfig(0), arguments, "")
+            .unwrap_or_else(|error| error.to_string())
+    };
+    get(&["get", "pods,pvc", "-A", "-owide"]) + &get(&["events", "-A", "--types=Warning"])
+}
