@@ -5,6 +5,7 @@
 //! leaves anything behind. The harness knows the server and the operator only as programs.
 
 pub mod bench;
+pub mod checks;
 pub mod diff;
 pub mod faults;
 pub mod host;

@@ -1,7 +1,4 @@
-//! Breaks what a server relies on (its disk, network, process or readers), and checks the outcome.
+//! Gives a server a network and a disk that a test can break.
 
-pub mod crash_rounds;
-pub mod kill_history;
 pub mod network;
 pub mod power_cut_fs;
-pub mod slow_reader;

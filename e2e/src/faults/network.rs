@@ -20,11 +20,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 
 use crate::host::netns::{NetworkNamespace, enter};
 use crate::host::packages;
-use crate::servers::store_server::MemberConfig;
 
 const PREFIX: &str = "ballastlab";
 const PEERS: &str = "10.77.1";
@@ -51,6 +50,13 @@ impl Links {
         self.cut.insert((one, other));
         self.cut.insert((other, one));
     }
+}
+
+/// Where a member runs, and its `host:port` for clients and for peers.
+pub struct Place {
+    pub namespace: NetworkNamespace,
+    pub client: String,
+    pub peer: String,
 }
 
 /// A hub, and a namespace for each member.
@@ -114,7 +120,7 @@ impl Network {
     }
 
     /// Creates a member's namespace and links. `number` must be unique and at least 1.
-    pub fn add_member(&self, number: u8) -> Result<MemberConfig> {
+    pub fn add_member(&self, number: u8) -> Result<Place> {
         let namespace = NetworkNamespace::named(&format!("{}-m{number}", self.prefix));
         namespace.add()?;
         for (bridge, network, device) in
@@ -139,17 +145,12 @@ impl Network {
             namespace.ip(&["address", "add", &address, "dev", device])?;
             namespace.ip(&["link", "set", device, "up"])?;
         }
-        let config = MemberConfig {
-            name: format!("m{number}"),
+        self.lock().insert(number, namespace.clone());
+        Ok(Place {
+            namespace,
             client: format!("{CLIENTS}.{number}:{CLIENT_PORT}"),
             peer: format!("{PEERS}.{number}:{PEER_PORT}"),
-            peer_host: None,
-            namespace: Some(namespace.clone()),
-            initial_cluster: None,
-            joins: false,
-        };
-        self.lock().insert(number, namespace);
-        Ok(config)
+        })
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u8, NetworkNamespace>> {
@@ -223,15 +224,6 @@ fn delete_stale_namespaces() {
         if !Path::new("/proc").join(pid).exists() {
             let _ = NetworkNamespace::named(&name).delete();
         }
-    }
-}
-
-/// A member's number, from its name.
-pub fn number_of(config: &MemberConfig) -> Result<u8> {
-    let digits = config.name.trim_start_matches('m');
-    match digits.parse() {
-        Ok(number) => Ok(number),
-        Err(_) => bail!("{} is not a member of a network", config.name),
     }
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb as pb;
 use rustix::process::Signal;
 
-use crate::faults::network::{Network, number_of};
+use crate::faults::network::Network;
 use crate::faults::power_cut_fs::{Names, PowerCutFs};
 use crate::servers::store_server::{Client, MemberConfig, Program, StoreServer};
 use crate::wait;
@@ -110,7 +110,9 @@ pub struct Member {
 impl Member {
     /// The member's number in the network.
     pub fn number(&self) -> Result<u8> {
-        number_of(self.server.config())
+        let name = &self.server.config().name;
+        let number = name.trim_start_matches('m').parse();
+        number.with_context(|| format!("{name} has no number"))
     }
 
     fn make_disk(&mut self) -> Result<()> {
@@ -201,10 +203,12 @@ impl Members {
     /// Configures one more member and returns its index.
     fn configure_member(&mut self) -> Result<usize> {
         let number = u8::try_from(self.all.len() + 1).context("too many members")?;
-        let mut config = match &self.setup.network {
-            Some(network) => network.add_member(number)?,
-            None => MemberConfig::on_loopback(&format!("m{number}")),
-        };
+        let mut config = MemberConfig::on_loopback(&format!("m{number}"));
+        if let Some(network) = &self.setup.network {
+            let place = network.add_member(number)?;
+            (config.client, config.peer) = (place.client, place.peer);
+            config.namespace = Some(place.namespace);
+        }
         if self.setup.hosts.is_some() {
             config.peer_host = Some(Hosts::name(number));
         }

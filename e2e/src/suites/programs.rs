@@ -42,7 +42,7 @@ impl Programs {
         for suite in suites {
             match suite.start {
                 Start::Tests(place) => {
-                    targets.push(format!("--test={}", target_and_module(place).0))
+                    targets.push(format!("--test={}", target_and_module(place).0));
                 }
                 Start::Make("test-cargo") => targets.push("--tests".to_owned()),
                 Start::Make(_) | Start::Subcommand(_) => {}

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb::PutRequest;
-use ballast_e2e::faults::crash_rounds::{Counts, MixedLoad, Witness};
-use ballast_e2e::faults::kill_history::Attempt;
+use ballast_e2e::checks::crash_rounds::{Counts, MixedLoad, Witness};
+use ballast_e2e::checks::kill_history::Attempt;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::suites::rounds;

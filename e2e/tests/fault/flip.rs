@@ -13,7 +13,7 @@ use ballast_api::etcdserverpb::{
     LeaseLeasesRequest, PutRequest, RangeRequest, SnapshotRequest,
 };
 use ballast_api::mvccpb::KeyValue;
-use ballast_e2e::faults::kill_history::{Change, history};
+use ballast_e2e::checks::kill_history::{Change, history};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::suites::rounds;

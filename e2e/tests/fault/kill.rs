@@ -1,7 +1,7 @@
 //! Kills a member under load: it must restart with no lost write and no torn transaction.
 
 use anyhow::Result;
-use ballast_e2e::faults::crash_rounds::crash_rounds;
+use ballast_e2e::checks::crash_rounds::crash_rounds;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Program, StoreServer};
 use ballast_e2e::suites::rounds;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use ballast_e2e::faults::crash_rounds::{Witness, crash_rounds};
+use ballast_e2e::checks::crash_rounds::{Witness, crash_rounds};
 use ballast_e2e::faults::power_cut_fs::{Names, PowerCutFs};
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Program, StoreServer};

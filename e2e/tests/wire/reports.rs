@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::puts::{put, put_many};
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::etcdserverpb as pb;
-use ballast_e2e::faults::slow_reader::SlowReader;
+use ballast_e2e::checks::slow_reader::SlowReader;
 use ballast_e2e::progress::say;
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};
 use ballast_e2e::wait;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_api::etcdserverpb::{CompactionRequest, SnapshotRequest};
-use ballast_e2e::faults::crash_rounds::{Counts, Hash, MixedLoad, hash};
+use ballast_e2e::checks::crash_rounds::{Counts, Hash, MixedLoad, hash};
 use ballast_e2e::host::tools;
 use ballast_e2e::progress::{Progress, say};
 use ballast_e2e::servers::store_server::{Client, Program, StoreServer};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::error::Error as EtcdError;
 use ballast_e2e::bench::application::send;
-use ballast_e2e::faults::crash_rounds::hash;
+use ballast_e2e::checks::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::host::tools;
 use ballast_e2e::kubernetes::pki::Pki;

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Result;
 use ballast_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-use ballast_e2e::faults::crash_rounds::hash;
+use ballast_e2e::checks::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer};
 

@@ -1,7 +1,7 @@
 //! Imports a SQLite file with each kind of row that kine writes.
 
 use anyhow::Result;
-use ballast_e2e::faults::crash_rounds::hash;
+use ballast_e2e::checks::crash_rounds::hash;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 

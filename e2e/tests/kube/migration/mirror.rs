@@ -1,7 +1,7 @@
 //! Interrupts mirrors and their sources, and makes cut-overs fail.
 
 use anyhow::Result;
-use ballast_e2e::faults::crash_rounds::hash;
+use ballast_e2e::checks::crash_rounds::hash;
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::servers::store_server::{MemberConfig, Program, StoreServer, etcdctl};
 use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};

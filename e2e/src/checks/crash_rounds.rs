@@ -23,7 +23,7 @@ use rand::Rng as _;
 use sha2::Digest as _;
 use tokio::task::JoinHandle;
 
-use crate::faults::kill_history::{Attempt, Change, Workload, check_history, history, write};
+use crate::checks::kill_history::{Attempt, Change, Workload, check_history, history, write};
 use crate::faults::power_cut_fs::PowerCutFs;
 use crate::servers::store_server::{Client, StoreServer};
 

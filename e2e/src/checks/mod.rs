@@ -1,0 +1,5 @@
+//! Loads that several suites put on a server, each with the check of what the server made of it.
+
+pub mod crash_rounds;
+pub mod kill_history;
+pub mod slow_reader;
