@@ -96,6 +96,14 @@ errors! {
     DeadlineExceeded = DeadlineExceeded, "etcdserver: context deadline exceeded";
 }
 
+impl Error {
+    /// Whether `status` reports this error. Only the text counts, as for etcd's clients, because
+    /// some services change the code.
+    pub fn is(self, status: &Status) -> bool {
+        status.message() == self.text()
+    }
+}
+
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         Status::new(error.code(), error.text())
@@ -113,6 +121,13 @@ impl std::error::Error for Error {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_is_recognized_by_its_text_under_any_code() {
+        assert!(Error::NoLeader.is(&Error::NoLeader.into()));
+        assert!(Error::NoLeader.is(&Status::unknown(Error::NoLeader.text())));
+        assert!(!Error::NoLeader.is(&Error::Timeout.into()));
+    }
 
     #[test]
     fn every_text_names_the_server_and_no_two_are_equal() {

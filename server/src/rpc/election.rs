@@ -157,7 +157,7 @@ impl Observer {
     async fn at(queue: Queue, mut revision: i64) -> Result<Self, Status> {
         let auth_changes = queue.context.auth.changes();
         let (header, leader) = match queue.front(revision).await {
-            Err(status) if status.message() == Error::Compacted.text() => {
+            Err(status) if Error::Compacted.is(&status) => {
                 revision = 0;
                 queue.front(0).await?
             }

@@ -187,7 +187,7 @@ where
 
 /// Whether a retry, possibly on another leader, may succeed.
 fn is_retryable(status: &Status) -> bool {
-    let is = |error: Error| status.message() == error.text();
+    let is = |error: Error| error.is(status);
     // Only a local transport error has a source.
     status.source().is_some()
         || is(Error::NotLeader)

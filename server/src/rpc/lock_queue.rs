@@ -297,8 +297,7 @@ fn op(request: Op) -> pb::RequestOp {
 pub(super) fn etcd_code(status: Status) -> Status {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated | Code::DeadlineExceeded => status,
-        _ if status.message() == Error::UserEmpty.text() => status,
-        _ if status.message() == Error::AuthOldRevision.text() => status,
+        _ if Error::UserEmpty.is(&status) || Error::AuthOldRevision.is(&status) => status,
         _ => Status::unknown(status.message()),
     }
 }

@@ -65,7 +65,7 @@ pub(super) async fn authenticate(
         }
         let name = login.name.clone();
         match issue(context, Principal { name, revision }).await {
-            Err(status) if status.message() == Error::AuthOldRevision.text() => {
+            Err(status) if Error::AuthOldRevision.is(&status) => {
                 deadline.get_or_insert(Clock::default().now() + context.limits.request_timeout);
             }
             token => return token,

@@ -84,7 +84,7 @@ async fn call_leader(
         };
         match answer {
             // `NotLeader` guarantees that nothing was changed, so a retry is safe.
-            Err(status) if status.message() == Error::NotLeader.text() => {
+            Err(status) if Error::NotLeader.is(&status) => {
                 tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
             }
             answer => return answer,
