@@ -58,11 +58,6 @@ impl<'a> AuthCommand<'a> {
         commands.next().filter(|_| commands.next().is_none())
     }
 
-    /// Whether the command changes users, roles or the switch.
-    pub const fn is_change(self) -> bool {
-        !matches!(self, Self::Authenticate(_) | Self::Query)
-    }
-
     pub const fn op(self) -> Op {
         match self {
             Self::Enable => Op::AuthEnable,
