@@ -1,6 +1,6 @@
 //! Identifies the sender of a request, and limits maintenance and backup certificates.
 //!
-//! `serve.rs` makes a [`Caller`] for each connection. `rpc/mux.rs` adds each call's token, for
+//! `serve/` makes a [`Caller`] for each connection. `rpc/mux.rs` adds each call's token, for
 //! gRPC and the JSON gateway alike. tonic's services find the result in the request's extensions.
 //!
 //! Promises: a limited certificate reaches only the paths that are listed here.
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
-use tonic::Request;
+use tonic::{Request, Status};
 
 use crate::net::account::Account;
 
@@ -40,15 +40,16 @@ pub struct StreamUser {
 }
 
 impl Caller {
-    /// The caller of a request that a handler received.
-    pub fn of<T>(request: &Request<T>) -> Self {
-        request.extensions().get().cloned().unwrap_or_default()
+    /// The caller of a request that a handler received. There is no default, because the default
+    /// scope is the widest.
+    pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        request.extensions().get().cloned().ok_or_else(missing)
     }
 
     /// Splits a request into its caller and its message.
-    pub fn split<T>(mut request: Request<T>) -> (Self, T) {
-        let caller = request.extensions_mut().remove();
-        (caller.unwrap_or_default(), request.into_inner())
+    pub fn split<T>(mut request: Request<T>) -> Result<(Self, T), Status> {
+        let caller = request.extensions_mut().remove().ok_or_else(missing)?;
+        Ok((caller, request.into_inner()))
     }
 
     /// This connection's caller, with the method and the token of one call.
@@ -90,6 +91,10 @@ impl Caller {
         let token = self.token.as_ref()?.as_bytes();
         Some(token.strip_prefix(b"Bearer ").unwrap_or(token))
     }
+}
+
+fn missing() -> Status {
+    Status::internal("ballast: the request has no caller; this is a bug")
 }
 
 /// The part of the API that a certificate may reach.
@@ -162,5 +167,19 @@ impl LimitedNames {
             scope,
             ..Caller::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn a_request_without_a_caller_is_an_internal_error() {
+        let request = Request::new(());
+        assert_eq!(Caller::of(&request).unwrap_err().code(), Code::Internal);
+        assert_eq!(Caller::split(request).unwrap_err().code(), Code::Internal);
     }
 }

@@ -33,14 +33,17 @@ impl AuthService {
     async fn admit_query<T>(&self, request: &Request<T>, need: Need<'_>) -> Result<(), Status> {
         let barrier = self.0.raft.read_barrier().await;
         barrier.map_err(status::from_propose)?;
-        self.0.authorize(&Caller::of(request), need).await.map(drop)
+        self.0
+            .authorize(&Caller::of(request)?, need)
+            .await
+            .map(drop)
     }
 
     async fn admit_change<P: Proposal + Clone>(
         &self,
         request: Request<P>,
     ) -> Result<(Caller, Principal, P), Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let (description, enables) = match Kind::of(&request.clone().into_command()) {
             Kind::Auth(command) => {
                 check_new_name(command)?;
@@ -109,7 +112,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> RpcResult<pb::AuthenticateResponse> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let token = login::authenticate(&self.0, &caller, &request).await?;
         let header = Some(self.header());
         Ok(Response::new(pb::AuthenticateResponse { header, token }))

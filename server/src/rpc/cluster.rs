@@ -33,7 +33,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!(
             "peer_urls:{:?} learner:{}",
             request.peer_ur_ls, request.is_learner
@@ -53,7 +53,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x}", request.id);
         self.0.administer(&caller, &action).await?;
         let reply = members::change(&self.0, ChangeRequest::Remove(request)).await?;
@@ -67,7 +67,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x} peer_urls:{:?}", request.id, request.peer_ur_ls);
         self.0.administer(&caller, &action).await?;
         let reply = members::change(&self.0, ChangeRequest::Update(request)).await?;
@@ -81,7 +81,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         self.0.authorize(&caller, Need::Login).await?;
         if request.linearizable {
             let barrier = self.0.raft.read_barrier().await;
@@ -97,7 +97,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x}", request.id);
         self.0.administer(&caller, &action).await?;
         let reply = members::change(&self.0, ChangeRequest::Promote(request)).await?;

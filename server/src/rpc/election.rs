@@ -36,7 +36,7 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         // The name keeps the buffer of the whole request alive.
         let _charge = caller.account.charge(request.value.len());
         let queue = Queue::new(&self.0, caller, &request.name);
@@ -59,7 +59,7 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ProclaimRequest>,
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let leader = request.leader.ok_or_else(missing_leader)?;
         let queue = Queue::new(&self.0, caller, &leader.name);
         let put = Op::RequestPut(PutRequest {
@@ -81,7 +81,7 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         match Queue::new(&self.0, caller, &request.name).front(0).await? {
             (_, None) => Err(Status::unknown("election: no leader")),
             (header, kv) => Ok(Response::new(pb::LeaderResponse {
@@ -98,7 +98,7 @@ impl Election for ElectionService {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let needs_raft_leader = require_leader::is_requested(request.metadata().as_ref());
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let mut queue = Queue::new(&self.0, caller, &request.name);
         let need = Need::Range(Access::Read, &queue.keys.key, &queue.keys.end);
         let user = self.0.authorize(&queue.caller, need).await;
@@ -121,7 +121,7 @@ impl Election for ElectionService {
         &self,
         request: Request<pb::ResignRequest>,
     ) -> Result<Response<pb::ResignResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let leader = request.leader.ok_or_else(missing_leader)?;
         let queue = Queue::new(&self.0, caller, &leader.name);
         let delete = Op::RequestDeleteRange(delete(leader.key.clone()));

@@ -24,7 +24,7 @@ impl Lock for LockService {
         &self,
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let queue = Queue::new(&self.0, caller, &request.name);
         let mut contender = queue.join(request.lease, Bytes::new()).await?;
         let header = contender.reach_front().await?;
@@ -41,7 +41,7 @@ impl Lock for LockService {
         &self,
         request: Request<pb::UnlockRequest>,
     ) -> Result<Response<pb::UnlockResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let kv = KvService(Arc::clone(&self.0));
         let deleted = kv.delete_range(&caller, delete(request.key)).await;
         let header = deleted.map_err(etcd_code)?.0.header;

@@ -34,7 +34,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         if request.action == AlarmAction::Get as i32 {
             self.0.authorize(&caller, Need::Login).await?;
             // etcd sends this through the log; a read barrier is equivalent. Without a leader,
@@ -67,7 +67,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.0.authorize(&Caller::of(&request), Need::Login).await?;
+        self.0
+            .authorize(&Caller::of(&request)?, Need::Login)
+            .await?;
         let context = &self.0;
         // Before the sizes, so that they are final if no defragmentation is reported.
         let metadata = supervision::status_metadata(context).await;
@@ -113,7 +115,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        self.0.administer(&Caller::of(&request), "").await?;
+        self.0.administer(&Caller::of(&request)?, "").await?;
         match self.0.defragmenter.run(Cause::Asked).await {
             // etcd's response has no header.
             Ok(_) => Ok(Response::new(pb::DefragmentResponse::default())),
@@ -125,7 +127,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        self.0.administer(&Caller::of(&request), "").await?;
+        self.0.administer(&Caller::of(&request)?, "").await?;
         let store = Arc::clone(&self.0.store);
         let permit = self.0.full_scans.acquire().await?;
         let started = Clock::default().now();
@@ -145,7 +147,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!("revision:{}", request.revision);
         self.0.administer(&caller, &action).await?;
         hash_kv(&self.0, request.revision).await.map(Response::new)
@@ -157,7 +159,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.0.administer(&Caller::of(&request), "").await?;
+        self.0.administer(&Caller::of(&request)?, "").await?;
         let store = Arc::clone(&self.0.store);
         let version = self.0.cluster.storage_version();
         let permit = self.0.full_scans.acquire().await?;
@@ -170,7 +172,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x}", request.target_id);
         self.0.administer(&caller, &action).await?;
         let target = request.target_id;
@@ -197,7 +199,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         let action = format!(
             "action:{} version:{:?}",
             request.action().as_str_name(),

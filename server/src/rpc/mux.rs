@@ -181,10 +181,12 @@ impl Mux {
         if request.uri().path().starts_with("/etcdserverpb.Lease/") {
             return self.lease.clone().serve(request, caller);
         }
+        if request.uri().path().starts_with("/etcdserverpb.Watch/") {
+            return self.watch.serve(request, caller);
+        }
         request.extensions_mut().insert(caller);
         let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         match service {
-            "etcdserverpb.Watch" => self.watch.serve(request),
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
             "etcdserverpb.Maintenance" => self.maintenance.clone().call(request),

@@ -291,7 +291,7 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        let caller = Caller::of(&request);
+        let caller = Caller::of(&request)?;
         let from = self
             .admit_rebuild(&request)
             .map_err(|refusal| self.0.deny(&caller, FETCH_SNAPSHOT, refusal, String::new))?;

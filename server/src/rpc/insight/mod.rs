@@ -40,7 +40,7 @@ impl Insight for InsightService {
         &self,
         request: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         self.0.require_admin(&caller).await?;
         usage::report(&self.0, &request).await.map(Response::new)
     }
@@ -49,7 +49,7 @@ impl Insight for InsightService {
         &self,
         request: Request<v1::WritersRequest>,
     ) -> Result<Response<v1::WritersResponse>, Status> {
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         self.0.require_admin(&caller).await?;
         let limit = row_limit(request.limit)?;
         let window_ms = match request.window_ms {
@@ -86,7 +86,7 @@ impl Insight for InsightService {
         request: Request<v1::ChangesRequest>,
     ) -> Result<Response<Self::ChangesStream>, Status> {
         let requires_leader = require_leader::is_requested(request.metadata().as_ref());
-        let (caller, request) = Caller::split(request);
+        let (caller, request) = Caller::split(request)?;
         self.0.require_admin(&caller).await?;
         let stream = changes::open(Arc::clone(&self.0), caller, request, requires_leader);
         stream.await.map(Response::new)
@@ -96,7 +96,7 @@ impl Insight for InsightService {
         &self,
         request: Request<v1::DefragmentStatusRequest>,
     ) -> Result<Response<v1::DefragmentStatusResponse>, Status> {
-        self.0.require_admin(&Caller::of(&request)).await?;
+        self.0.require_admin(&Caller::of(&request)?).await?;
         let Context {
             store,
             defragmenter,

@@ -34,6 +34,7 @@ use tonic::{Status, Streaming};
 use super::direct::Requests;
 use super::messages::status_frame;
 use super::mux::{ResponseFuture, unknown_method};
+use crate::caller::Caller;
 use crate::config::options::WatchConfig;
 use crate::context;
 use crate::raft::RaftStatus;
@@ -92,16 +93,16 @@ impl WatchService {
     }
 
     /// Routes a call to its handler.
-    pub(super) fn serve(&self, call: Request<impl Requests>) -> ResponseFuture {
+    pub(super) fn serve(&self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
         match call.uri().path() {
-            "/etcdserverpb.Watch/Watch" => Box::pin(ready(Ok(self.answer(call)))),
+            "/etcdserverpb.Watch/Watch" => Box::pin(ready(Ok(self.answer(call, caller)))),
             _ => unknown_method(call),
         }
     }
 
     /// Handles one call. The body of the response is the watch stream.
-    fn answer(&self, request: Request<impl Requests>) -> Response<Body> {
-        match self.open(request) {
+    fn answer(&self, request: Request<impl Requests>, caller: Caller) -> Response<Body> {
+        match self.open(request, caller) {
             Ok(stream) => {
                 let mut response = Response::new(Body::new(stream));
                 response
@@ -113,13 +114,12 @@ impl WatchService {
         }
     }
 
-    fn open(&self, request: Request<impl Requests>) -> Result<WatchBody, Status> {
+    fn open(&self, request: Request<impl Requests>, caller: Caller) -> Result<WatchBody, Status> {
         let status = *self.shared.leadership.borrow();
         if status.is_learner {
             return Err(Error::NotSupportedForLearner.into());
         }
-        let (mut parts, body) = request.into_parts();
-        let caller = parts.extensions.remove().unwrap_or_default();
+        let (parts, body) = request.into_parts();
         let needs_leader = super::require_leader::is_requested(&parts.headers);
         if needs_leader && status.leader == 0 {
             return Err(Error::NoLeader.into());

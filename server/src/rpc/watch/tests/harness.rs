@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::config::options::WatchConfig;
 use crate::raft::RaftStatus;
@@ -184,7 +185,7 @@ impl Server {
             request = request.header("hasleader", "true");
         }
         let request = request.body(StreamBody::new(frames)).unwrap();
-        let response = self.service.answer(request);
+        let response = self.service.answer(request, Caller::default());
         if let Some(status) = Status::from_header_map(response.headers()) {
             return Err(status);
         }
