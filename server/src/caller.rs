@@ -35,8 +35,8 @@ pub struct Caller {
 #[derive(Debug)]
 pub struct StreamUser {
     pub name: String,
-    /// The last auth revision at which the credentials were known to be valid.
-    pub revision: u64,
+    /// The auth revision at which its token was valid. `None` for a certificate.
+    pub token_revision: Option<u64>,
 }
 
 impl Caller {
@@ -75,9 +75,12 @@ impl Caller {
 
     /// Makes later checks use this user in place of the credentials, which may expire while a
     /// stream runs. The first user stays, and an anonymous one is ignored.
-    pub fn keep_user(&mut self, name: String, revision: u64) {
+    pub fn keep_user(&mut self, name: &str, token_revision: Option<u64>) {
         if self.stream_user.is_none() && !name.is_empty() {
-            self.stream_user = Some(Arc::new(StreamUser { name, revision }));
+            self.stream_user = Some(Arc::new(StreamUser {
+                name: name.to_owned(),
+                token_revision,
+            }));
         }
     }
 

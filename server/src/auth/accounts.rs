@@ -97,9 +97,10 @@ impl Accounts {
     }
 
     /// Whether a user that existed at `revision` still does, and not another of the same name.
-    pub fn has_user_since(&self, name: &str, revision: u64) -> bool {
+    /// Without a revision, any user of that name counts.
+    pub fn has_user_since(&self, name: &str, revision: Option<u64>) -> bool {
         self.account(name)
-            .is_ok_and(|account| account.added_after < revision)
+            .is_ok_and(|account| revision.is_none_or(|at| account.added_after < at))
     }
 
     pub fn user(&self, name: &str) -> Result<User, Error> {

@@ -9,33 +9,12 @@ use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
 use pb::request_op::Request;
 
+use super::Principal;
 use super::accounts::{Accounts, ROOT};
 use super::key_set::KeySet;
 use crate::command::{AuthCommand, Kind};
 use crate::lease::Lessor;
 use crate::loggable;
-
-/// The user that a request runs as. A command carries it in its header.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal {
-    /// Empty without credentials.
-    pub name: String,
-    /// The last auth revision at which the credentials are known to be valid.
-    pub revision: u64,
-}
-
-impl Principal {
-    /// The server itself, whose commands are not checked. Release 0.1.0 wrote this header for all
-    /// commands, and what it acknowledged must not be refused on replay.
-    pub const SERVER: Self = Self::anonymous(0);
-
-    pub const fn anonymous(revision: u64) -> Self {
-        Self {
-            name: String::new(),
-            revision,
-        }
-    }
-}
 
 /// What a request does with keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +29,7 @@ pub enum Need<'a> {
     Nothing,
     /// Any credentials.
     Login,
-    /// Credentials that were verified at the current auth revision.
+    /// A certificate, or a token that was verified at the current auth revision.
     FreshLogin,
     /// The root role.
     Admin,
@@ -109,22 +88,15 @@ impl<'a> Need<'a> {
 }
 
 impl Accounts {
-    /// Checks a user, whose credentials were valid at the auth revision `revision`.
-    pub fn check(
-        &self,
-        name: &str,
-        revision: u64,
-        need: Need<'_>,
-        lessor: &Lessor,
-    ) -> Result<(), Error> {
-        if !self.is_enabled() {
+    /// Checks that `user` has what a request needs.
+    pub fn check(&self, user: &Principal, need: Need<'_>, lessor: &Lessor) -> Result<(), Error> {
+        if !self.is_enabled() || matches!(user, Principal::Server) {
             return Ok(());
         }
         let checker = Checker {
             accounts: self,
             lessor,
-            name,
-            revision,
+            user,
         };
         checker.check(need)
     }
@@ -133,23 +105,21 @@ impl Accounts {
 struct Checker<'a> {
     accounts: &'a Accounts,
     lessor: &'a Lessor,
-    name: &'a str,
-    revision: u64,
+    user: &'a Principal,
 }
 
 impl Checker<'_> {
     fn check(&self, need: Need<'_>) -> Result<(), Error> {
         match need {
             Need::Nothing => Ok(()),
-            Need::Login => require(!self.name.is_empty(), Error::UserEmpty),
+            Need::Login => require(!self.user.name().is_empty(), Error::UserEmpty),
             Need::FreshLogin => {
                 self.check(Need::Login)?;
-                require(
-                    self.revision >= self.accounts.revision(),
-                    Error::AuthOldRevision,
-                )
+                let verified_at = self.user.token_revision();
+                let is_fresh = verified_at.is_none_or(|at| at >= self.accounts.revision());
+                require(is_fresh, Error::AuthOldRevision)
             }
-            Need::AdminOrUser(name) if name == self.name => Ok(()),
+            Need::AdminOrUser(name) if name == self.user.name() => Ok(()),
             Need::Admin | Need::AdminOrUser(_) => self.role(ROOT),
             Need::AdminOrRole(role) => self.role(role).or_else(|_| self.role(ROOT)),
             Need::Range(access, key, end) => self.keys(access, |set| set.covers(key, end)),
@@ -170,19 +140,22 @@ impl Checker<'_> {
 
     fn role(&self, role: &str) -> Result<(), Error> {
         self.check(Need::Login)?;
-        let account = self.accounts.account(self.name)?;
+        let account = self.accounts.account(self.user.name())?;
         require(account.has_role(role), Error::PermissionDenied)
     }
 
     fn keys(&self, access: Access, covers: impl FnOnce(&KeySet) -> bool) -> Result<(), Error> {
         self.check(Need::FreshLogin)?;
-        let allowed = self.accounts.account(self.name).is_ok_and(|account| {
-            let granted = match access {
-                Access::Read => &account.readable,
-                Access::Write => &account.writable,
-            };
-            account.has_role(ROOT) || covers(granted)
-        });
+        let allowed = self
+            .accounts
+            .account(self.user.name())
+            .is_ok_and(|account| {
+                let granted = match access {
+                    Access::Read => &account.readable,
+                    Access::Write => &account.writable,
+                };
+                account.has_role(ROOT) || covers(granted)
+            });
         require(allowed, Error::PermissionDenied)
     }
 

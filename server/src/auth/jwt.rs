@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use tonic::Status;
 
-use super::{FIRST_REVISION, Principal};
+use super::{FIRST_REVISION, TokenUser};
 use crate::config::auth::JwtOptions;
 use crate::tls::pem;
 
@@ -115,7 +115,7 @@ impl Jwt {
         })
     }
 
-    pub fn issue(&self, user: &Principal, now: SystemTime) -> Result<String, Status> {
+    pub fn issue(&self, user: &TokenUser, now: SystemTime) -> Result<String, Status> {
         let Some(key) = &self.private else {
             return Err(Status::unknown(
                 "auth: token signing attempted with verify-only key",
@@ -136,7 +136,7 @@ impl Jwt {
     }
 
     /// `None` for a token that is malformed, forged or not valid at `now`.
-    pub fn verify(&self, token: &[u8], now: SystemTime) -> Option<Principal> {
+    pub fn verify(&self, token: &[u8], now: SystemTime) -> Option<TokenUser> {
         let (text, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;
         let signature = BASE64.decode(signature).ok()?;
         if !self.is_signed(text.as_bytes(), signature).ok()? {
@@ -148,9 +148,9 @@ impl Jwt {
         let is_valid = header.alg == self.name
             && claims.exp.is_none_or(|exp| now < exp)
             && claims.nbf.is_none_or(|nbf| nbf <= now);
-        is_valid.then(|| Principal {
+        is_valid.then(|| TokenUser {
             name: claims.username,
-            // Revision 0 would stand for the server itself.
+            // Another issuer may write a revision that no store has had.
             revision: (claims.revision as u64).max(FIRST_REVISION),
         })
     }

@@ -2,6 +2,7 @@
 //!
 //!     accounts.rs   users and roles, and the commands that change them
 //!     check.rs      what a request needs, and whether a user has it
+//!     principal.rs  whom a request runs as
 //!     key_set.rs    a user's permissions, merged
 //!     tokens.rs     simple tokens       jwt.rs  signed tokens       password.rs  bcrypt
 //!
@@ -16,6 +17,7 @@ mod check;
 pub mod jwt;
 mod key_set;
 pub mod password;
+mod principal;
 pub mod tokens;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +34,8 @@ use crate::command::{AuthCommand, Kind};
 use crate::lease::Lessor;
 use crate::metrics::AUTH_REVISION;
 pub use accounts::{Accounts, FIRST_REVISION};
-pub use check::{Access, Need, Principal};
+pub use check::{Access, Need};
+pub use principal::{Principal, TokenUser};
 use tokens::SimpleTokens;
 
 /// The auth revision and the switch in one number, which every change of either raises.
@@ -102,16 +105,11 @@ impl AuthStore {
         kind: Kind<'_>,
         lessor: &Lessor,
     ) -> Result<(), Error> {
-        if self.epoch().is_enabled()
-            && let Some(header) = header
-            && header.auth_revision != Principal::SERVER.revision
-        {
-            let (name, revision) = (&header.username, header.auth_revision);
-            return self
-                .accounts()
-                .check(name, revision, Need::of(kind), lessor);
+        if !self.epoch().is_enabled() {
+            return Ok(());
         }
-        Ok(())
+        let user = Principal::from_header(header);
+        self.accounts().check(&user, Need::of(kind), lessor)
     }
 
     /// Applies a command that passed [`Self::check_entry`].
@@ -140,9 +138,9 @@ impl AuthStore {
     }
 
     /// Returns the user of a simple token, and restarts the token's TTL.
-    pub fn use_token(&self, digest: &str) -> Option<Principal> {
+    pub fn use_token(&self, digest: &str) -> Option<TokenUser> {
         let accounts = self.accounts();
-        Some(Principal {
+        Some(TokenUser {
             name: self.tokens.lock().touch(digest, self.clock.now())?,
             revision: accounts.revision(),
         })
@@ -150,7 +148,7 @@ impl AuthStore {
 
     /// Adds a token that did not come through the log. Returns false if it was verified at an older
     /// auth revision, because it may have been revoked since.
-    pub fn adopt_token(&self, digest: &str, user: &Principal) -> bool {
+    pub fn adopt_token(&self, digest: &str, user: &TokenUser) -> bool {
         let accounts = self.accounts();
         let is_current = user.revision >= accounts.revision();
         if is_current {

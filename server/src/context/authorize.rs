@@ -19,8 +19,8 @@ use super::{Context, call, status};
 use crate::audit::{Action, AuditLog, Event};
 use crate::auth::jwt::Jwt;
 use crate::auth::password::Passwords;
-use crate::auth::{Need, Principal, tokens};
-use crate::caller::{Caller, Scope};
+use crate::auth::{Need, Principal, TokenUser, tokens};
+use crate::caller::{Caller, Scope, StreamUser};
 use crate::clock::Clock;
 use crate::config::auth::{AuthOptions, Tokens};
 use crate::peer::Purpose;
@@ -74,7 +74,7 @@ impl Context {
     pub async fn administer(&self, caller: &Caller, request: &str) -> Result<Principal, Status> {
         let user = self.authorize(caller, Need::Admin).await?;
         if let Some(log) = self.auth_settings.audit.clone() {
-            let event = Event::new(caller, &user.name, caller.method, request);
+            let event = Event::new(caller, user.name(), caller.method, request);
             call::with(|call| call.audit(Action { log, event }));
         }
         Ok(user)
@@ -103,7 +103,7 @@ impl Context {
     {
         let epoch = self.auth.epoch();
         let user = self.authorize(caller, need).await?;
-        let _admission = self.wait_for_share(caller, &user.name, work).await?;
+        let _admission = self.wait_for_share(caller, user.name(), work).await?;
         let result = read().await?;
         if self.auth.epoch() != epoch {
             self.authorize(caller, need).await?;
@@ -116,7 +116,7 @@ impl Context {
         let refusal = match self.authorize_locally(caller, need) {
             Ok(user) => {
                 // The stream may have begun while authentication was disabled.
-                caller.keep_user(user.name, user.revision);
+                caller.keep_user(user.name(), user.token_revision());
                 return Ok(());
             }
             Err(error) => error.into(),
@@ -128,21 +128,38 @@ impl Context {
     pub fn authorize_locally(&self, caller: &Caller, need: Need<'_>) -> Result<Principal, Error> {
         let epoch = self.auth.epoch();
         // Apply refuses this user if authentication has been enabled by then.
-        let anonymous = Principal::anonymous(epoch.revision());
+        let anonymous = Principal::Anonymous {
+            revision: epoch.revision(),
+        };
         if caller.scope != Scope::Full {
             let allowed = matches!(need, Need::Login | Need::Admin);
             return allowed.then_some(anonymous).ok_or(Error::PermissionDenied);
         }
         if self.auth_settings.ignored {
-            return Ok(Principal::SERVER);
+            return Ok(Principal::Server);
         }
         if !epoch.is_enabled() {
             return Ok(anonymous);
         }
+        if let Some(user) = caller.stream_user() {
+            return self.authorize_stream_user(user, need);
+        }
         let user = self.identify(caller)?.unwrap_or(anonymous);
-        self.auth
-            .accounts()
-            .check(&user.name, user.revision, need, &self.lessor)?;
+        self.auth.accounts().check(&user, need, &self.lessor)?;
+        Ok(user)
+    }
+
+    /// A stream's credentials count as a current token for as long as their user exists.
+    fn authorize_stream_user(&self, user: &StreamUser, need: Need<'_>) -> Result<Principal, Error> {
+        let accounts = self.auth.accounts();
+        if !accounts.has_user_since(&user.name, user.token_revision) {
+            return Err(Error::PermissionDenied);
+        }
+        let user = Principal::Token(TokenUser {
+            name: user.name.clone(),
+            revision: accounts.revision(),
+        });
+        accounts.check(&user, need, &self.lessor)?;
         Ok(user)
     }
 
@@ -158,6 +175,7 @@ impl Context {
                 .map_err(status::from_propose)?;
         }
         if let (Tokens::Simple(_), Some(token)) = (&self.auth_settings.tokens, caller.token())
+            && caller.stream_user().is_none()
             && self.identify(caller).is_err()
         {
             self.fetch_token(&tokens::digest(token)).await;
@@ -168,34 +186,21 @@ impl Context {
 
     /// `None` without credentials. A token takes precedence over a certificate.
     fn identify(&self, caller: &Caller) -> Result<Option<Principal>, Error> {
-        if let Some(user) = caller.stream_user() {
-            let exists = self
-                .auth
-                .accounts()
-                .has_user_since(&user.name, user.revision);
-            let user = exists.then(|| Principal {
-                name: user.name.clone(),
-                revision: u64::MAX,
-            });
-            return user.map(Some).ok_or(Error::PermissionDenied);
-        }
         let settings = &self.auth_settings;
         let Some(token) = caller.token() else {
             let name = caller.common_name.as_deref();
-            return Ok(name
-                .filter(|_| settings.certificate_users)
-                .map(|name| Principal {
+            return Ok(name.filter(|_| settings.certificate_users).map(|name| {
+                Principal::Certificate {
                     name: name.to_owned(),
-                    // No auth command revokes a certificate. Its user's roles are still checked.
-                    revision: u64::MAX,
-                }));
+                }
+            }));
         };
         let user = match &settings.tokens {
             Tokens::None => None,
             Tokens::Simple(_) => self.auth.use_token(&tokens::digest(token)),
             Tokens::Jwt(jwt) => jwt.verify(token, Clock::default().wall()),
         };
-        user.map(Some).ok_or(Error::InvalidAuthToken)
+        Ok(Some(Principal::Token(user.ok_or(Error::InvalidAuthToken)?)))
     }
 
     /// Asks the other members for a simple token. This member lacks a live one if it has restarted
@@ -208,7 +213,7 @@ impl Context {
             let reply = client.find_token(FindTokenRequest { digest });
             let reply = tokio::time::timeout(self.watch.election_timeout, reply).await;
             let reply = reply.ok()?.ok()?.into_inner();
-            Some(Principal {
+            Some(TokenUser {
                 name: reply.user,
                 revision: reply.auth_revision,
             })
@@ -232,10 +237,9 @@ impl Context {
         if let Some(log) = &self.auth_settings.audit {
             log.denied(&refusal, || {
                 let user = self.authorize_locally(caller, Need::Nothing);
-                let deleted = || caller.stream_user().map(|user| user.name.clone());
-                let name = user.ok().map(|user| user.name).or_else(deleted);
-                let name = name.unwrap_or_default();
-                Event::new(caller, &name, method, &request())
+                let deleted = || caller.stream_user().map(|user| user.name.as_str());
+                let name = user.as_ref().ok().map(Principal::name).or_else(deleted);
+                Event::new(caller, name.unwrap_or_default(), method, &request())
             });
         }
         refusal

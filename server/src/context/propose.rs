@@ -132,7 +132,7 @@ impl Context {
     /// Replicates a request of the server's own, without a check of permissions. Returns its
     /// response, without ranges or `prev_kv`, once this member has applied it.
     pub async fn propose<P: Proposal>(&self, request: P) -> Result<P::Response, Status> {
-        self.propose_once(Principal::SERVER, request).await
+        self.propose_once(Principal::Server, request).await
     }
 
     /// Replicates a request that apply checks against `user`.
@@ -220,11 +220,7 @@ impl Context {
         if command.encoded_len() > self.limits.request_bytes_max {
             return Err(Error::RequestTooLarge);
         }
-        command.header = Some(pb::RequestHeader {
-            username: user.name,
-            auth_revision: user.revision,
-            ..header
-        });
+        command.header = Some(user.into_header(header.id));
         Ok(Arc::new(command))
     }
 

@@ -188,8 +188,8 @@ impl Http {
                 "{why}; send the token of a user with the root role in the Authorization header"
             ))
         })?;
-        if !user.name.is_empty() || is_local_or_certified(caller) {
-            return Ok(user.name);
+        if !user.name().is_empty() || is_local_or_certified(caller) {
+            return Ok(user.name().to_owned());
         }
         let refusal = Status::permission_denied(
             "ballast: set the log level from a loopback address, or with a client certificate",

@@ -103,7 +103,7 @@ impl Election for ElectionService {
         let need = Need::Range(Access::Read, &queue.keys.key, &queue.keys.end);
         let user = self.0.authorize(&queue.caller, need).await;
         let user = user.map_err(etcd_code)?;
-        queue.caller.keep_user(user.name, user.revision);
+        queue.caller.keep_user(user.name(), user.token_revision());
         let observer = Observer::at(queue, 0).await?;
         let responses = stream::try_unfold(observer, move |mut observer| async move {
             let context = &observer.queue.context;

@@ -125,7 +125,7 @@ impl KvService {
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
-            send_parts(&self.0, &caller, &user.name, request, &parts).await;
+            send_parts(&self.0, &caller, user.name(), request, &parts).await;
         });
         Ok(ReceiverStream::new(stream))
     }

@@ -7,7 +7,7 @@ use ballast_api::etcdserverpb as pb;
 use prost::Message;
 use tonic::Status;
 
-use crate::auth::{FIRST_REVISION, Principal, tokens};
+use crate::auth::{FIRST_REVISION, Principal, TokenUser, tokens};
 use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::config::auth::Tokens;
@@ -64,7 +64,7 @@ pub(super) async fn authenticate(
             continue;
         }
         let name = login.name.clone();
-        match issue(context, Principal { name, revision }).await {
+        match issue(context, TokenUser { name, revision }).await {
             Err(status) if Error::AuthOldRevision.is(&status) => {
                 deadline.get_or_insert(Clock::default().now() + context.limits.request_timeout);
             }
@@ -74,7 +74,7 @@ pub(super) async fn authenticate(
     Err(Error::AuthOldRevision.into())
 }
 
-async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
+async fn issue(context: &Context, user: TokenUser) -> Result<String, Status> {
     match &context.auth_settings.tokens {
         Tokens::None => Err(Error::AuthFailed.into()),
         Tokens::Jwt(jwt) => jwt.issue(&user, Clock::default().wall()),
@@ -93,7 +93,9 @@ async fn issue(context: &Context, user: Principal) -> Result<String, Status> {
                 simple_token: digest,
                 issued_unix_millis: tokens::unix_millis(Clock::default().wall()),
             };
-            context.propose_once(user, request).await?;
+            context
+                .propose_once(Principal::Token(user), request)
+                .await?;
             Ok(token)
         }
     }

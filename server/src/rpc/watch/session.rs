@@ -344,7 +344,7 @@ impl Session {
         request: &pb::WatchCreateRequest,
     ) -> Result<Principal, BoxFuture<'static, Authorized>> {
         let Some(member) = &self.shared.member else {
-            return Ok(Principal::SERVER);
+            return Ok(Principal::Server);
         };
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
         if let Ok(user) = member.authorize_locally(&self.caller, need) {
@@ -362,7 +362,7 @@ impl Session {
 
     fn answer_create(&mut self, request: Authorized, out: &mut BytesMut) {
         let created = request.and_then(|(request, user)| {
-            self.owner.keep_user(user.name, user.revision);
+            self.owner.keep_user(user.name(), user.token_revision());
             self.create(request)
         });
         let head = created.unwrap_or_else(|reason| Head {
