@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn r20_stray_commas_blanks_and_repeats_change_nothing() {
+    fn stray_commas_blanks_and_repeats_change_nothing() {
         let clean = members("a=http://h:1,b=http://h:2", "http://h:1", true).unwrap();
         let untidy = ",a=http://h:1,, b=http://h:2,a=http://h:1,\n";
         assert_eq!(members(untidy, "http://h:1", true), Ok(clean));

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn r18_quotes_and_backslashes_in_a_variable_are_refused_or_warned_of() {
+    fn quotes_and_backslashes_in_a_variable_are_refused_or_warned_of() {
         let read = |name, value| run("").complete(&env(&[(name, value)]));
         for (name, value) in [
             ("ETCD_LISTEN_CLIENT_URLS", "\"http://h:1\""),

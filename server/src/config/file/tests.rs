@@ -16,7 +16,7 @@ fn config(text: &str) -> Config {
 }
 
 #[test]
-fn r16_a_scalar_is_read_by_the_form_of_its_option() {
+fn a_scalar_is_read_by_the_form_of_its_option() {
     for (name, typed, expected) in [
         ("force-new-cluster", "Yes", "true"),
         ("force-new-cluster", "on", "true"),
@@ -57,7 +57,7 @@ fn strings_that_look_like_other_types_stay_as_written() {
 }
 
 #[test]
-fn r16_the_last_of_two_options_wins_and_the_first_is_not_checked() {
+fn the_last_of_two_options_wins_and_the_first_is_not_checked() {
     let values = values(
         "max-wals: TODO\nMax-Wals: 7\nsocket-options: {reuse-port: yes}\nsocket-options: {reuse-address: yes}",
     );
@@ -83,7 +83,7 @@ auto-compaction-retention: ''\nself-signed-cert-validity: 0\npeer-transport-secu
 }
 
 #[test]
-fn r14_a_skipped_option_causes_a_warning() {
+fn a_skipped_option_causes_a_warning() {
     for (line, expected) in [
         ("proxy: 'off'", "unknown option \"proxy\" is ignored"),
         ("discovery:", "\"discovery\" is ignored"),
@@ -158,7 +158,7 @@ fn encoding_and_line_endings_do_not_matter() {
 }
 
 #[test]
-fn r19_a_wrong_file_is_refused_with_the_cause() {
+fn a_wrong_file_is_refused_with_the_cause() {
     let (deep, huge) = ("[".repeat(1000), vec![b'#'; 2 << 20]);
     for (bytes, expected) in [
         (&b"- a"[..], "not a mapping of option names"),

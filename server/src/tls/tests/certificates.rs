@@ -177,7 +177,7 @@ fn host() -> Request {
 }
 
 #[test]
-fn r38_only_valid_cas_count_among_those_with_one_name() {
+fn only_valid_cas_count_among_those_with_one_name() {
     let [expired, old, new, future] = [(-9, -1), (-9, 1), (-1, 9), (1, 9)]
         .map(|(from, until)| request("ca", CA).days(from, until).self_signed());
     let bundle = [&expired, &future, &old, &new];
@@ -218,7 +218,7 @@ fn a_certificate_may_have_the_subject_of_its_authority() {
 }
 
 #[test]
-fn r35_version_1_is_good_for_clients_and_roots_but_not_for_intermediates() {
+fn version_1_is_good_for_clients_and_roots_but_not_for_intermediates() {
     let ca = request("ca", "").self_signed();
     let client = request("127.0.0.1", "").by(&ca);
     accepted(&[&host().by(&ca)], &[&ca]);
@@ -301,7 +301,7 @@ fn only_extended_key_usages_say_what_a_certificate_is_for() {
 }
 
 #[test]
-fn r37_every_kind_of_key_serves_hosts_and_authorities() {
+fn every_kind_of_key_serves_hosts_and_authorities() {
     let ed25519 = PKey::generate_ed25519().unwrap();
     for key in [
         rsa_key(1024),

@@ -91,9 +91,9 @@ async fn bad_ranges_and_revisions_are_created_and_canceled() {
     }
 }
 
-/// P04: an empty key means the smallest key; with an open end it covers all keys.
+/// An empty key means the smallest key; with an open end it covers all keys.
 #[tokio::test]
-async fn p04_empty_key_and_open_end() {
+async fn empty_key_and_open_end() {
     let server = Server::start();
     let mut client = server.connect();
     client.created(watch_range("", "\0", 1)).await;
@@ -113,9 +113,9 @@ async fn p04_empty_key_and_open_end() {
     assert_eq!(seen[2], ["p\u{7f}", "q"]);
 }
 
-/// P07 (etcd-io/etcd#18089).
+/// Reported in etcd#18089.
 #[tokio::test]
-async fn p07_a_delete_at_the_compacted_revision_is_delivered_even_after_a_restart() {
+async fn a_delete_at_the_compacted_revision_is_delivered_even_after_a_restart() {
     let mut server = Server::start();
     server.put("w/a", b"1");
     server.put("w/b", b"1");
@@ -132,10 +132,10 @@ async fn p07_a_delete_at_the_compacted_revision_is_delivered_even_after_a_restar
     }
 }
 
-/// P12: a watch below the compacted revision is created, then cancelled. A watch of a future
-/// revision waits.
+/// A watch below the compacted revision is created, then cancelled. A watch of a future revision
+/// waits.
 #[tokio::test]
-async fn p12_boundaries_of_compaction() {
+async fn boundaries_of_compaction() {
     let server = Server::start();
     for _ in 0..6 {
         server.put("kb/1", b"v");
@@ -249,9 +249,9 @@ async fn filters_leave_out_puts_or_deletes() {
     assert_eq!(events_of(&seen[1]), [("k".to_owned(), 2, false)]);
 }
 
-/// P09 (etcd-io/etcd#15220): a reply to a progress request never contradicts the events around it.
+/// A reply to a progress request never contradicts the events around it. Reported in etcd#15220.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn p09_progress_agrees_with_events() {
+async fn progress_agrees_with_events() {
     let server = Server::start();
     let mut client = server.connect();
     client.created(watch_range("pr/", "pr0", 0)).await;
@@ -425,10 +425,10 @@ async fn progress_after_reads_is_rate_limited_for_many_watchers() {
     assert!(responses <= watchers * intervals, "{responses} responses");
 }
 
-/// P10 (etcd-io/etcd#19441): the same events arrive in one large response or, on request, in
-/// fragments below the limit.
+/// The same events arrive in one large response or, on request, in fragments below the limit.
+/// Reported in etcd#19441.
 #[tokio::test]
-async fn p10_fragments_stay_below_the_limit() {
+async fn fragments_stay_below_the_limit() {
     let server = Server::start();
     let value = vec![7; 100_000];
     for txn in 0..4 {
@@ -464,10 +464,10 @@ async fn p10_fragments_stay_below_the_limit() {
     assert_eq!(events, response.events);
 }
 
-/// P11: without a leader, a new stream that requires one is rejected, and an open one ends after
-/// three election timeouts.
+/// Without a leader, a new stream that requires one is rejected, and an open one ends after three
+/// election timeouts.
 #[tokio::test]
-async fn p11_streams_that_require_a_leader() {
+async fn streams_that_require_a_leader() {
     let server = Server::start();
     let mut lenient = server.connect();
     let mut strict = server.try_connect(true).unwrap();
@@ -552,10 +552,10 @@ async fn closing_the_hub_ends_streams_and_zeroes_the_gauges() {
     );
 }
 
-/// P08 (etcd-io/etcd#17529): a client that stops reading costs bounded memory, and receives every
-/// event until it is cancelled as compacted.
+/// A client that stops reading costs bounded memory, and receives every event until it is cancelled
+/// as compacted. Reported in etcd#17529.
 #[tokio::test]
-async fn p08_a_slow_reader_is_never_skipped() {
+async fn a_slow_reader_is_never_skipped() {
     const WATCHERS: usize = 200;
     const REVISIONS: i64 = 1500;
     let server = Server::start();
