@@ -7,8 +7,7 @@
 //! Promises: log replication, heartbeats and votes, snapshots, and forwarded requests each have
 //! their own connection, so that none blocks another.
 //!
-//! Not here: Raft messages (`raft/transport.rs`, `raft/receive.rs`), the peer service
-//! (`rpc/peer.rs`).
+//! Not here: Raft messages (`raft/peer/`), the peer service (`rpc/peer.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp.
 

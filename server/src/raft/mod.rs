@@ -2,20 +2,17 @@
 //!
 //! The layers above see commands and log positions. Below are the WAL and the peer connections.
 //!
+//! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
+//!   membership, and `leadership.rs` and `transfer.rs` follow and move the leader.
+//! - `log/` and `state_machine.rs` are openraft's storage, `peer/` and `snapshot/` its network.
+//! - `guards/` handles faults that openraft does not.
+//!
 //! etcd: server/etcdserver/raft.go and the raft library.
 
-mod barrier;
-mod coalesce_commits;
-mod disk_watch;
-mod diverged;
-mod empty_log;
 pub mod entry;
 mod failure;
-mod forward;
-mod inbound;
-mod initial_state;
+mod guards;
 mod leadership;
-mod lease_read;
 mod log_cutoff;
 pub mod log_store;
 pub mod members;
@@ -23,20 +20,19 @@ pub mod node;
 pub mod observe;
 pub mod open;
 mod options;
+mod peer;
 mod purge;
-mod receive;
+mod read;
 pub(crate) mod snapshot;
 pub mod state_machine;
 mod status;
 #[cfg(test)]
 mod tests;
 mod transfer;
-pub mod transport;
-mod wire;
 
-pub use disk_watch::DiskFault;
 pub use entry::{Nodes, PeerNode};
 pub use failure::{End, ProposeError, StartError};
+pub use guards::disk::DiskFault;
 pub use node::RaftNode;
 pub use options::RaftOptions;
 pub use status::RaftStatus;

@@ -1,7 +1,6 @@
-//! Starts and stops Raft on this member, and offers `propose` and `read_barrier`.
+//! Starts and stops Raft on this member, and proposes commands.
 //!
-//! Promises: a successful proposal is committed, and applied on this member. A read after
-//! `read_barrier` sees every write that was acknowledged before the call.
+//! Promises: a successful proposal is committed, and applied on this member.
 //!
 //! Not here: what commands do (`apply`), their encoding (`entry.rs`).
 //!
@@ -26,25 +25,23 @@ use tokio::time::timeout;
 use crate::apply::{Applied, Apply};
 use crate::clock::Clock;
 use crate::peer::Peers;
-use crate::raft::barrier::Barrier;
-use crate::raft::disk_watch::DiskWatch;
 use crate::raft::entry::{Command, TypeConfig, committed_leader};
 use crate::raft::failure::{Failure, raft_error};
-use crate::raft::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
+use crate::raft::guards::disk::DiskWatch;
+use crate::raft::guards::initial_state;
 use crate::raft::leadership::LeaderContact;
-use crate::raft::lease_read::{HeartbeatAcks, LeaseReads, VoteDelay, lease_duration};
 use crate::raft::log_cutoff::LogCutoff;
 use crate::raft::log_store::LogStore;
 use crate::raft::open::open_parts;
 use crate::raft::options::APPLY_GAP_MAX;
+use crate::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
+use crate::raft::peer::transport::Transport;
+use crate::raft::read::barrier::Barrier;
+use crate::raft::read::lease::{HeartbeatAcks, LeaseReads, VoteDelay, lease_duration};
 use crate::raft::snapshot::OutgoingSnapshots;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::transport::Transport;
 use crate::raft::{End, ProposeError, RaftOptions, RaftStatus, StartError};
 use crate::tasks::blocking;
-
-/// A read that waits longer for its barrier is counted as slow (etcd: readIndexRetryTime).
-const SLOW_BARRIER: Duration = Duration::from_millis(500);
 
 /// The delay before a refused proposal is sent to the current leader again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -116,7 +113,7 @@ impl RaftNode {
         store: Arc<Store>,
         apply: Arc<dyn Apply>,
     ) -> Result<Arc<Self>, StartError> {
-        let database_was_blank = super::initial_state::is_blank(&store)?;
+        let database_was_blank = initial_state::is_blank(&store)?;
         let parts = open_parts(&options, &store, apply).await?;
         let applied = parts.machine.applied();
         let snapshots = OutgoingSnapshots::default();
@@ -404,35 +401,6 @@ impl RaftNode {
             }
             _ = stopping.wait_for(|stopping| *stopping) => Err(ProposeError::Stopping),
         }
-    }
-
-    /// Returns once every write acknowledged before the call is visible in `store.view()`.
-    ///
-    /// A single voter returns at once, because it acknowledges a write only after applying it.
-    pub async fn read_barrier(&self) -> Result<(), ProposeError> {
-        if self.leads_alone.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        // Boxed, so that the fast path above does not carry this large future.
-        Box::pin(self.wait_for_barrier()).await
-    }
-
-    async fn wait_for_barrier(&self) -> Result<(), ProposeError> {
-        let barrier = async {
-            timeout(self.timeout, self.barrier.wait())
-                .await
-                .map_err(|_| ProposeError::Timeout)?
-        };
-        tokio::pin!(barrier);
-        if let Ok(result) = timeout(SLOW_BARRIER, barrier.as_mut()).await {
-            return result;
-        }
-        crate::metrics::SLOW_READ_INDEXES.inc();
-        let result = barrier.await;
-        if result.is_err() {
-            crate::metrics::READ_INDEXES_FAILED.inc();
-        }
-        result
     }
 
     /// Watches this member's applied index.

@@ -1,7 +1,7 @@
 //! Implements openraft's state machine: passes committed entries to `apply` in log order.
 //!
 //! A Raft snapshot is only a marker: the position up to which the database is flushed. Its bytes
-//! are produced on demand (`snapshot.rs` for a member, `rpc/snapshot.rs` for a client).
+//! are produced on demand (`snapshot/` for a member, `rpc/snapshot.rs` for a client).
 //!
 //! Not here: what a request does (`apply`), deletion of WAL segments (`ballast_storage::wal`).
 //!
@@ -30,8 +30,8 @@ use crate::raft::entry::{
     position,
 };
 use crate::raft::failure::Failure;
-use crate::raft::forward::ForwardedProposals;
 use crate::raft::observe::ApplyObserver;
+use crate::raft::peer::forward::ForwardedProposals;
 use crate::tasks::blocking;
 
 /// Watchers are notified after this many entries even if more are ready: at most about 1 ms of

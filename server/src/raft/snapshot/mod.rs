@@ -36,8 +36,8 @@ use tonic::Status;
 
 use crate::raft::entry::{TypeConfig, Vote, decode_stored, log_id};
 use crate::raft::node::RaftNode;
+use crate::raft::peer::wire;
 use crate::raft::state_machine::SnapshotData;
-use crate::raft::wire;
 use crate::spool::{self, RelayError};
 use crate::tasks::{BackgroundThread, blocking};
 

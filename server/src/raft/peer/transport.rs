@@ -1,7 +1,7 @@
 //! Sends openraft's messages to the other members.
 //!
 //! openraft creates separate clients for log replication, heartbeats and snapshots, and each has
-//! its own connection (`peer.rs`). Votes and leadership transfers use the heartbeat connection.
+//! its own connection (`crate::peer`). Votes and leadership transfers use the heartbeat connection.
 //!
 //! etcd: server/etcdserver/api/rafthttp/{stream,pipeline,snapshot_sender}.go.
 
@@ -30,15 +30,15 @@ use crate::clock::Clock;
 use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{is_removed_member, is_unknown_member};
 use crate::peer::{Client, Peers, Purpose, probe};
-use crate::raft::coalesce_commits::coalesce_commits;
 use crate::raft::entry::{PeerNode, TypeConfig, position};
 use crate::raft::failure::Failure;
-use crate::raft::lease_read::HeartbeatAcks;
 use crate::raft::log_cutoff::{FollowerLag, LogCutoff};
 use crate::raft::log_store::LogStore;
+use crate::raft::peer::coalesce_commits::coalesce_commits;
+use crate::raft::peer::wire::{self, WireError};
+use crate::raft::read::lease::HeartbeatAcks;
 use crate::raft::snapshot::{self, OutgoingSnapshots};
 use crate::raft::state_machine::SnapshotData;
-use crate::raft::wire::{self, WireError};
 use crate::spool;
 
 /// The delay between attempts to reach a peer.
@@ -54,7 +54,7 @@ const APPEND_INTERVAL_DURING_SNAPSHOT: Duration = Duration::from_secs(1);
 
 /// Creates openraft's network clients.
 #[derive(Clone, Debug)]
-pub struct Transport {
+pub(crate) struct Transport {
     pub(crate) peers: Arc<Peers>,
     pub(crate) store: Arc<Store>,
     pub(crate) log: LogStore,
@@ -66,7 +66,7 @@ pub struct Transport {
 
 /// openraft's client for one member and one purpose.
 #[derive(Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     peers: Arc<Peers>,
     store: Arc<Store>,
     log: LogStore,

@@ -26,7 +26,7 @@ impl RaftNode {
     }
 
     /// Asks the other voters only when their probes have stopped arriving.
-    pub(super) async fn watch_inbound(self: Arc<Self>) {
+    pub(in crate::raft) async fn watch_inbound(self: Arc<Self>) {
         let mut stopping = self.stopping();
         let watching = async {
             loop {

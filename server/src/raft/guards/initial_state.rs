@@ -21,7 +21,7 @@ const PURGE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Whether the database holds nothing but the member's identity. The origin of other data is not
 /// recorded, so after a restart any of it may have been restored.
-pub(super) fn is_blank(store: &Store) -> Result<bool, StorageError> {
+pub(in crate::raft) fn is_blank(store: &Store) -> Result<bool, StorageError> {
     if store.view().revision() > 1 {
         return Ok(false);
     }
@@ -35,7 +35,7 @@ pub(super) fn is_blank(store: &Store) -> Result<bool, StorageError> {
 
 impl RaftNode {
     /// Returns once this member would send all of its data to a member with an empty log.
-    pub(super) async fn prepare_for_new_member(&self) -> Result<(), ProposeError> {
+    pub(in crate::raft) async fn prepare_for_new_member(&self) -> Result<(), ProposeError> {
         while self.replay_may_omit_data() {
             let has_snapshot = self
                 .raft()
@@ -57,7 +57,7 @@ impl RaftNode {
     }
 
     /// Prepares this member as soon as the membership has a learner.
-    pub(super) async fn prepare_for_learners(self: Arc<Self>) {
+    pub(in crate::raft) async fn prepare_for_learners(self: Arc<Self>) {
         let (mut metrics, mut applied) = (self.raft().server_metrics(), self.applied());
         let prepared = async {
             applied.wait_for(|index| *index > 0).await.ok()?;

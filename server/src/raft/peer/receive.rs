@@ -1,6 +1,6 @@
 //! Handles Raft messages and forwarded proposals from the other members.
 //!
-//! Not here: the check of the sender (`peer/identity.rs`), the gRPC service (`rpc/peer.rs`).
+//! Not here: the check of the sender (`crate::peer::identity`), the gRPC service (`rpc/peer.rs`).
 //!
 //! etcd: server/etcdserver/api/rafthttp/http.go, and Process of the server.
 
@@ -18,7 +18,7 @@ use tonic::Status;
 use crate::raft::ProposeError;
 use crate::raft::entry::{TypeConfig, decode_command};
 use crate::raft::node::RaftNode;
-use crate::raft::wire::{self, WireError};
+use crate::raft::peer::wire::{self, WireError};
 
 /// Append replies queued for sending. openraft's own pipeline has the same depth.
 const REPLIES_MAX: usize = 64;

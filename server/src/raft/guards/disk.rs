@@ -32,7 +32,7 @@ pub enum DiskFault {
 
 /// The results of the disk checks.
 #[derive(Debug, Default)]
-pub(super) struct DiskWatch {
+pub(in crate::raft) struct DiskWatch {
     hang: Mutex<Option<DiskFault>>,
     /// This member is the leader, has a disk fault, and found no successor.
     no_successor: AtomicBool,
@@ -68,13 +68,13 @@ impl RaftNode {
 
     /// Whether proposals should wait for the next leader. openraft cannot report this, because it
     /// blocks while it saves the successor's term to a stalled disk.
-    pub(super) fn is_resigning(&self) -> bool {
+    pub(in crate::raft) fn is_resigning(&self) -> bool {
         let resigned = self.resigned_term.load(Ordering::Acquire);
         (resigned != 0 && resigned == self.published.borrow().term)
             || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
     }
 
-    pub(super) async fn watch_disks(self: Arc<Self>, store: Arc<Store>) {
+    pub(in crate::raft) async fn watch_disks(self: Arc<Self>, store: Arc<Store>) {
         let mut stopping = self.stopping();
         let (mut log, mut database) = (Stall::default(), Stall::default());
         let mut logged = None;

@@ -40,7 +40,7 @@ fn fit_one_log(one: LogPosition, other: LogPosition) -> bool {
 
 impl RaftNode {
     /// Rejects an append or heartbeat that contradicts a committed entry, and stops this member.
-    pub(super) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
+    pub(in crate::raft) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
         let committed = self.committed_index();
         let resent = request.entries.iter();
         let resent = resent.take_while(|entry| entry.index <= committed);
@@ -59,7 +59,7 @@ impl RaftNode {
     }
 
     /// Like [`Self::check_append`], for a snapshot.
-    pub(super) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
+    pub(in crate::raft) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
         self.check_history(head.vote, LeaderEntry::at(head.applied, None).into_iter())
     }
 

@@ -129,7 +129,7 @@ impl SuspendTracker {
 impl RaftNode {
     /// Returns an index that covers every write acknowledged before the call. None unless lease
     /// reads are on and this member holds a valid leader lease.
-    pub(super) async fn index_by_lease(&self) -> Option<u64> {
+    pub(in crate::raft) async fn index_by_lease(&self) -> Option<u64> {
         let reads = &self.lease_reads;
         let lease = reads.lease?;
         let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);

@@ -1,7 +1,7 @@
 //! Keeps a member that lost its data from voting or following under its old id.
 //!
 //! A founder's id is derived from its flags, so on an empty disk it has its old id but none of the
-//! entries that it acknowledged. `bootstrap.rs` asks the other members at startup, but after a
+//! entries that it acknowledged. `bootstrap/` asks the other members at startup, but after a
 //! power cut they may all be down. So while its log is empty, a member also asks each candidate and
 //! leader that contacts it whether it has run before.
 //!

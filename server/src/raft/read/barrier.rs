@@ -2,7 +2,7 @@
 //!
 //!     reads queue --> a quorum confirms the leader --> its commit index is applied here --> read
 //!
-//! With `--leader-lease-reads` a valid lease replaces the confirmation (`lease_read.rs`).
+//! With `--leader-lease-reads` a valid lease replaces the confirmation (`lease.rs`).
 //!
 //! Promises: a read joins only a round that has not been sent yet. The reads of a failed round join
 //! the next one, until they time out.

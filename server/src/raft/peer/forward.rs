@@ -88,7 +88,7 @@ impl ForwardedProposals {
         }
     }
 
-    pub(super) fn refuse(&self, id: u64, reason: Reason) {
+    pub(in crate::raft) fn refuse(&self, id: u64, reason: Reason) {
         if let Some(waiter) = self.take(id) {
             let _ = waiter.send(Outcome::Refused(reason));
         }

@@ -1,0 +1,13 @@
+//! Exchanges Raft's messages and forwarded proposals with the other members.
+//!
+//! - `transport.rs` sends openraft's messages, thinned out by `coalesce_commits.rs`.
+//! - `forward.rs` sends a follower's proposals to the leader.
+//! - `receive.rs` handles both at the other end, and `wire.rs` converts them.
+//!
+//! Not here: the connections (`crate::peer`), the parts of a snapshot (`raft/snapshot/`).
+
+mod coalesce_commits;
+pub(super) mod forward;
+mod receive;
+pub(super) mod transport;
+pub(super) mod wire;
