@@ -10,12 +10,14 @@
 //! etcd: the SoftState of the raft library, with CheckQuorum.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 
 use crate::clock::Clock;
 use crate::raft::entry::{Stored, TypeConfig, position};
@@ -23,9 +25,67 @@ use crate::raft::members::pending_voters;
 use crate::raft::node::RaftNode;
 use crate::raft::{ProposeError, RaftStatus};
 
+/// What this member knows of the leader, and of its own part as one.
+#[derive(Debug, Default)]
+pub(super) struct Leadership {
+    pub(super) published: watch::Sender<RaftStatus>,
+    leads: AtomicBool,
+    leads_alone: AtomicBool,
+    contact: LeaderContact,
+    /// When this member learned of the current leader.
+    elected_at: Mutex<Option<Instant>>,
+    /// The last term in which this member resigned; 0 for none.
+    resigned_term: AtomicU64,
+    wake: Notify,
+}
+
+impl Leadership {
+    /// The indexes in the status may be stale.
+    pub(super) fn status(&self) -> RaftStatus {
+        *self.published.borrow()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<RaftStatus> {
+        self.published.subscribe()
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.leads.load(Ordering::Acquire)
+    }
+
+    /// Whether this member is the leader and the only voter, and has applied all entries of earlier
+    /// terms. No other member can then commit anything.
+    pub(super) fn leads_alone(&self) -> bool {
+        self.leads_alone.load(Ordering::Acquire)
+    }
+
+    pub(super) fn stop_leading_alone(&self) {
+        self.leads_alone.store(false, Ordering::Release);
+    }
+
+    /// Stops acting as the leader, for a shutdown.
+    pub(super) fn end(&self) {
+        self.leads.store(false, Ordering::Release);
+        self.stop_leading_alone();
+    }
+
+    pub(super) fn resign(&self, term: u64) {
+        self.resigned_term.store(term, Ordering::Release);
+    }
+
+    pub(super) fn has_resigned_in(&self, term: u64) -> bool {
+        term != 0 && term == self.resigned_term.load(Ordering::Acquire)
+    }
+
+    /// Has the status derived again, without waiting for openraft or the timer.
+    pub(super) fn refresh(&self) {
+        self.wake.notify_one();
+    }
+}
+
 /// When the last message from the leader arrived.
 #[derive(Debug)]
-pub(crate) struct LeaderContact {
+struct LeaderContact {
     clock: Clock,
     began: Instant,
     /// Milliseconds since `began`, plus one. 0 means never.
@@ -44,10 +104,6 @@ impl Default for LeaderContact {
 }
 
 impl LeaderContact {
-    pub(super) fn clock(&self) -> Clock {
-        self.clock
-    }
-
     fn now(&self) -> u64 {
         (self.clock.now() - self.began).as_millis() as u64 + 1
     }
@@ -98,8 +154,8 @@ fn serves_alone(committed: &Stored, effective: &Stored, applied: u64) -> bool {
 impl RaftNode {
     /// Records that a message from the leader was accepted.
     pub(super) fn record_leader_contact(&self) {
-        if self.leader_contact.record(self.election) {
-            self.wake_leadership.notify_one();
+        if self.leadership.contact.record(self.timeouts.election) {
+            self.leadership.refresh();
         }
     }
 
@@ -118,8 +174,8 @@ impl RaftNode {
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return; },
                 changed = applied.changed(), if waits_for_apply => if changed.is_err() { return; },
-                () = self.wake_leadership.notified() => {}
-                () = tokio::time::sleep(self.heartbeat), if !quiet => {}
+                () = self.leadership.wake.notified() => {}
+                () = tokio::time::sleep(self.timeouts.heartbeat), if !quiet => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
@@ -147,7 +203,7 @@ impl RaftNode {
         } else {
             let other = server.current_leader.filter(|leader| *leader != me);
             other
-                .filter(|_| self.leader_contact.within(self.election))
+                .filter(|_| self.leadership.contact.within(self.timeouts.election))
                 .unwrap_or_default()
         };
         let membership = committed.membership();
@@ -167,9 +223,9 @@ impl RaftNode {
     /// Picks the error for a request that started at `began` and timed out (etcd:
     /// parseProposeCtxErr).
     pub(super) fn timeout_error(&self, began: Instant) -> ProposeError {
-        let elected = *self.elected_at.lock();
+        let elected = *self.leadership.elected_at.lock();
         let failed = elected.is_some_and(|elected| {
-            began < elected && elected.saturating_duration_since(began) < 2 * self.election
+            began < elected && elected.saturating_duration_since(began) < 2 * self.timeouts.election
         });
         if failed {
             return ProposeError::LeaderFailed;
@@ -178,7 +234,7 @@ impl RaftNode {
             let since = self.peers().active_since(id);
             since.is_some_and(|since| since < began)
         };
-        let leader = self.published.borrow().leader;
+        let leader = self.leadership.status().leader;
         let lost = if leader == self.member_id {
             let others = self.other_voters();
             let reached = others.iter().filter(|id| reached(**id)).count();
@@ -197,17 +253,19 @@ impl RaftNode {
     fn has_quorum_contact(&self) -> bool {
         let data = self.raft().data_metrics();
         let acked = data.borrow_watched().last_quorum_acked;
-        acked.is_some_and(|at| at.elapsed() <= self.election)
+        acked.is_some_and(|at| at.elapsed() <= self.timeouts.election)
     }
 
     fn publish(&self, view: LeadershipView) {
         if *self.stopping().borrow() {
             return;
         }
+        let leadership = &self.leadership;
         // Subscribers are notified when `leads` changes, as well as when the leader does.
-        let led = self.leads.swap(view.leads, Ordering::AcqRel);
-        let unchanging = self.changes_in_flight.load(Ordering::Acquire) == 0;
-        self.leads_alone
+        let led = leadership.leads.swap(view.leads, Ordering::AcqRel);
+        let unchanging = !self.member_changes.is_in_flight();
+        leadership
+            .leads_alone
             .store(view.leads && view.alone && unchanging, Ordering::Release);
         let status = RaftStatus {
             leader: view.leader,
@@ -215,10 +273,10 @@ impl RaftNode {
             is_learner: view.is_learner,
             ..self.status()
         };
-        if view.leader != 0 && view.leader != self.published.borrow().leader {
-            *self.elected_at.lock() = Some(self.leader_contact.clock().now());
+        if view.leader != 0 && view.leader != leadership.status().leader {
+            *leadership.elected_at.lock() = Some(Clock::default().now());
         }
-        self.published.send_if_modified(|current| {
+        leadership.published.send_if_modified(|current| {
             let changed = led != view.leads
                 || (current.leader, current.term, current.is_learner)
                     != (status.leader, status.term, status.is_learner);

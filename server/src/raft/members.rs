@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -26,6 +26,7 @@ use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload, Membership};
 use tokio::time::timeout;
 
+use crate::clock::Clock;
 use crate::raft::ProposeError;
 use crate::raft::entry::{Nodes, PeerNode, Stored, TypeConfig, position};
 use crate::raft::node::RaftNode;
@@ -46,6 +47,20 @@ pub enum Change {
     Update { id: u64, urls: Vec<String> },
 }
 
+/// The membership changes that this member is making.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Counted from before they are proposed.
+    in_flight: AtomicUsize,
+    lock: tokio::sync::Mutex<()>,
+}
+
+impl Changes {
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) > 0
+    }
+}
+
 /// Held while a change is derived and proposed.
 #[derive(Debug)]
 pub struct ChangeLock<'a>(#[expect(dead_code, reason = "held")] tokio::sync::MutexGuard<'a, ()>);
@@ -63,16 +78,19 @@ struct ChangeInFlight<'a>(&'a RaftNode);
 
 impl<'a> ChangeInFlight<'a> {
     fn new(node: &'a RaftNode) -> Self {
-        node.changes_in_flight.fetch_add(1, Ordering::AcqRel);
-        node.leads_alone.store(false, Ordering::Release);
+        node.member_changes.in_flight.fetch_add(1, Ordering::AcqRel);
+        node.leadership.stop_leading_alone();
         Self(node)
     }
 }
 
 impl Drop for ChangeInFlight<'_> {
     fn drop(&mut self) {
-        self.0.changes_in_flight.fetch_sub(1, Ordering::AcqRel);
-        self.0.wake_leadership.notify_one();
+        self.0
+            .member_changes
+            .in_flight
+            .fetch_sub(1, Ordering::AcqRel);
+        self.0.leadership.refresh();
     }
 }
 
@@ -81,7 +99,7 @@ type WriteResult =
 
 impl RaftNode {
     pub async fn lock_changes(&self) -> ChangeLock<'_> {
-        ChangeLock(self.changes_lock.lock().await)
+        ChangeLock(self.member_changes.lock.lock().await)
     }
 
     /// Returns the membership, once the latest change is committed and applied here.
@@ -102,7 +120,7 @@ impl RaftNode {
                 changed.map_err(|_| ProposeError::Stopping)?;
             }
         };
-        let base = timeout(self.timeout, settled)
+        let base = timeout(self.timeouts.request, settled)
             .await
             .map_err(|_| ProposeError::Timeout)??;
         Ok(Group { base, _lock: lock })
@@ -119,11 +137,14 @@ impl RaftNode {
         change: &Change,
     ) -> Result<u64, ProposeError> {
         if matches!(change, Change::AddVoter { .. } | Change::AddLearner { .. }) {
-            let prepared = timeout(self.timeout, self.prepare_for_new_member()).await;
+            let prepared = timeout(self.timeouts.request, self.prepare_for_new_member()).await;
             prepared.map_err(|_| ProposeError::Timeout)??;
         }
         let _changing = ChangeInFlight::new(self);
-        let proposed = timeout(self.timeout, self.propose_change(&group.base, change));
+        let proposed = timeout(
+            self.timeouts.request,
+            self.propose_change(&group.base, change),
+        );
         let proposed = proposed.await.map_err(|_| ProposeError::Timeout)?;
         let response = match proposed {
             Ok(response) => response,
@@ -245,7 +266,7 @@ impl RaftNode {
 
     /// Promotes pending voters that have caught up, while this member is the leader.
     pub(super) async fn promote_pending_voters(self: Arc<Self>) {
-        let clock = self.leader_contact.clock();
+        let clock = Clock::default();
         let mut stopping = self.stopping();
         let mut round = CatchUpRound::new(clock.now(), &self);
         let mut checks = 0;
@@ -260,7 +281,7 @@ impl RaftNode {
                 continue;
             }
             let now = clock.now();
-            if now.saturating_duration_since(round.began) >= self.election {
+            if now.saturating_duration_since(round.began) >= self.timeouts.election {
                 round = CatchUpRound::new(now, &self);
             }
             let ready = pending

@@ -8,7 +8,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::refusal::Reason;
@@ -19,7 +18,7 @@ use openraft::Raft;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::apply::{Applied, Apply};
@@ -28,12 +27,15 @@ use crate::peer::Peers;
 use crate::raft::entry::{Command, TypeConfig, committed_leader};
 use crate::raft::failure::{Failure, raft_error};
 use crate::raft::guards::disk::DiskWatch;
+use crate::raft::guards::diverged::HistoryGuard;
+use crate::raft::guards::empty_log::EmptyLogGuard;
 use crate::raft::guards::initial_state;
-use crate::raft::leadership::LeaderContact;
+use crate::raft::leadership::Leadership;
 use crate::raft::log_cutoff::LogCutoff;
 use crate::raft::log_store::LogStore;
+use crate::raft::members::Changes;
 use crate::raft::open::open_parts;
-use crate::raft::options::APPLY_GAP_MAX;
+use crate::raft::options::{APPLY_GAP_MAX, Timeouts};
 use crate::raft::peer::forward::{ForwardedProposals, Forwarder, Outcome, request_id};
 use crate::raft::peer::transport::Transport;
 use crate::raft::read::barrier::Barrier;
@@ -51,42 +53,33 @@ pub struct RaftNode {
     raft: Raft<TypeConfig, StateMachine>,
     pub(super) wal: Arc<Wal>,
     pub(super) log: LogStore,
-    /// At startup, no leader had written to the log.
-    pub(super) started_empty: bool,
-    /// At startup, the database held no data.
-    pub(super) database_was_blank: bool,
+    pub(super) applied: watch::Receiver<u64>,
     pub(super) member_id: u64,
     peers: Arc<Peers>,
+    pub(super) timeouts: Timeouts,
+    pub(super) leadership: Leadership,
+    pub(super) member_changes: Changes,
+
     forwarder: Forwarder,
     pub(super) forwarded: Arc<ForwardedProposals>,
+
     pub(super) barrier: Barrier,
     pub(super) lease_reads: LeaseReads,
     pub(super) vote_delay: VoteDelay,
-    pub(super) leader_contact: LeaderContact,
+
     pub(super) disk: DiskWatch,
-    /// The last term in which this member resigned; 0 for none.
-    pub(super) resigned_term: AtomicU64,
-    pub(super) wake_leadership: Notify,
-    /// When this member learned of the current leader.
-    pub(super) elected_at: parking_lot::Mutex<Option<std::time::Instant>>,
-    pub(super) applied: watch::Receiver<u64>,
-    pub(super) published: watch::Sender<RaftStatus>,
-    /// This member is the leader and the only voter, and has applied all entries of earlier terms.
-    /// No other member can commit anything.
-    pub(super) leads_alone: AtomicBool,
-    pub(super) leads: AtomicBool,
-    /// Membership changes in flight, counted from before they are proposed.
-    pub(super) changes_in_flight: AtomicUsize,
-    pub(super) changes_lock: tokio::sync::Mutex<()>,
+    pub(super) history: HistoryGuard,
+    pub(crate) empty_log: EmptyLogGuard,
+    /// At startup, the database held no data.
+    pub(super) database_was_blank: bool,
+
     /// The temporary file for the pages of an incoming snapshot that hold no records.
     pub(super) snapshot_path: PathBuf,
     pub(super) snapshots: OutgoingSnapshots,
     pub(super) log_cutoff: LogCutoff,
+
     stopping: watch::Sender<bool>,
     pub(super) failure: Failure,
-    pub(super) timeout: Duration,
-    pub(super) heartbeat: Duration,
-    pub(super) election: Duration,
 }
 
 impl std::fmt::Debug for RaftNode {
@@ -116,6 +109,9 @@ impl RaftNode {
         let database_was_blank = initial_state::is_blank(&store)?;
         let parts = open_parts(&options, &store, apply).await?;
         let applied = parts.machine.applied();
+        let history = HistoryGuard::new(&parts);
+        let empty_log = EmptyLogGuard::new(&parts, &options);
+        let timeouts = options.timeouts();
         let snapshots = OutgoingSnapshots::default();
         let log_cutoff = LogCutoff::default();
         let heartbeat_acks = HeartbeatAcks::default();
@@ -124,7 +120,6 @@ impl RaftNode {
             .lease_reads
             .then(|| lease_duration(shortest_election));
         let had_leader = parts.wal.vote().is_some_and(|vote| vote.committed);
-        let started_empty = parts.wal.last().term == 0;
         let config = options.config().validate().map_err(raft_error)?;
         let transport = Transport {
             peers: Arc::clone(&options.peers),
@@ -157,7 +152,8 @@ impl RaftNode {
             raft,
             wal: parts.wal,
             log: parts.log,
-            started_empty,
+            history,
+            empty_log,
             database_was_blank,
             member_id: options.member_id,
             forwarder: Forwarder::new(Arc::clone(&options.peers), Arc::clone(&parts.forwarded)),
@@ -166,26 +162,16 @@ impl RaftNode {
             barrier: Barrier::default(),
             lease_reads: LeaseReads::new(lease, Clock::default(), heartbeat_acks),
             vote_delay: VoteDelay::new(had_leader, shortest_election),
-            leader_contact: LeaderContact::default(),
+            leadership: Leadership::default(),
+            member_changes: Changes::default(),
             disk: DiskWatch::default(),
-            resigned_term: AtomicU64::default(),
-            wake_leadership: Notify::new(),
-            elected_at: parking_lot::Mutex::default(),
             applied,
-            published: watch::channel(RaftStatus::default()).0,
-            leads_alone: AtomicBool::default(),
-            leads: AtomicBool::default(),
-            changes_in_flight: AtomicUsize::default(),
-            changes_lock: tokio::sync::Mutex::default(),
             snapshot_path: options.snapshot_path,
             snapshots,
             log_cutoff,
             stopping: watch::channel(false).0,
             failure: parts.failure,
-            // As in etcd: 5 s for queueing and the disk, plus time for an election.
-            timeout: Duration::from_secs(5) + 2 * options.election,
-            heartbeat: options.heartbeat,
-            election: options.election,
+            timeouts,
         });
         node.spawn_tasks(store, options.snapshot_count, options.catchup_entries);
         node.campaign_if_only_voter().await?;
@@ -217,11 +203,11 @@ impl RaftNode {
 
     async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_apply_gap()?;
-        let started = self.leader_contact.clock().now();
+        let started = Clock::default().now();
         let mut leaderless = false;
-        let answer = timeout(self.timeout, async {
+        let answer = timeout(self.timeouts.request, async {
             // Fast path: this member is the leader.
-            if self.leads.load(Ordering::Acquire) {
+            if self.is_leader() {
                 match self.write(command.clone()).await {
                     Ok(applied) => return Ok(applied),
                     Err(NotApplied::Error(error)) => return Err(error),
@@ -352,7 +338,7 @@ impl RaftNode {
         if proposed.is_err() {
             return Err(ProposeError::Stopping);
         }
-        let written = timeout(self.timeout, outcome)
+        let written = timeout(self.timeouts.request, outcome)
             .await
             .map_err(|_| ProposeError::Timeout)?
             .map_err(|_| ProposeError::Stopping)?;
@@ -418,19 +404,19 @@ impl RaftNode {
             last_index: self.wal.last().index,
             committed_index: self.log.committed_index(),
             applied_index: *self.applied.borrow(),
-            ..*self.published.borrow()
+            ..self.leadership.status()
         }
     }
 
     /// True while this node leads and may act as a leader (expire leases).
     pub fn is_leader(&self) -> bool {
-        self.leads.load(Ordering::Acquire)
+        self.leadership.leads()
     }
 
     /// Notifies when the leader, the term or [`Self::is_leader`] changes. The indexes in the value
     /// may be stale; [`Self::status`] has the current ones.
     pub fn changes(&self) -> watch::Receiver<RaftStatus> {
-        self.published.subscribe()
+        self.leadership.subscribe()
     }
 
     pub fn member_id(&self) -> u64 {
@@ -475,8 +461,7 @@ impl RaftNode {
     /// Stops Raft and closes the WAL. Proposals in flight fail with `Stopping`.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
-        self.leads.store(false, Ordering::Release);
-        self.leads_alone.store(false, Ordering::Release);
+        self.leadership.end();
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "failed to stop raft cleanly");
         }

@@ -51,6 +51,15 @@ pub struct RaftOptions {
     pub catchup_entries: u64,
 }
 
+/// How long a running node waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    /// For a proposal, a read barrier or a membership change.
+    pub(super) request: Duration,
+    pub(super) heartbeat: Duration,
+    pub(super) election: Duration,
+}
+
 impl RaftOptions {
     /// Options for a single member, as tests use them. The server takes its settings and their
     /// defaults from `config/flags.rs` instead (see `node/start_raft.rs`).
@@ -96,6 +105,15 @@ impl RaftOptions {
             // The log store caches recent entries, so the WAL holds only unwritten ones.
             cache_bytes: 0,
             ..WalOptions::new(&self.wal_dir, identity)
+        }
+    }
+
+    pub(super) fn timeouts(&self) -> Timeouts {
+        Timeouts {
+            // As in etcd: 5 s for queueing and the disk, plus time for an election.
+            request: Duration::from_secs(5) + 2 * self.election,
+            heartbeat: self.heartbeat,
+            election: self.election,
         }
     }
 

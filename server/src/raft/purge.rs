@@ -73,7 +73,7 @@ impl RaftNode {
     async fn log_is_too_long(&self, usual: u64) {
         let last_max = self.purged_index() + usual + KEPT_FOR_SNAPSHOT_MAX;
         while self.wal.has_room() && self.wal.last().index < last_max {
-            tokio::time::sleep(self.election).await;
+            tokio::time::sleep(self.timeouts.election).await;
         }
     }
 }

@@ -538,7 +538,7 @@ async fn a_leader_with_another_command_at_a_committed_position_stops_the_member(
     let at = member.store.applied();
     let checksum = member.node.log.checksum(at).unwrap();
     let check = |term, checksum| {
-        member.node.check_append(&pb::AppendRequest {
+        member.node.history.check_append(&pb::AppendRequest {
             vote: Some(pb::Vote {
                 term,
                 voted_for: 8,
@@ -623,6 +623,7 @@ async fn a_proposal_that_the_leader_cannot_decode_fails_without_a_retry() {
     let member = start_with(dir.path(), joining).await;
     member
         .node
+        .leadership
         .published
         .send_modify(|status| status.leader = 8);
 

@@ -5,7 +5,6 @@
 //!
 //! etcd: MoveLeader and TransferLeadership in server/etcdserver/server.go.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -39,7 +38,9 @@ impl RaftNode {
             let mut changes = self.changes();
             changes.wait_for(|now| now.leader == target).await.is_ok()
         };
-        let moved = timeout(self.election * 3, moved).await.unwrap_or_default();
+        let moved = timeout(self.timeouts.election * 3, moved)
+            .await
+            .unwrap_or_default();
         let took = Clock::default().now() - started;
         let target = format!("{target:x}");
         if moved {
@@ -64,14 +65,14 @@ impl RaftNode {
         let metrics = self.raft().server_metrics();
         let server = metrics.borrow_watched();
         let term = server.vote.leader_id.term;
-        let resigned = term == self.resigned_term.load(Ordering::Acquire);
+        let resigned = self.leadership.has_resigned_in(term);
         (server.state == ServerState::Leader && !resigned).then_some(term)
     }
 
     /// Starts a transfer whose end this member may not see. If it fails, an election follows,
     /// because openraft has stopped sending heartbeats.
     pub(super) async fn resign_to(&self, term: u64, successor: u64) -> bool {
-        self.resigned_term.store(term, Ordering::Release);
+        self.leadership.resign(term);
         let trigger = self.raft().trigger();
         trigger.transfer_leader(successor).await.is_ok()
     }

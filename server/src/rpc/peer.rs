@@ -61,7 +61,7 @@ impl PeerService {
         let request = request.into_inner();
         // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
-            self.0.raft.check_never_ran(from).await?;
+            self.0.raft.empty_log.check_never_ran(from).await?;
         }
         Ok(request)
     }
@@ -111,7 +111,7 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.check_sender(&request)?;
-        self.0.raft.check_never_ran(from).await?;
+        self.0.raft.empty_log.check_never_ran(from).await?;
         let peers = Arc::clone(self.0.raft.peers());
         let requests = request.into_inner().inspect(move |request| {
             log_if_too_large(from, request);
@@ -130,7 +130,7 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let from = self.check_sender(&request)?;
-        self.0.raft.check_never_ran(from).await?;
+        self.0.raft.empty_log.check_never_ran(from).await?;
         let requests = request.into_inner();
         let raft = Arc::clone(&self.0.raft);
         let replies = requests.then(move |request| {
@@ -169,7 +169,7 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
         let from = self.check_sender(&request)?;
-        self.0.raft.check_never_ran(from).await?;
+        self.0.raft.empty_log.check_never_ran(from).await?;
         let timed = SnapshotTimer::receiving(&format!("{from:x}"));
         let received = self
             .0
@@ -332,7 +332,7 @@ impl Peer for PeerService {
         // Read the log before the member list, so that an entry applied in between appears in at
         // least one of them.
         let publishing = if cluster.members().iter().any(|row| !has_run(row)) {
-            self.0.raft.members_publishing()?
+            self.0.raft.empty_log.members_publishing()?
         } else {
             Vec::new()
         };

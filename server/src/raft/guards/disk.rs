@@ -69,8 +69,8 @@ impl RaftNode {
     /// Whether proposals should wait for the next leader. openraft cannot report this, because it
     /// blocks while it saves the successor's term to a stalled disk.
     pub(in crate::raft) fn is_resigning(&self) -> bool {
-        let resigned = self.resigned_term.load(Ordering::Acquire);
-        (resigned != 0 && resigned == self.published.borrow().term)
+        let term = self.leadership.status().term;
+        self.leadership.has_resigned_in(term)
             || (!self.wal.has_room() && !self.disk.no_successor.load(Ordering::Acquire))
     }
 
@@ -80,16 +80,16 @@ impl RaftNode {
         let mut logged = None;
         loop {
             tokio::select! {
-                () = tokio::time::sleep(self.heartbeat) => {}
+                () = tokio::time::sleep(self.timeouts.heartbeat) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
-            let log = log.check(self.log.pending_progress(), self.heartbeat);
+            let log = log.check(self.log.pending_progress(), self.timeouts.heartbeat);
             let pending_progress = (!store.has_room()).then(|| store.durable().index);
-            let database = database.check(pending_progress, self.heartbeat);
-            *self.disk.hang.lock() = if log >= self.election {
+            let database = database.check(pending_progress, self.timeouts.heartbeat);
+            *self.disk.hang.lock() = if log >= self.timeouts.election {
                 Some(DiskFault::LogHangs)
             } else {
-                (database >= 2 * self.election).then_some(DiskFault::DatabaseHangs)
+                (database >= 2 * self.timeouts.election).then_some(DiskFault::DatabaseHangs)
             };
             let fault = self.disk_fault();
             if fault != std::mem::replace(&mut logged, fault) {
@@ -126,7 +126,9 @@ impl RaftNode {
         let pings = others.iter().map(|&id| async move {
             self.peers().active_since(id)?;
             let mut client = self.peers().client(id, Purpose::Control)?;
-            let answer = probe::ping(&mut client, self.election / 2).await.ok()?;
+            let answer = probe::ping(&mut client, self.timeouts.election / 2)
+                .await
+                .ok()?;
             let (matched, _) = self.progress_of(id)?;
             (!answer.disk_fault).then_some((matched, id))
         });

@@ -11,11 +11,17 @@
 //! etcd: the raft library panics with "conflict with committed entry" or "tocommit is out of
 //! range".
 
+use std::sync::Arc;
+
 use ballast_api::ballastpeerpb as pb;
 use ballast_storage::LogPosition;
+use ballast_storage::wal::Wal;
+use tokio::sync::watch;
 use tonic::Status;
 
-use crate::raft::node::RaftNode;
+use crate::raft::failure::Failure;
+use crate::raft::log_store::LogStore;
+use crate::raft::open::Parts;
 
 /// What a message reveals about an entry in the leader's log.
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +44,27 @@ fn fit_one_log(one: LogPosition, other: LogPosition) -> bool {
     one.term == other.term || one.term.cmp(&other.term) == one.index.cmp(&other.index)
 }
 
-impl RaftNode {
+/// Compares what the leader sends with the entries that this member has committed.
+#[derive(Debug)]
+pub(crate) struct HistoryGuard {
+    wal: Arc<Wal>,
+    log: LogStore,
+    applied: watch::Receiver<u64>,
+    failure: Failure,
+}
+
+impl HistoryGuard {
+    pub(crate) fn new(parts: &Parts) -> Self {
+        Self {
+            wal: Arc::clone(&parts.wal),
+            log: parts.log.clone(),
+            applied: parts.machine.applied(),
+            failure: parts.failure.clone(),
+        }
+    }
+
     /// Rejects an append or heartbeat that contradicts a committed entry, and stops this member.
-    pub(in crate::raft) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
+    pub(crate) fn check_append(&self, request: &pb::AppendRequest) -> Result<(), Status> {
         let committed = self.committed_index();
         let resent = request.entries.iter();
         let resent = resent.take_while(|entry| entry.index <= committed);
@@ -59,7 +83,7 @@ impl RaftNode {
     }
 
     /// Like [`Self::check_append`], for a snapshot.
-    pub(in crate::raft) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
+    pub(crate) fn check_snapshot(&self, head: &pb::SnapshotHead) -> Result<(), Status> {
         self.check_history(head.vote, LeaderEntry::at(head.applied, None).into_iter())
     }
 

@@ -13,23 +13,54 @@
 //!
 //! etcd: isMemberBootstrapped in server/etcdserver/cluster_util.go, which asks at the start only.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::ballastpeerpb::MembersRequest;
+use ballast_storage::wal::Wal;
 use openraft::EntryPayload;
+use tokio::sync::watch;
 use tonic::Status;
 
 use crate::cluster;
 use crate::fatal::Exit;
-use crate::peer::Purpose;
-use crate::raft::node::RaftNode;
+use crate::peer::{Peers, Purpose};
+use crate::raft::RaftOptions;
+use crate::raft::failure::Failure;
+use crate::raft::log_store::LogStore;
+use crate::raft::open::Parts;
 
 /// How much of the unapplied log is searched for published client URLs.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// How often the synced index is polled.
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl RaftNode {
+/// Tells a new member from one that lost its data.
+#[derive(Debug)]
+pub(crate) struct EmptyLogGuard {
+    member_id: u64,
+    /// At startup, no leader had written to the log.
+    started_empty: bool,
+    wal: Arc<Wal>,
+    log: LogStore,
+    applied: watch::Receiver<u64>,
+    peers: Arc<Peers>,
+    failure: Failure,
+}
+
+impl EmptyLogGuard {
+    pub(crate) fn new(parts: &Parts, options: &RaftOptions) -> Self {
+        Self {
+            member_id: options.member_id,
+            started_empty: parts.wal.last().term == 0,
+            wal: Arc::clone(&parts.wal),
+            log: parts.log.clone(),
+            applied: parts.machine.applied(),
+            peers: Arc::clone(&options.peers),
+            failure: parts.failure.clone(),
+        }
+    }
+
     /// Whether no leader has written to the log. The initial membership entry has term 0.
     fn log_is_empty(&self) -> bool {
         self.started_empty && self.wal.last().term == 0
@@ -37,12 +68,12 @@ impl RaftNode {
 
     /// Stops this member if `peer` knows that it has run before and its log is empty. Call it
     /// before handling a vote request, entries or a snapshot from `peer`.
-    pub async fn check_never_ran(&self, peer: u64) -> Result<(), Status> {
+    pub(crate) async fn check_never_ran(&self, peer: u64) -> Result<(), Status> {
         if !self.log_is_empty() {
             return Ok(());
         }
         // A peer that joined later may be unknown here. Then any known member is asked.
-        let known = self.peers().ids();
+        let known = self.peers.ids();
         let ask = |id: &u64| Box::pin(self.peer_reports_has_run(*id));
         let has_run = if known.contains(&peer) {
             ask(&peer).await?
@@ -67,7 +98,7 @@ impl RaftNode {
     }
 
     async fn peer_reports_has_run(&self, peer: u64) -> Result<bool, Status> {
-        let client = self.peers().client(peer, Purpose::Control);
+        let client = self.peers.client(peer, Purpose::Control);
         let mut client = client.ok_or_else(|| Status::unavailable("the member was removed"))?;
         let known = client.members(MembersRequest {}).await.map_err(|status| {
             let why = status.message();
@@ -84,7 +115,7 @@ impl RaftNode {
 
     /// The members whose client URLs are in the log but not applied here. After a crash a member
     /// may not know that its last entries were committed.
-    pub fn members_publishing(&self) -> std::io::Result<Vec<u64>> {
+    pub(crate) fn members_publishing(&self) -> std::io::Result<Vec<u64>> {
         let first = *self.applied.borrow() + 1;
         let last = self.wal.last().index;
         let entries = self.log.read(first, last, UNAPPLIED_BYTES_MAX)?;
@@ -98,11 +129,11 @@ impl RaftNode {
     }
 
     /// Waits until a committed entry from a leader is synced, so that the log stays non-empty.
-    pub async fn wait_for_first_entry(&self) {
+    pub(crate) async fn wait_for_first_entry(&self) {
         if !self.started_empty {
             return;
         }
-        let mut applied = self.applied();
+        let mut applied = self.applied.clone();
         // Index 1 is the initial membership. An error means that the member is stopping, which its
         // next proposal reports.
         if applied.wait_for(|index| *index > 1).await.is_ok() {

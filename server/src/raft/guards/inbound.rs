@@ -21,7 +21,7 @@ impl RaftNode {
     /// Returns once this member is not cut off. That usually takes two round trips to one voter.
     pub async fn wait_until_reachable(&self) {
         while !self.successors_if_cut_off().await.is_empty() {
-            tokio::time::sleep(self.heartbeat).await;
+            tokio::time::sleep(self.timeouts.heartbeat).await;
         }
     }
 

@@ -75,7 +75,7 @@ impl RaftNode {
         &self,
         request: pb::AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-        self.check_append(&request)?;
+        self.history.check_append(&request)?;
         wire::append_from_pb(request).map_err(|error| {
             // This member can never get past that entry, and would serve ever older data.
             if matches!(&error, WireError::Entry(why) if why.is_newer()) {

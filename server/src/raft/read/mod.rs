@@ -5,7 +5,6 @@
 pub(super) mod barrier;
 pub(super) mod lease;
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -20,7 +19,7 @@ impl RaftNode {
     ///
     /// A single voter returns at once, because it acknowledges a write only after applying it.
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
-        if self.leads_alone.load(Ordering::Acquire) {
+        if self.leadership.leads_alone() {
             return Ok(());
         }
         // Boxed, so that the fast path above does not carry this large future.
@@ -29,7 +28,7 @@ impl RaftNode {
 
     async fn wait_for_barrier(&self) -> Result<(), ProposeError> {
         let barrier = async {
-            timeout(self.timeout, self.barrier.wait())
+            timeout(self.timeouts.request, self.barrier.wait())
                 .await
                 .map_err(|_| ProposeError::Timeout)?
         };

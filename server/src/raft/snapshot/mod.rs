@@ -352,7 +352,7 @@ impl RaftNode {
             index: applied.index,
         };
         check_sender_term(applied, &vote)?;
-        self.check_snapshot(&head)?;
+        self.history.check_snapshot(&head)?;
         tracing::info!(
             remote_peer_id = %format!("{from:x}"),
             incoming_snapshot_index = applied.index,
