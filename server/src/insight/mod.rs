@@ -3,7 +3,7 @@
 //! Promises: nothing here affects the replicated state or waits for a client. While no client
 //! measures or follows changes, each hook costs one atomic load and nothing is kept.
 //!
-//! Not here: sizes by prefix (`ballast_storage::mvcc::usage`), the handlers (`rpc/insight.rs`).
+//! Not here: sizes by prefix (`ballast_storage::mvcc::usage`), the handlers (`rpc/insight/`).
 
 mod describe;
 pub mod feed;

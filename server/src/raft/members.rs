@@ -9,8 +9,8 @@
 //! committed and applied here. A change whose caller was cancelled may still take effect; the next
 //! caller waits for it and reads the membership again.
 //!
-//! Not here: whether a change is allowed (`rpc/members.rs`), and the member list that clients see
-//! (`apply/cluster.rs`), which each of these entries rewrites.
+//! Not here: whether a change is allowed (`rpc/cluster/members.rs`), and the member list that
+//! clients see (`apply/cluster.rs`), which each of these entries rewrites.
 //!
 //! etcd: ConfChange in its raft library. There a new voter counts at once, even if it is not
 //! running.

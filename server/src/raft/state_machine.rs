@@ -1,7 +1,7 @@
 //! Implements openraft's state machine: passes committed entries to `apply` in log order.
 //!
 //! A Raft snapshot is only a marker: the position up to which the database is flushed. Its bytes
-//! are produced on demand (`snapshot/` for a member, `rpc/snapshot.rs` for a client).
+//! are produced on demand (`snapshot/` for a member, `rpc/maintenance/snapshot.rs` for a client).
 //!
 //! Not here: what a request does (`apply`), deletion of WAL segments (`ballast_storage::wal`).
 //!

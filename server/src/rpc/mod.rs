@@ -1,13 +1,9 @@
-//! Implements etcd's gRPC services and the peer service, one file each.
+//! Implements etcd's gRPC services and the peer service.
 //!
-//! - Services: `kv.rs`, `watch.rs`, `lease.rs`, `cluster.rs`, `maintenance.rs`, `auth.rs`,
-//!   `insight.rs`, `reflection.rs`, `peer.rs`. A handler validates its request, then proposes it or
-//!   reads from the store.
-//! - `lock.rs` and `election.rs` are built on the KV service, through `lock_queue.rs`.
-//! - Around every client call: `mux.rs` routes it, applying `gzip.rs`, `limit.rs`, `deadline.rs`
-//!   and `require_leader.rs`. `direct.rs` reads and writes the messages of KV and Lease calls.
-//! - Parts of handlers: `check.rs`, `quota.rs`, `members.rs`, `range_stream.rs`, `snapshot.rs`,
-//!   `login.rs`.
+//! - Each service has a file or a folder. A handler validates its request, then proposes it or
+//!   reads from the store. `quota.rs` admits the writes of KV and Lease.
+//! - `mux.rs` routes every client call to its service, applying `gzip.rs`, `limit.rs`,
+//!   `deadline.rs` and `require_leader.rs`.
 //!
 //! Not here: what a command does (`apply/`); proposing, reading, response headers and the mapping
 //! of errors, which all services share (`context/`).
@@ -15,30 +11,22 @@
 //! etcd: server/etcdserver/api/v3rpc.
 
 pub mod auth;
-pub mod check;
 pub mod cluster;
 pub mod deadline;
 pub mod direct;
-pub mod election;
 mod gzip;
 mod insight;
 pub mod kv;
 pub mod lease;
 pub mod limit;
-pub mod lock;
-mod lock_queue;
-mod login;
+mod locks;
 pub mod maintenance;
-pub mod members;
 pub mod messages;
 pub mod mux;
 pub mod peer;
 mod quota;
-mod range_stream;
 mod reflection;
 mod require_leader;
-mod snapshot;
-mod supervision;
 pub mod watch;
 
 use ballast_api::error::Error;

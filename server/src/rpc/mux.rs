@@ -26,12 +26,11 @@ use tower::Service;
 use super::auth::AuthService;
 use super::cluster::ClusterService;
 use super::direct::Requests;
-use super::election::ElectionService;
 use super::insight::InsightService;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::limit::LimitedBody;
-use super::lock::LockService;
+use super::locks::{ElectionService, LockService};
 use super::maintenance::MaintenanceService;
 use super::watch::WatchService;
 use super::{deadline, gzip, reflection};
@@ -47,7 +46,7 @@ use crate::{metrics, test_seams};
 const API_VERSION: &str = "client-api-version";
 const FIRST_DATA_WAIT: Duration = Duration::from_millis(200);
 
-/// The methods that a learner serves. `kv.rs` further restricts Range to serializable reads.
+/// The methods that a learner serves. `kv/` further restricts Range to serializable reads.
 const LEARNER_METHODS: [&str; 3] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",

@@ -22,7 +22,8 @@ use tonic::body::Body;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tower::Service;
 
-use super::{lease, maintenance, members};
+use super::cluster::members;
+use super::{lease, maintenance};
 use crate::audit::{Action, Event, StreamedAction};
 use crate::caller::Caller;
 use crate::cluster::has_run;

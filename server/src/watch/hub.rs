@@ -16,7 +16,7 @@
 //!
 //! Promises: every event from the start revision on is delivered once, in order (invariant 4);
 //! `notify` never waits for a watcher.
-//! Not here: reading history (`catch_up.rs`), the gRPC stream (`rpc/watch.rs`).
+//! Not here: reading history (`catch_up.rs`), the gRPC stream (`rpc/watch/`).
 //!
 //! etcd: server/storage/mvcc/watchable_store.go.
 

@@ -1,6 +1,6 @@
 //! Delivers committed events to watchers.
 //!
-//!     apply --notify--> ring --> dispatcher --(synced watchers)--> mailboxes --> rpc/watch.rs
+//!     apply --notify--> ring --> dispatcher --(synced watchers)--> mailboxes --> rpc/watch/
 //!                        |                                            ^
 //!                        +--> catch-up <-- View::events (history) ----+
 //!
@@ -13,7 +13,7 @@
 //! Promises: a watcher receives every event of its range from its start revision on, once and in
 //! order (invariant 4), or is cancelled as compacted. A commit never waits for a watcher. Each
 //! stream's queue is bounded.
-//! Not here: the gRPC stream and its requests (`rpc/watch.rs`).
+//! Not here: the gRPC stream and its requests (`rpc/watch/`).
 //!
 //! etcd: server/storage/mvcc/watchable_store.go, which wraps the store. The hub is separate from
 //! it.

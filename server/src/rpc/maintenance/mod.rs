@@ -2,6 +2,9 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/maintenance.go.
 
+mod snapshot;
+mod supervision;
+
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -13,7 +16,6 @@ use pb::downgrade_request::DowngradeAction;
 use pb::maintenance_server::Maintenance;
 use tonic::{Request, Response, Status};
 
-use super::{snapshot, supervision};
 use crate::auth::Need;
 use crate::caller::Caller;
 use crate::clock::Clock;

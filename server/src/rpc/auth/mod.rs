@@ -4,6 +4,8 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/auth.go.
 
+mod login;
+
 use std::mem::take;
 use std::sync::Arc;
 
@@ -12,7 +14,6 @@ use ballast_storage::bolt::KEY_LEN_MAX;
 use pb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
-use super::login;
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
 use crate::command::{AuthCommand, Kind};

@@ -18,7 +18,7 @@ use crate::apply::txn::operations;
 /// decodes them, and a small operation then takes over twenty times its encoded size.
 const NESTED_OPS_FACTOR: usize = 128;
 
-pub fn range(request: &pb::RangeRequest) -> Result<(), Error> {
+pub(super) fn range(request: &pb::RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
     }
@@ -30,7 +30,7 @@ pub fn range(request: &pb::RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn range_stream(request: &pb::RangeRequest) -> Result<(), Status> {
+pub(super) fn range_stream(request: &pb::RangeRequest) -> Result<(), Status> {
     range(request)?;
     if !is_default_order(request) {
         return Err(Status::unimplemented(
@@ -45,7 +45,7 @@ pub fn range_stream(request: &pb::RangeRequest) -> Result<(), Status> {
     Ok(())
 }
 
-pub fn put(request: &pb::PutRequest) -> Result<(), Error> {
+pub(super) fn put(request: &pb::PutRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
     }
@@ -58,7 +58,7 @@ pub fn put(request: &pb::PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Error> {
+pub(super) fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
     }
@@ -66,7 +66,7 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Error> {
 }
 
 /// Validates every operation at every depth. Each level of nesting uses up part of `ops_max`.
-pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
+pub(super) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Error> {
     txn_ops(request, ops_max)?;
     if operations(request) > ops_max.saturating_mul(NESTED_OPS_FACTOR) {
         return Err(Error::TooManyOps);

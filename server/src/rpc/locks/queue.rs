@@ -21,11 +21,11 @@ use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 use tonic::{Code, Status};
 
-use super::kv::KvService;
-use super::lease::LeaseService;
 use crate::caller::Caller;
 use crate::context::Context;
 use crate::net::account::Charge;
+use crate::rpc::kv::KvService;
+use crate::rpc::lease::LeaseService;
 use crate::watch::{KeyRange, LocalWatch, WatchEnd};
 
 /// The TTL of the lease that a request without one is given, as in etcd.

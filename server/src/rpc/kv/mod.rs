@@ -2,6 +2,9 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/key.go, server/etcdserver/v3_server.go.
 
+mod check;
+mod range_stream;
+
 use std::sync::Arc;
 
 use ballast_api::codec::Codec;
@@ -16,8 +19,7 @@ use tonic::{Response, Status};
 
 use super::direct::{Requests, unary, unary_read};
 use super::mux::{ResponseFuture, unknown_method};
-use super::range_stream::send_parts;
-use super::{check, quota};
+use super::quota;
 use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;
@@ -25,6 +27,7 @@ use crate::context::fair_share::Work;
 use crate::context::read::Answered;
 use crate::context::{Context, call, status};
 use crate::spans;
+use range_stream::send_parts;
 
 type Parts = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 

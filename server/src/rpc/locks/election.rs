@@ -1,4 +1,4 @@
-//! Implements the Election service: the leader is the key at the front of a `lock_queue.rs` queue.
+//! Implements the Election service: the leader is the key at the front of a queue (`queue.rs`).
 //!
 //! Promises: an observer sees every leader and every proclaimed value in order, unless it falls
 //! behind a compaction; it then continues with the current leader. It ends when its user may no
@@ -19,16 +19,16 @@ use pb::election_server::Election;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use super::lock_queue::{Queue, conditional, created_at, delete, etcd_code, only};
-use super::require_leader;
+use super::queue::{Queue, conditional, created_at, delete, etcd_code, only};
 use crate::auth::{Access, Need};
 use crate::caller::Caller;
 use crate::context::Context;
+use crate::rpc::require_leader;
 use crate::watch::{LocalWatch, WatchEnd};
 
 /// The Election service.
 #[derive(Clone, Debug)]
-pub struct ElectionService(pub Arc<Context>);
+pub(crate) struct ElectionService(pub(crate) Arc<Context>);
 
 #[tonic::async_trait]
 impl Election for ElectionService {

@@ -93,7 +93,7 @@ async fn call_leader(
 }
 
 /// Validates and proposes a change. `NotLeader` guarantees that nothing was changed.
-pub(super) async fn change_as_leader(
+pub(in crate::rpc) async fn change_as_leader(
     context: &Context,
     requested: ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {

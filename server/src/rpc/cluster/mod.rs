@@ -4,6 +4,8 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/member.go.
 
+pub(super) mod members;
+
 use std::sync::Arc;
 
 use ballast_api::ballastpeerpb::change_members_request::Change as ChangeRequest;
@@ -11,7 +13,6 @@ use ballast_api::etcdserverpb as pb;
 use pb::cluster_server::Cluster;
 use tonic::{Request, Response, Status};
 
-use super::members;
 use crate::auth::Need;
 use crate::caller::Caller;
 use crate::context::{Context, status};

@@ -1,4 +1,4 @@
-//! Implements the Lock service on the queue of `lock_queue.rs`.
+//! Implements the Lock service on the queue of `queue.rs`.
 //!
 //! etcd: server/etcdserver/api/v3lock.
 
@@ -9,14 +9,14 @@ use bytes::Bytes;
 use pb::lock_server::Lock;
 use tonic::{Request, Response, Status};
 
-use super::kv::KvService;
-use super::lock_queue::{Queue, delete, etcd_code};
+use super::queue::{Queue, delete, etcd_code};
 use crate::caller::Caller;
 use crate::context::Context;
+use crate::rpc::kv::KvService;
 
 /// The Lock service.
 #[derive(Clone, Debug)]
-pub struct LockService(pub Arc<Context>);
+pub(crate) struct LockService(pub(crate) Arc<Context>);
 
 #[tonic::async_trait]
 impl Lock for LockService {
