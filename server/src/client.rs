@@ -308,7 +308,7 @@ impl Connection {
             .await
         {
             Ok(answer) => self.set_token(&answer.get_ref().token),
-            Err(status) if status.message() == EtcdError::AuthNotEnabled.text() => {
+            Err(status) if EtcdError::AuthNotEnabled.is(&status) => {
                 *self.token.0.lock() = None;
                 Ok(())
             }
