@@ -3,7 +3,7 @@
 //! tonic's codec starts with 8 KiB and doubles from there. Most messages need a hundredth of that,
 //! and a 10 MB list would be copied ten times.
 //!
-//! Not here: counting received bytes (the server's `rpc/limit.rs`).
+//! Not here: counting received bytes (the server's `rpc/wire/limit.rs`).
 //!
 //! etcd: server/etcdserver/api/v3rpc/codec.go.
 

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::encoder::Encoder;
 use super::{numbers, shape};
-use crate::rpc::messages::framed;
+use crate::rpc::wire::messages::framed;
 
 const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 

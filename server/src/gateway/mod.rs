@@ -34,9 +34,9 @@ use tonic::{Code, Status};
 
 use crate::caller::Caller;
 use crate::context::call::within_budget;
-use crate::rpc::deadline::{self, TIMEOUT};
-use crate::rpc::messages::{Part, Reader, recode};
 use crate::rpc::mux::{Mux, RequestBody};
+use crate::rpc::wire::deadline::{self, TIMEOUT};
+use crate::rpc::wire::messages::{Part, Reader, recode};
 use encoder::{Encoder, PIECE_BYTES};
 use objects::Objects;
 pub use routes::covers;

@@ -16,9 +16,9 @@ use futures::future::Either;
 use http::Request;
 use tonic::{Code, Status};
 
-use super::direct::{Requests, one_for_one, unary};
-use super::mux::{ResponseFuture, unknown_method};
-use super::{quota, require_leader};
+use super::quota;
+use super::wire::direct::{one_for_one, unary};
+use super::wire::{Requests, ResponseFuture, require_leader, unknown_method};
 use crate::apply::quota as cost;
 use crate::auth::{Access, Need};
 use crate::caller::Caller;

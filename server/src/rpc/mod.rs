@@ -2,8 +2,7 @@
 //!
 //! - Each service has a file or a folder. A handler validates its request, then proposes it or
 //!   reads from the store. `quota.rs` admits the writes of KV and Lease.
-//! - `mux.rs` routes every client call to its service, applying `gzip.rs`, `limit.rs`,
-//!   `deadline.rs` and `require_leader.rs`.
+//! - Above the services, `mux.rs` routes each client call. Below them, `wire/` reads and writes it.
 //!
 //! Not here: what a command does (`apply/`); proposing, reading, response headers and the mapping
 //! of errors, which all services share (`context/`).
@@ -12,22 +11,17 @@
 
 pub mod auth;
 pub mod cluster;
-pub mod deadline;
-pub mod direct;
-mod gzip;
 mod insight;
 pub mod kv;
 pub mod lease;
-pub mod limit;
 mod locks;
 pub mod maintenance;
-pub mod messages;
 pub mod mux;
 pub mod peer;
 mod quota;
 mod reflection;
-mod require_leader;
 pub mod watch;
+pub mod wire;
 
 use ballast_api::error::Error;
 use ballast_storage::StorageError;

@@ -2,8 +2,6 @@
 //!
 //! It matches on the path instead of using a router, because every request passes through it.
 
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +13,7 @@ use ballast_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use ballast_api::v3electionpb::election_server::ElectionServer;
 use ballast_api::v3lockpb::lock_server::LockServer;
 use futures::TryFutureExt;
-use http::{Request, Response};
-use http_body_util::BodyExt;
+use http::Request;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -25,15 +22,15 @@ use tower::Service;
 
 use super::auth::AuthService;
 use super::cluster::ClusterService;
-use super::direct::Requests;
 use super::insight::InsightService;
 use super::kv::KvService;
 use super::lease::LeaseService;
-use super::limit::LimitedBody;
 use super::locks::{ElectionService, LockService};
 use super::maintenance::MaintenanceService;
+use super::reflection;
 use super::watch::WatchService;
-use super::{deadline, gzip, reflection};
+use super::wire::limit::LimitedBody;
+use super::wire::{ResponseFuture, deadline, gzip, refuse, require_leader};
 use crate::caller::Caller;
 use crate::config::options::GRPC_OVERHEAD_BYTES;
 use crate::context::Context;
@@ -44,7 +41,6 @@ use crate::raft::RaftStatus;
 use crate::{metrics, test_seams};
 
 const API_VERSION: &str = "client-api-version";
-const FIRST_DATA_WAIT: Duration = Duration::from_millis(200);
 
 /// The methods that a learner serves. `kv/` further restricts Range to serializable reads.
 const LEARNER_METHODS: [&str; 3] = [
@@ -52,8 +48,6 @@ const LEARNER_METHODS: [&str; 3] = [
     "/etcdserverpb.Maintenance/Status",
     "/etcdserverpb.Maintenance/Snapshot",
 ];
-
-pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
 pub type RequestBody = http_body_util::Either<ReceivedBody, Body>;
@@ -163,7 +157,7 @@ impl Mux {
         mut request: Request<LimitedBody<RequestBody>>,
         caller: Caller,
     ) -> ResponseFuture {
-        let requires_leader = super::require_leader::is_requested(request.headers());
+        let requires_leader = require_leader::is_requested(request.headers());
         if !LEARNER_METHODS.contains(&request.uri().path()) && self.context.cluster.is_learner() {
             return refuse(request, Error::NotSupportedForLearner.into());
         }
@@ -201,57 +195,6 @@ impl Mux {
                 let status = Status::unimplemented(format!("unknown service {service}"));
                 refuse(request, status)
             }
-        }
-    }
-}
-
-/// Refuses a call to a known service.
-pub(super) fn unknown_method(request: Request<impl Requests>) -> ResponseFuture {
-    let path = &request.uri().path()[1..];
-    let (service, method) = path.rsplit_once('/').unwrap_or_default();
-    let status = Status::unimplemented(format!("unknown method {method} for service {service}"));
-    refuse(request, status)
-}
-
-/// Waits briefly for the request's first data. An earlier response resets the stream, and curl then
-/// reports the reset instead of the status.
-fn refuse<B>(request: Request<B>, status: Status) -> ResponseFuture
-where
-    B: http_body::Body + Send + Unpin + 'static,
-{
-    let mut body = request.into_body();
-    Box::pin(async move {
-        let _ = tokio::time::timeout(FIRST_DATA_WAIT, body.frame()).await;
-        Ok(status.into_http())
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use futures::channel::mpsc;
-    use futures::poll;
-    use http_body::Frame;
-    use http_body_util::StreamBody;
-    use tokio::time::Instant;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_refusal_waits_for_the_first_data_but_only_briefly() {
-        for (sends, waited) in [(true, Duration::ZERO), (false, FIRST_DATA_WAIT)] {
-            let (mut client, frames) = mpsc::channel::<Result<Frame<Bytes>, Status>>(1);
-            let request = Request::post("/etcdserverpb.KV/Nothing").body(StreamBody::new(frames));
-            let started = Instant::from_std(crate::clock::Clock::default().now());
-            let mut refusal = unknown_method(request.unwrap());
-            assert!(poll!(&mut refusal).is_pending());
-            if sends {
-                client.try_send(Ok(Frame::data("data".into()))).unwrap();
-            }
-            let Ok(response) = refusal.await;
-            let status = Status::from_header_map(response.headers()).unwrap();
-            let text = "unknown method Nothing for service etcdserverpb.KV";
-            assert_eq!((status.message(), started.elapsed()), (text, waited));
         }
     }
 }

@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic_reflection::server::Builder;
 use tower::Service;
 
-use super::mux::ResponseFuture;
+use super::wire::ResponseFuture;
 
 /// The protocol between members is not served to clients.
 const PEER_PACKAGE: &str = "ballastpeerpb";

@@ -17,7 +17,7 @@ use ballast_api::etcdserverpb::ResponseHeader;
 use ballast_storage::mvcc::DefragPhase;
 use tonic::{Request, Response, Status};
 
-use super::require_leader;
+use super::wire::require_leader;
 use crate::caller::Caller;
 use crate::clock::Clock;
 use crate::context::{Context, call};

@@ -17,9 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::server::Grpc;
 use tonic::{Response, Status};
 
-use super::direct::{Requests, unary, unary_read};
-use super::mux::{ResponseFuture, unknown_method};
 use super::quota;
+use super::wire::direct::{unary, unary_read};
+use super::wire::{Requests, ResponseFuture, unknown_method};
 use crate::apply::{self, quota as cost};
 use crate::auth::{Access, Need, Principal};
 use crate::caller::Caller;

@@ -23,7 +23,7 @@ use super::queue::{Queue, conditional, created_at, delete, etcd_code, only};
 use crate::auth::{Access, Need};
 use crate::caller::Caller;
 use crate::context::Context;
-use crate::rpc::require_leader;
+use crate::rpc::wire::require_leader;
 use crate::watch::{LocalWatch, WatchEnd};
 
 /// The Election service.

@@ -31,9 +31,8 @@ use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
 
-use super::direct::Requests;
-use super::messages::status_frame;
-use super::mux::{ResponseFuture, unknown_method};
+use super::wire::messages::status_frame;
+use super::wire::{Requests, ResponseFuture, require_leader, unknown_method};
 use crate::caller::Caller;
 use crate::config::options::WatchConfig;
 use crate::context;
@@ -120,11 +119,11 @@ impl WatchService {
             return Err(Error::NotSupportedForLearner.into());
         }
         let (parts, body) = request.into_parts();
-        let needs_leader = super::require_leader::is_requested(&parts.headers);
+        let needs_leader = require_leader::is_requested(&parts.headers);
         if needs_leader && status.leader == 0 {
             return Err(Error::NoLeader.into());
         }
-        // `limit.rs` has already enforced the size limit, with etcd's error.
+        // `wire/limit.rs` has already enforced the size limit, with etcd's error.
         let inbound = Streaming::new_request(RequestDecoder, body, None, Some(usize::MAX));
         Ok(WatchBody {
             session: Session::new(self.shared.clone(), caller, inbound, needs_leader),

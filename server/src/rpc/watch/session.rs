@@ -29,7 +29,7 @@ use super::batch::{Batch, ResponseSettings};
 use crate::auth::{Access, Epoch, Need, Principal};
 use crate::caller::Caller;
 use crate::net::account::Charge;
-use crate::rpc::require_leader;
+use crate::rpc::wire::require_leader;
 use crate::watch::frame::{self, Head};
 use crate::watch::{CreateWatch, Delivery, KeyRange, StreamHandle, WatcherId};
 

@@ -25,7 +25,7 @@ use crate::context::call::within_budget;
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// Returns whether the call uses gzip. Removes the header, since services see only plain messages.
-pub(super) fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
+pub(in crate::rpc) fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
     match headers
         .remove(&ENCODING)
         .as_ref()
@@ -41,7 +41,7 @@ pub(super) fn take_encoding(headers: &mut HeaderMap) -> Result<bool, Status> {
 }
 
 /// Inflates the messages of a request body.
-pub(super) fn inflate(body: Body, bytes_max: usize) -> Body {
+pub(in crate::rpc) fn inflate(body: Body, bytes_max: usize) -> Body {
     map_messages(Reader::new(body, bytes_max), move |compressed, message| {
         // The client decides for each message whether to compress it.
         if !compressed {
@@ -62,7 +62,7 @@ pub(super) fn inflate(body: Body, bytes_max: usize) -> Body {
 }
 
 /// Compresses the messages of a response.
-pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
+pub(in crate::rpc) fn compress(mut response: Response<Body>) -> Response<Body> {
     // A trailers-only error must remain a single HEADERS frame that ends the stream.
     if response.body().is_end_stream() {
         return response;

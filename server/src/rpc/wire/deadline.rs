@@ -13,8 +13,8 @@ use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::ResponseFuture;
 use super::messages::status_frame;
-use super::mux::ResponseFuture;
 use crate::clock::Clock;
 
 pub static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -35,7 +35,11 @@ pub fn parse(value: &HeaderValue) -> Option<Duration> {
 }
 
 /// Applies the timeout to the handler and, if the call `streams`, to the response body too.
-pub(super) fn limit(handler: ResponseFuture, timeout: Duration, streams: bool) -> ResponseFuture {
+pub(in crate::rpc) fn limit(
+    handler: ResponseFuture,
+    timeout: Duration,
+    streams: bool,
+) -> ResponseFuture {
     let end = Instant::from_std(Clock::default().now()) + timeout;
     Box::pin(async move {
         Ok(match tokio::time::timeout_at(end, handler).await {

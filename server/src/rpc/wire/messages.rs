@@ -99,7 +99,7 @@ pub fn framed(compressed: bool, message: &[u8]) -> Bytes {
 }
 
 /// The last frame of a response stream that ends with `status`.
-pub(super) fn status_frame(status: &Status) -> Result<Frame<Bytes>, Status> {
+pub(in crate::rpc) fn status_frame(status: &Status) -> Result<Frame<Bytes>, Status> {
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers)?;
     Ok(Frame::trailers(trailers))

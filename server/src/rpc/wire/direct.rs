@@ -24,16 +24,11 @@ use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
 use super::messages::{Part, Reader, status_frame};
-use super::mux::ResponseFuture;
+use super::{Requests, ResponseFuture};
 use crate::context::read::Answered;
 
-/// The body of a call.
-pub trait Requests: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static {}
-
-impl<B: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static> Requests for B {}
-
 /// Serves a call of one request and one response.
-pub(super) fn unary<Asked: Message + Default, Answer: Message, Handling>(
+pub(in crate::rpc) fn unary<Asked: Message + Default, Answer: Message, Handling>(
     body: impl Requests,
     handle: impl FnOnce(Asked) -> Handling + Send + 'static,
 ) -> ResponseFuture
@@ -46,7 +41,7 @@ where
 }
 
 /// Like [`unary`], for a response that may hold a share of the memory budget.
-pub(super) fn unary_read<Asked: Message + Default, Answer: Message, Handling>(
+pub(in crate::rpc) fn unary_read<Asked: Message + Default, Answer: Message, Handling>(
     body: impl Requests,
     handle: impl FnOnce(Asked) -> Handling + Send + 'static,
 ) -> ResponseFuture
@@ -73,7 +68,7 @@ where
 
 /// Serves a stream that gets one response for each request, in turn. The first error ends it, and
 /// so does `interrupt`, even while a request is being handled.
-pub(super) fn one_for_one<Asked: Message + Default, Answer: Message, Handling>(
+pub(in crate::rpc) fn one_for_one<Asked: Message + Default, Answer: Message, Handling>(
     body: impl Requests,
     interrupt: impl Future<Output = Status> + Send + Unpin + 'static,
     handle: impl FnMut(Asked) -> Handling + Send + 'static,
@@ -184,7 +179,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::rpc::messages::framed;
+    use crate::rpc::wire::messages::framed;
 
     type Chunk = Result<Bytes, Status>;
 

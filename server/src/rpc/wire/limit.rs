@@ -21,7 +21,7 @@ pub(super) fn too_large(length: usize, bytes_max: usize) -> Status {
 
 /// A request body that limits the size of its messages and counts them in the metrics.
 #[derive(Debug)]
-pub struct LimitedBody<B> {
+pub(crate) struct LimitedBody<B> {
     inner: B,
     message_bytes_max: usize,
     follower: FrameFollower,
@@ -29,7 +29,7 @@ pub struct LimitedBody<B> {
 }
 
 impl<B> LimitedBody<B> {
-    pub fn new(inner: B, message_bytes_max: usize, method: Option<&'static Method>) -> Self {
+    pub(crate) fn new(inner: B, message_bytes_max: usize, method: Option<&'static Method>) -> Self {
         Self {
             inner,
             message_bytes_max,

@@ -13,14 +13,14 @@ use crate::raft::RaftStatus;
 const NO_LEADER_ELECTIONS: u32 = 3;
 
 /// Whether the call's metadata requires a leader.
-pub(super) fn is_requested(metadata: &HeaderMap) -> bool {
+pub(in crate::rpc) fn is_requested(metadata: &HeaderMap) -> bool {
     metadata
         .get("hasleader")
         .is_some_and(|value| value == "true")
 }
 
 /// Resolves when the member has had no leader for [`NO_LEADER_ELECTIONS`] election timeouts.
-pub(super) async fn lost(mut changes: watch::Receiver<RaftStatus>, election: Duration) {
+pub(in crate::rpc) async fn lost(mut changes: watch::Receiver<RaftStatus>, election: Duration) {
     while changes.wait_for(|now| now.leader == 0).await.is_ok() {
         let back = changes.wait_for(|now| now.leader != 0);
         let back = tokio::time::timeout(election * NO_LEADER_ELECTIONS, back);
