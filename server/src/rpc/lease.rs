@@ -34,7 +34,9 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The Lease service.
 #[derive(Clone, Debug)]
-pub struct LeaseService(pub Arc<Context>);
+pub struct LeaseService {
+    pub context: Arc<Context>,
+}
 
 impl LeaseService {
     /// Routes a call to its handler.
@@ -62,14 +64,14 @@ impl LeaseService {
         caller: &Caller,
         mut request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, Status> {
-        let user = self.0.authorize(caller, Need::Login).await?;
-        quota::check(&self.0, cost::LEASE_COST_BYTES).await?;
+        let user = self.context.authorize(caller, Need::Login).await?;
+        quota::check(&self.context, cost::LEASE_COST_BYTES).await?;
         while request.id == 0 {
-            request.id = (self.0.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
+            request.id = (self.context.ids.next() & i64::MAX.cast_unsigned()).cast_signed();
         }
         // Enforce the minimum TTL here, because apply must not read configuration.
-        request.ttl = request.ttl.max(self.0.limits.lease_ttl_secs_min);
-        self.0.propose_as(caller, user, request).await
+        request.ttl = request.ttl.max(self.context.limits.lease_ttl_secs_min);
+        self.context.propose_as(caller, user, request).await
     }
 
     async fn revoke(
@@ -78,12 +80,12 @@ impl LeaseService {
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, Status> {
         let need = Need::Leases(Access::Write, &[request.id]);
-        let user = self.0.authorize(caller, need).await?;
-        self.0.propose_as(caller, user, request).await
+        let user = self.context.authorize(caller, need).await?;
+        self.context.propose_as(caller, user, request).await
     }
 
     fn serve_keep_alives(self, call: Request<impl Requests>, caller: Caller) -> ResponseFuture {
-        let context = self.0;
+        let context = self.context;
         // This ends even a keepalive in progress: the client must reach another member before its
         // lease expires.
         let no_leader = if require_leader::is_requested(call.headers()) {
@@ -108,10 +110,12 @@ impl LeaseService {
         caller: &Caller,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
-        self.0.authorize(caller, Need::Login).await?;
-        let response = time_to_live(&self.0, request).await?;
+        self.context.authorize(caller, Need::Login).await?;
+        let response = time_to_live(&self.context, request).await?;
         // Checks the keys that the leader returned, which this member may not have yet.
-        self.0.authorize(caller, Need::Keys(&response.keys)).await?;
+        self.context
+            .authorize(caller, Need::Keys(&response.keys))
+            .await?;
         Ok(response)
     }
 
@@ -122,15 +126,19 @@ impl LeaseService {
     ) -> Result<pb::LeaseLeasesResponse, Status> {
         // etcd responds from local state. Try a read barrier first, and fall back to local state if
         // the leader does not confirm it soon.
-        if self.0.raft.status().leader != 0 {
-            let timeout = self.0.watch.election_timeout / 2;
-            let _ = tokio::time::timeout(timeout, self.0.raft.read_barrier()).await;
+        if self.context.raft.status().leader != 0 {
+            let timeout = self.context.watch.election_timeout / 2;
+            let _ = tokio::time::timeout(timeout, self.context.raft.read_barrier()).await;
         }
-        let leases = self.0.lessor.ids();
+        let leases = self.context.lessor.ids();
         let need = Need::Leases(Access::Read, &leases);
-        self.0.authorize(caller, need).await?;
+        self.context.authorize(caller, need).await?;
         Ok(pb::LeaseLeasesResponse {
-            header: Some(self.0.headers.at(self.0.store.view().revision())),
+            header: Some(
+                self.context
+                    .headers
+                    .at(self.context.store.view().revision()),
+            ),
             leases: leases
                 .into_iter()
                 .map(|id| pb::LeaseStatus { id })

@@ -76,19 +76,21 @@ impl Mux {
         let share = || Arc::clone(context);
         let any = usize::MAX;
         Self {
-            kv: KvService(share()),
+            kv: KvService { context: share() },
             watch: WatchService::new(context),
-            lease: LeaseService(share()),
-            lock: LockServer::new(LockService(share())).max_decoding_message_size(any),
-            election: ElectionServer::new(ElectionService(share())).max_decoding_message_size(any),
-            cluster: ClusterServer::new(ClusterService(share())).max_decoding_message_size(any),
-            maintenance: MaintenanceServer::new(MaintenanceService(share()))
+            lease: LeaseService { context: share() },
+            lock: LockServer::new(LockService { context: share() }).max_decoding_message_size(any),
+            election: ElectionServer::new(ElectionService { context: share() })
                 .max_decoding_message_size(any),
-            auth: AuthServer::new(AuthService(share())).max_decoding_message_size(any),
+            cluster: ClusterServer::new(ClusterService { context: share() })
+                .max_decoding_message_size(any),
+            maintenance: MaintenanceServer::new(MaintenanceService { context: share() })
+                .max_decoding_message_size(any),
+            auth: AuthServer::new(AuthService { context: share() }).max_decoding_message_size(any),
             health: HealthServer::new(tonic_health::server::HealthService::from_health_reporter(
                 tonic_health::server::HealthReporter::new(),
             )),
-            insight: InsightServer::new(InsightService(share())),
+            insight: InsightServer::new(InsightService { context: share() }),
             leadership: context.raft.changes(),
             context: share(),
             message_bytes_max: context.limits.request_bytes_max + GRPC_OVERHEAD_BYTES,

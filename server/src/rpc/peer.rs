@@ -45,7 +45,9 @@ type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The Peer service.
 #[derive(Clone, Debug)]
-pub struct PeerService(pub Arc<Context>);
+pub struct PeerService {
+    pub context: Arc<Context>,
+}
 
 impl PeerService {
     /// Checks the sender's identity and returns the message.
@@ -62,26 +64,28 @@ impl PeerService {
         let request = request.into_inner();
         // A candidate with only the bootstrap entry knows of no member that has started before.
         if request.last.is_some_and(|last| last.term > 0) {
-            self.0.raft.empty_log.check_never_ran(from).await?;
+            self.context.raft.empty_log.check_never_ran(from).await?;
         }
         Ok(request)
     }
 
     fn check_sender<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let cluster = &self.0.cluster;
+        let cluster = &self.context.cluster;
         let own = MemberIdentity {
             cluster_id: cluster.cluster_id,
             member_id: cluster.member_id,
         };
         let from = identity::check(request.metadata(), own, |id| cluster.is_removed(id))?;
-        self.0.raft.peers().record_request(from);
+        self.context.raft.peers().record_request(from);
         Ok(from)
     }
 
     /// Checks the sender of `FetchSnapshot`, and returns its member id.
     fn admit_rebuild<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let from = self.check_sender(request)?;
-        if self.0.auth.epoch().is_enabled() && self.0.raft.peers().without_auth().contains(&from) {
+        if self.context.auth.epoch().is_enabled()
+            && self.context.raft.peers().without_auth().contains(&from)
+        {
             return Err(Status::failed_precondition(format!(
                 "member {from:x} last ran a release without authentication; start it with a newer one first"
             )));
@@ -112,15 +116,15 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let from = self.check_sender(&request)?;
-        self.0.raft.empty_log.check_never_ran(from).await?;
-        let peers = Arc::clone(self.0.raft.peers());
+        self.context.raft.empty_log.check_never_ran(from).await?;
+        let peers = Arc::clone(self.context.raft.peers());
         let requests = request.into_inner().inspect(move |request| {
             log_if_too_large(from, request);
             if let Ok(request) = request {
                 peers.received(from, request.encoded_len());
             }
         });
-        let replies = Arc::clone(&self.0.raft).append_stream(requests);
+        let replies = Arc::clone(&self.context.raft).append_stream(requests);
         Ok(Response::new(Box::pin(replies)))
     }
 
@@ -131,9 +135,9 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::AppendRequest>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
         let from = self.check_sender(&request)?;
-        self.0.raft.empty_log.check_never_ran(from).await?;
+        self.context.raft.empty_log.check_never_ran(from).await?;
         let requests = request.into_inner();
-        let raft = Arc::clone(&self.0.raft);
+        let raft = Arc::clone(&self.context.raft);
         let replies = requests.then(move |request| {
             let raft = Arc::clone(&raft);
             async move { raft.heartbeat(request?).await }
@@ -146,7 +150,7 @@ impl Peer for PeerService {
         request: Request<peerpb::VoteRequest>,
     ) -> Result<Response<peerpb::VoteReply>, Status> {
         let request = self.admit_candidate(request).await?;
-        self.0.raft.vote(request).await.map(Response::new)
+        self.context.raft.vote(request).await.map(Response::new)
     }
 
     async fn pre_vote(
@@ -154,7 +158,7 @@ impl Peer for PeerService {
         request: Request<peerpb::VoteRequest>,
     ) -> Result<Response<peerpb::VoteReply>, Status> {
         let request = self.admit_candidate(request).await?;
-        self.0.raft.pre_vote(request).await.map(Response::new)
+        self.context.raft.pre_vote(request).await.map(Response::new)
     }
 
     async fn transfer_leader(
@@ -162,7 +166,7 @@ impl Peer for PeerService {
         request: Request<peerpb::TransferLeaderRequest>,
     ) -> Result<Response<peerpb::TransferLeaderReply>, Status> {
         let request = self.admit(request)?;
-        self.0.raft.transfer(request).await.map(Response::new)
+        self.context.raft.transfer(request).await.map(Response::new)
     }
 
     async fn snapshot(
@@ -170,12 +174,12 @@ impl Peer for PeerService {
         request: Request<Streaming<peerpb::SnapshotPart>>,
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
         let from = self.check_sender(&request)?;
-        self.0.raft.empty_log.check_never_ran(from).await?;
+        self.context.raft.empty_log.check_never_ran(from).await?;
         let timed = SnapshotTimer::receiving(&format!("{from:x}"));
         let received = self
-            .0
+            .context
             .raft
-            .receive_snapshot(&self.0.store, from, request.into_inner())
+            .receive_snapshot(&self.context.store, from, request.into_inner())
             .await;
         match received {
             Ok(reply) => {
@@ -202,7 +206,7 @@ impl Peer for PeerService {
         let from = self.check_sender(&request)?;
         let batches = request.into_inner();
         let batches = batches.inspect(move |batch| log_if_too_large(from, batch));
-        let refusals = Arc::clone(&self.0.raft).propose_stream(batches);
+        let refusals = Arc::clone(&self.context.raft).propose_stream(batches);
         Ok(Response::new(Box::pin(refusals)))
     }
 
@@ -211,7 +215,7 @@ impl Peer for PeerService {
         request: Request<peerpb::ReadIndexRequest>,
     ) -> Result<Response<peerpb::ReadIndexReply>, Status> {
         self.admit(request)?;
-        match self.0.raft.read_index().await {
+        match self.context.raft.read_index().await {
             Some(index) => Ok(Response::new(peerpb::ReadIndexReply { index })),
             None => Err(Error::NotLeader.into()),
         }
@@ -222,7 +226,7 @@ impl Peer for PeerService {
         request: Request<pb::LeaseKeepAliveRequest>,
     ) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
         let request = self.admit(request)?;
-        let answer = lease::keep_alive_as_leader(&self.0, request.id).await?;
+        let answer = lease::keep_alive_as_leader(&self.context, request.id).await?;
         Ok(Response::new(answer))
     }
 
@@ -231,7 +235,7 @@ impl Peer for PeerService {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let request = self.admit(request)?;
-        let answer = lease::time_to_live_as_leader(&self.0, request).await?;
+        let answer = lease::time_to_live_as_leader(&self.context, request).await?;
         Ok(Response::new(answer))
     }
 
@@ -242,7 +246,7 @@ impl Peer for PeerService {
         let change = self.admit(request)?.change;
         let change = change
             .ok_or_else(|| Status::invalid_argument("the request has no membership change"))?;
-        let reply = members::change_as_leader(&self.0, change).await?;
+        let reply = members::change_as_leader(&self.context, change).await?;
         Ok(Response::new(reply))
     }
 
@@ -251,13 +255,13 @@ impl Peer for PeerService {
         request: Request<peerpb::PingRequest>,
     ) -> Result<Response<peerpb::PingReply>, Status> {
         let from = self.check_sender(&request)?;
-        let peers = self.0.raft.peers();
+        let peers = self.context.raft.peers();
         if request.get_ref().call_back {
             probe::refresh(peers, from).await;
         }
         Ok(Response::new(peerpb::PingReply {
             snapshot_format: snapshot::FORMAT,
-            disk_fault: self.0.raft.disk_fault().is_some(),
+            disk_fault: self.context.raft.disk_fault().is_some(),
             auth: true,
             unreachable: peers.unreachable(),
         }))
@@ -267,7 +271,7 @@ impl Peer for PeerService {
         &self,
         request: Request<peerpb::FindTokenRequest>,
     ) -> Result<Response<peerpb::FindTokenReply>, Status> {
-        let user = self.0.auth.use_token(&self.admit(request)?.digest);
+        let user = self.context.auth.use_token(&self.admit(request)?.digest);
         let user = user.ok_or(Error::InvalidAuthToken)?;
         Ok(Response::new(peerpb::FindTokenReply {
             user: user.name,
@@ -293,17 +297,18 @@ impl Peer for PeerService {
         request: Request<peerpb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let caller = Caller::of(&request)?;
-        let from = self
-            .admit_rebuild(&request)
-            .map_err(|refusal| self.0.deny(&caller, FETCH_SNAPSHOT, refusal, String::new))?;
+        let from = self.admit_rebuild(&request).map_err(|refusal| {
+            self.context
+                .deny(&caller, FETCH_SNAPSHOT, refusal, String::new)
+        })?;
         // Confirm leadership with a quorum: this member may have been deposed without knowing.
-        if self.0.raft.confirmed_index().await.is_none() {
+        if self.context.raft.confirmed_index().await.is_none() {
             return Err(Error::NotLeader.into());
         }
-        let store = Arc::clone(&self.0.store);
+        let store = Arc::clone(&self.context.store);
         let format_max = request.get_ref().format;
-        let parts = self.0.raft.snapshot_for_rebuild(store, format_max);
-        let mut action = self.0.auth_settings.audit.clone().map(|log| {
+        let parts = self.context.raft.snapshot_for_rebuild(store, format_max);
+        let mut action = self.context.auth_settings.audit.clone().map(|log| {
             let event = Event::new(&caller, "", FETCH_SNAPSHOT, &format!("member:{from:x}"));
             StreamedAction::begin(Action { log, event })
         });
@@ -321,7 +326,7 @@ impl Peer for PeerService {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let request = self.admit(request)?;
-        let response = maintenance::hash_kv(&self.0, request.revision).await?;
+        let response = maintenance::hash_kv(&self.context, request.revision).await?;
         Ok(Response::new(response))
     }
 
@@ -329,11 +334,11 @@ impl Peer for PeerService {
         &self,
         _request: Request<peerpb::MembersRequest>,
     ) -> Result<Response<peerpb::MembersReply>, Status> {
-        let cluster = &self.0.cluster;
+        let cluster = &self.context.cluster;
         // Read the log before the member list, so that an entry applied in between appears in at
         // least one of them.
         let publishing = if cluster.members().iter().any(|row| !has_run(row)) {
-            self.0.raft.empty_log.members_publishing()?
+            self.context.raft.empty_log.members_publishing()?
         } else {
             Vec::new()
         };
@@ -355,7 +360,9 @@ pub struct PeerMux {
 
 impl PeerMux {
     pub fn new(context: &Arc<Context>, http: Arc<Http>) -> Self {
-        let service = PeerService(Arc::clone(context));
+        let service = PeerService {
+            context: Arc::clone(context),
+        };
         let request_bytes_max = context.limits.request_bytes_max;
         Self {
             peer: PeerServer::new(service)

@@ -57,10 +57,12 @@ pub(crate) fn dial() -> Dial {
 /// Serves the peer and KV services on one port.
 pub(crate) async fn serve(context: Arc<Context>) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-    let peer = PeerServer::new(PeerService(Arc::clone(&context)))
-        .max_decoding_message_size(usize::MAX)
-        .max_encoding_message_size(usize::MAX);
-    let kv = KvService(context);
+    let peer = PeerServer::new(PeerService {
+        context: Arc::clone(&context),
+    })
+    .max_decoding_message_size(usize::MAX)
+    .max_encoding_message_size(usize::MAX);
+    let kv = KvService { context };
     loop {
         let (stream, _) = listener.accept().await?;
         let (peer, kv) = (peer.clone(), kv.clone());

@@ -22,19 +22,23 @@ use crate::context::{Context, status};
 
 /// The Auth service.
 #[derive(Clone, Debug)]
-pub struct AuthService(pub Arc<Context>);
+pub struct AuthService {
+    pub context: Arc<Context>,
+}
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AuthService {
     fn header(&self) -> pb::ResponseHeader {
-        self.0.headers.at(self.0.store.view().revision())
+        self.context
+            .headers
+            .at(self.context.store.view().revision())
     }
 
     async fn admit_query<T>(&self, request: &Request<T>, need: Need<'_>) -> Result<(), Status> {
-        let barrier = self.0.raft.read_barrier().await;
+        let barrier = self.context.raft.read_barrier().await;
         barrier.map_err(status::from_propose)?;
-        self.0
+        self.context
             .authorize(&Caller::of(request)?, need)
             .await
             .map(drop)
@@ -52,15 +56,15 @@ impl AuthService {
             }
             _ => (String::new(), false),
         };
-        let user = self.0.administer(&caller, &description).await?;
-        login::require_support(&self.0, enables).await?;
+        let user = self.context.administer(&caller, &description).await?;
+        login::require_support(&self.context, enables).await?;
         Ok((caller, user, request))
     }
 
     async fn change<P: Proposal + Clone>(&self, request: Request<P>) -> RpcResult<P::Response> {
         let (caller, user, request) = self.admit_change(request).await?;
         Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
+            self.context.propose_as(&caller, user, request).await?,
         ))
     }
 }
@@ -101,7 +105,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthStatusRequest>,
     ) -> RpcResult<pb::AuthStatusResponse> {
         self.admit_query(&request, Need::Nothing).await?;
-        let epoch = self.0.auth.epoch();
+        let epoch = self.context.auth.epoch();
         Ok(Response::new(pb::AuthStatusResponse {
             header: Some(self.header()),
             enabled: epoch.is_enabled(),
@@ -114,7 +118,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthenticateRequest>,
     ) -> RpcResult<pb::AuthenticateResponse> {
         let (caller, request) = Caller::split(request)?;
-        let token = login::authenticate(&self.0, &caller, &request).await?;
+        let token = login::authenticate(&self.context, &caller, &request).await?;
         let header = Some(self.header());
         Ok(Response::new(pb::AuthenticateResponse { header, token }))
     }
@@ -126,10 +130,10 @@ impl Auth for AuthService {
         let (caller, user, mut request) = self.admit_change(request).await?;
         let password = take(&mut request.password);
         if !request.options.is_some_and(|options| options.no_password) {
-            request.hashed_password = self.0.auth_settings.passwords.hash(password).await?;
+            request.hashed_password = self.context.auth_settings.passwords.hash(password).await?;
         }
         Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
+            self.context.propose_as(&caller, user, request).await?,
         ))
     }
 
@@ -141,7 +145,7 @@ impl Auth for AuthService {
         self.admit_query(&request, Need::AdminOrUser(name)).await?;
         Ok(Response::new(pb::AuthUserGetResponse {
             header: Some(self.header()),
-            roles: self.0.auth.accounts().user(name)?.roles,
+            roles: self.context.auth.accounts().user(name)?.roles,
         }))
     }
 
@@ -152,7 +156,7 @@ impl Auth for AuthService {
         self.admit_query(&request, Need::Admin).await?;
         Ok(Response::new(pb::AuthUserListResponse {
             header: Some(self.header()),
-            users: self.0.auth.accounts().user_names(),
+            users: self.context.auth.accounts().user_names(),
         }))
     }
 
@@ -171,10 +175,10 @@ impl Auth for AuthService {
         let password = take(&mut request.password);
         // As in etcd, a client may send the hash instead.
         if !password.is_empty() {
-            request.hashed_password = self.0.auth_settings.passwords.hash(password).await?;
+            request.hashed_password = self.context.auth_settings.passwords.hash(password).await?;
         }
         Ok(Response::new(
-            self.0.propose_as(&caller, user, request).await?,
+            self.context.propose_as(&caller, user, request).await?,
         ))
     }
 
@@ -207,7 +211,7 @@ impl Auth for AuthService {
         self.admit_query(&request, Need::AdminOrRole(role)).await?;
         Ok(Response::new(pb::AuthRoleGetResponse {
             header: Some(self.header()),
-            perm: self.0.auth.accounts().permissions(role)?,
+            perm: self.context.auth.accounts().permissions(role)?,
         }))
     }
 
@@ -218,7 +222,7 @@ impl Auth for AuthService {
         self.admit_query(&request, Need::Admin).await?;
         Ok(Response::new(pb::AuthRoleListResponse {
             header: Some(self.header()),
-            roles: self.0.auth.accounts().role_names(),
+            roles: self.context.auth.accounts().role_names(),
         }))
     }
 

@@ -19,12 +19,14 @@ use crate::context::{Context, status};
 
 /// The Cluster service.
 #[derive(Clone, Debug)]
-pub struct ClusterService(pub Arc<Context>);
+pub struct ClusterService {
+    pub context: Arc<Context>,
+}
 
 impl ClusterService {
     /// etcd leaves the revision out here.
     fn header(&self) -> pb::ResponseHeader {
-        self.0.headers.at(0)
+        self.context.headers.at(0)
     }
 }
 
@@ -39,10 +41,10 @@ impl Cluster for ClusterService {
             "peer_urls:{:?} learner:{}",
             request.peer_ur_ls, request.is_learner
         );
-        self.0.administer(&caller, &action).await?;
+        self.context.administer(&caller, &action).await?;
         // Reject bad URLs without waiting for a leader.
         members::peer_urls(&request.peer_ur_ls)?;
-        let reply = members::change(&self.0, ChangeRequest::Add(request)).await?;
+        let reply = members::change(&self.context, ChangeRequest::Add(request)).await?;
         Ok(Response::new(pb::MemberAddResponse {
             header: Some(self.header()),
             member: reply.member,
@@ -56,8 +58,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x}", request.id);
-        self.0.administer(&caller, &action).await?;
-        let reply = members::change(&self.0, ChangeRequest::Remove(request)).await?;
+        self.context.administer(&caller, &action).await?;
+        let reply = members::change(&self.context, ChangeRequest::Remove(request)).await?;
         Ok(Response::new(pb::MemberRemoveResponse {
             header: Some(self.header()),
             members: reply.members,
@@ -70,8 +72,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x} peer_urls:{:?}", request.id, request.peer_ur_ls);
-        self.0.administer(&caller, &action).await?;
-        let reply = members::change(&self.0, ChangeRequest::Update(request)).await?;
+        self.context.administer(&caller, &action).await?;
+        let reply = members::change(&self.context, ChangeRequest::Update(request)).await?;
         Ok(Response::new(pb::MemberUpdateResponse {
             header: Some(self.header()),
             members: reply.members,
@@ -83,14 +85,14 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        self.0.authorize(&caller, Need::Login).await?;
+        self.context.authorize(&caller, Need::Login).await?;
         if request.linearizable {
-            let barrier = self.0.raft.read_barrier().await;
+            let barrier = self.context.raft.read_barrier().await;
             barrier.map_err(status::from_propose)?;
         }
         Ok(Response::new(pb::MemberListResponse {
             header: Some(self.header()),
-            members: self.0.cluster.members(),
+            members: self.context.cluster.members(),
         }))
     }
 
@@ -100,8 +102,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x}", request.id);
-        self.0.administer(&caller, &action).await?;
-        let reply = members::change(&self.0, ChangeRequest::Promote(request)).await?;
+        self.context.administer(&caller, &action).await?;
+        let reply = members::change(&self.context, ChangeRequest::Promote(request)).await?;
         Ok(Response::new(pb::MemberPromoteResponse {
             header: Some(self.header()),
             members: reply.members,

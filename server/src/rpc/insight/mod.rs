@@ -32,7 +32,9 @@ const ROWS_MAX: usize = 5_000;
 
 /// The Insight service.
 #[derive(Clone, Debug)]
-pub(super) struct InsightService(pub(super) Arc<Context>);
+pub(super) struct InsightService {
+    pub(super) context: Arc<Context>,
+}
 
 #[tonic::async_trait]
 impl Insight for InsightService {
@@ -41,8 +43,10 @@ impl Insight for InsightService {
         request: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        self.0.require_admin(&caller).await?;
-        usage::report(&self.0, &request).await.map(Response::new)
+        self.context.require_admin(&caller).await?;
+        usage::report(&self.context, &request)
+            .await
+            .map(Response::new)
     }
 
     async fn writers(
@@ -50,14 +54,14 @@ impl Insight for InsightService {
         request: Request<v1::WritersRequest>,
     ) -> Result<Response<v1::WritersResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        self.0.require_admin(&caller).await?;
+        self.context.require_admin(&caller).await?;
         let limit = row_limit(request.limit)?;
         let window_ms = match request.window_ms {
             0 => WRITERS_WINDOW_MS_DEFAULT,
             given => given,
         };
         let (tally, window_seconds) =
-            measure(&self.0, &self.0.insight.writers, (), window_ms).await?;
+            measure(&self.context, &self.context.insight.writers, (), window_ms).await?;
         let mut writers: Vec<_> = tally.named.into_iter().collect();
         let size = |writes: &Writes| {
             Reverse(if request.by_requests {
@@ -72,7 +76,7 @@ impl Insight for InsightService {
             others += writes;
         }
         Ok(Response::new(v1::WritersResponse {
-            header: Some(header(&self.0)),
+            header: Some(header(&self.context)),
             writers: writers.into_iter().map(writer_row).collect(),
             others: Some(writer_row((Writer::default(), others))),
             window_seconds,
@@ -87,8 +91,8 @@ impl Insight for InsightService {
     ) -> Result<Response<Self::ChangesStream>, Status> {
         let requires_leader = require_leader::is_requested(request.metadata().as_ref());
         let (caller, request) = Caller::split(request)?;
-        self.0.require_admin(&caller).await?;
-        let stream = changes::open(Arc::clone(&self.0), caller, request, requires_leader);
+        self.context.require_admin(&caller).await?;
+        let stream = changes::open(Arc::clone(&self.context), caller, request, requires_leader);
         stream.await.map(Response::new)
     }
 
@@ -96,12 +100,12 @@ impl Insight for InsightService {
         &self,
         request: Request<v1::DefragmentStatusRequest>,
     ) -> Result<Response<v1::DefragmentStatusResponse>, Status> {
-        self.0.require_admin(&Caller::of(&request)?).await?;
+        self.context.require_admin(&Caller::of(&request)?).await?;
         let Context {
             store,
             defragmenter,
             ..
-        } = &*self.0;
+        } = &*self.context;
         let since = |moment| Clock::default().now().duration_since(moment).as_secs_f64();
         let running = defragmenter.running().zip(store.defrag_progress());
         let running = running.map(|((cause, started), progress)| v1::RunningDefragment {
@@ -133,7 +137,7 @@ impl Insight for InsightService {
         });
         let sizes = store.sizes();
         Ok(Response::new(v1::DefragmentStatusResponse {
-            header: Some(header(&self.0)),
+            header: Some(header(&self.context)),
             running,
             last,
             db_size: sizes.allocated,

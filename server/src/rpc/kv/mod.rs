@@ -33,7 +33,9 @@ type Parts = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
 /// The KV service.
 #[derive(Clone, Debug)]
-pub struct KvService(pub Arc<Context>);
+pub struct KvService {
+    pub context: Arc<Context>,
+}
 
 impl KvService {
     /// Routes a call to its handler.
@@ -85,9 +87,9 @@ impl KvService {
         cost: u64,
         valid: Result<(), Error>,
     ) -> Result<Principal, Status> {
-        let user = self.0.authorize(caller, need).await;
+        let user = self.context.authorize(caller, need).await;
         if user.is_ok() {
-            quota::check(&self.0, cost).await?;
+            quota::check(&self.context, cost).await?;
         }
         valid?;
         user
@@ -98,14 +100,14 @@ impl KvService {
         caller: &Caller,
         request: pb::RangeRequest,
     ) -> Answered<pb::RangeResponse> {
-        if !request.serializable && self.0.cluster.is_learner() {
+        if !request.serializable && self.context.cluster.is_learner() {
             return Err(Error::NotSupportedForLearner.into());
         }
         check::range(&request)?;
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
-        let read = || self.0.range(&request);
+        let read = || self.context.range(&request);
         let work = Work::Range(&request);
-        self.0.read_as(caller, need, work, read).await
+        self.context.read_as(caller, need, work, read).await
     }
 
     async fn range_stream(
@@ -116,19 +118,19 @@ impl KvService {
         check::range_stream(&request)?;
         let span = call::child(|| spans::range_stream(&request));
         if !request.serializable {
-            self.0
+            self.context
                 .raft
                 .read_barrier()
                 .await
                 .map_err(status::from_propose)?;
         }
         let need = Need::Range(Access::Read, &request.key, &request.range_end);
-        let user = self.0.authorize(&caller, need).await?;
+        let user = self.context.authorize(&caller, need).await?;
         // Buffer one part, so that the next is read while this one is sent.
         let (parts, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             let _span = span;
-            send_parts(&self.0, &caller, user.name(), request, &parts).await;
+            send_parts(&self.context, &caller, user.name(), request, &parts).await;
         });
         Ok(ReceiverStream::new(stream))
     }
@@ -141,7 +143,7 @@ impl KvService {
         let (cost, valid) = (cost::put_cost(&request), check::put(&request));
         let user = self.admit(caller, Need::Put(&request), cost, valid).await?;
         detach(&mut request);
-        self.0.propose_as(caller, user, request).await
+        self.context.propose_as(caller, user, request).await
     }
 
     pub(super) async fn delete_range(
@@ -150,8 +152,13 @@ impl KvService {
         request: pb::DeleteRangeRequest,
     ) -> Answered<pb::DeleteRangeResponse> {
         check::delete_range(&request)?;
-        let user = self.0.authorize(caller, Need::Delete(&request)).await?;
-        self.0.propose_within_budget(caller, user, request).await
+        let user = self
+            .context
+            .authorize(caller, Need::Delete(&request))
+            .await?;
+        self.context
+            .propose_within_budget(caller, user, request)
+            .await
     }
 
     pub(super) async fn txn(
@@ -159,18 +166,20 @@ impl KvService {
         caller: &Caller,
         mut request: pb::TxnRequest,
     ) -> Answered<pb::TxnResponse> {
-        let valid = check::txn(&request, self.0.limits.txn_ops_max);
+        let valid = check::txn(&request, self.context.limits.txn_ops_max);
         let need = Need::Txn(&request);
         if apply::txn::is_read_only(&request) {
             valid?;
-            let read = || self.0.read_txn(&request);
+            let read = || self.context.read_txn(&request);
             let work = Work::Txn(&request);
-            return self.0.read_as(caller, need, work, read).await;
+            return self.context.read_as(caller, need, work, read).await;
         }
         let cost = cost::txn_cost(&request);
         let user = self.admit(caller, need, cost, valid).await?;
         detach_txn(&mut request);
-        self.0.propose_within_budget(caller, user, request).await
+        self.context
+            .propose_within_budget(caller, user, request)
+            .await
     }
 
     async fn compact(
@@ -180,8 +189,8 @@ impl KvService {
     ) -> Result<pb::CompactionResponse, Status> {
         let physical = request.physical;
         let action = format!("revision:{} physical:{physical}", request.revision);
-        self.0.administer(caller, &action).await?;
-        let (response, compaction) = self.0.propose(request).await?;
+        self.context.administer(caller, &action).await?;
+        let (response, compaction) = self.context.propose(request).await?;
         if physical {
             let (sender, done) = oneshot::channel();
             // The send fails only if the caller has gone away.

@@ -28,7 +28,9 @@ use crate::watch::{LocalWatch, WatchEnd};
 
 /// The Election service.
 #[derive(Clone, Debug)]
-pub(crate) struct ElectionService(pub(crate) Arc<Context>);
+pub(crate) struct ElectionService {
+    pub(crate) context: Arc<Context>,
+}
 
 #[tonic::async_trait]
 impl Election for ElectionService {
@@ -39,7 +41,7 @@ impl Election for ElectionService {
         let (caller, request) = Caller::split(request)?;
         // The name keeps the buffer of the whole request alive.
         let _charge = caller.account.charge(request.value.len());
-        let queue = Queue::new(&self.0, caller, &request.name);
+        let queue = Queue::new(&self.context, caller, &request.name);
         let mut contender = queue.join(request.lease, request.value).await?;
         if contender.reach_front().await?.is_none() {
             return Err(Status::unknown("election: session is expired"));
@@ -61,7 +63,7 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::ProclaimResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let leader = request.leader.ok_or_else(missing_leader)?;
-        let queue = Queue::new(&self.0, caller, &leader.name);
+        let queue = Queue::new(&self.context, caller, &leader.name);
         let put = Op::RequestPut(PutRequest {
             key: leader.key.clone(),
             value: request.value,
@@ -82,7 +84,10 @@ impl Election for ElectionService {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        match Queue::new(&self.0, caller, &request.name).front(0).await? {
+        match Queue::new(&self.context, caller, &request.name)
+            .front(0)
+            .await?
+        {
             (_, None) => Err(Status::unknown("election: no leader")),
             (header, kv) => Ok(Response::new(pb::LeaderResponse {
                 header: Some(header),
@@ -99,9 +104,9 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let needs_raft_leader = require_leader::is_requested(request.metadata().as_ref());
         let (caller, request) = Caller::split(request)?;
-        let mut queue = Queue::new(&self.0, caller, &request.name);
+        let mut queue = Queue::new(&self.context, caller, &request.name);
         let need = Need::Range(Access::Read, &queue.keys.key, &queue.keys.end);
-        let user = self.0.authorize(&queue.caller, need).await;
+        let user = self.context.authorize(&queue.caller, need).await;
         let user = user.map_err(etcd_code)?;
         queue.caller.keep_user(user.name(), user.token_revision());
         let observer = Observer::at(queue, 0).await?;
@@ -123,7 +128,7 @@ impl Election for ElectionService {
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let leader = request.leader.ok_or_else(missing_leader)?;
-        let queue = Queue::new(&self.0, caller, &leader.name);
+        let queue = Queue::new(&self.context, caller, &leader.name);
         let delete = Op::RequestDeleteRange(delete(leader.key.clone()));
         let header = queue
             .txn(conditional(still_leads(leader), delete))

@@ -16,7 +16,9 @@ use crate::rpc::kv::KvService;
 
 /// The Lock service.
 #[derive(Clone, Debug)]
-pub(crate) struct LockService(pub(crate) Arc<Context>);
+pub(crate) struct LockService {
+    pub(crate) context: Arc<Context>,
+}
 
 #[tonic::async_trait]
 impl Lock for LockService {
@@ -25,7 +27,7 @@ impl Lock for LockService {
         request: Request<pb::LockRequest>,
     ) -> Result<Response<pb::LockResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        let queue = Queue::new(&self.0, caller, &request.name);
+        let queue = Queue::new(&self.context, caller, &request.name);
         let mut contender = queue.join(request.lease, Bytes::new()).await?;
         let header = contender.reach_front().await?;
         if header.is_none() {
@@ -42,7 +44,9 @@ impl Lock for LockService {
         request: Request<pb::UnlockRequest>,
     ) -> Result<Response<pb::UnlockResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        let kv = KvService(Arc::clone(&self.0));
+        let kv = KvService {
+            context: Arc::clone(&self.context),
+        };
         let deleted = kv.delete_range(&caller, delete(request.key)).await;
         let header = deleted.map_err(etcd_code)?.0.header;
         Ok(Response::new(pb::UnlockResponse { header }))

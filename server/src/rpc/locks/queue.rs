@@ -129,9 +129,8 @@ impl Queue {
             ttl: DEFAULT_TTL_SECS,
             id: 0,
         };
-        let granted = LeaseService(Arc::clone(&self.context))
-            .grant(&self.caller, request)
-            .await;
+        let context = Arc::clone(&self.context);
+        let granted = LeaseService { context }.grant(&self.caller, request).await;
         Ok(granted.map_err(etcd_code)?.id)
     }
 
@@ -161,7 +160,9 @@ impl Queue {
     }
 
     fn kv(&self) -> KvService {
-        KvService(Arc::clone(&self.context))
+        KvService {
+            context: Arc::clone(&self.context),
+        }
     }
 
     fn by_age(&self, order: SortOrder, limit: i64) -> pb::RangeRequest {

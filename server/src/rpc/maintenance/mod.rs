@@ -28,7 +28,9 @@ use crate::version::{self, Version};
 
 /// The Maintenance service.
 #[derive(Clone, Debug)]
-pub struct MaintenanceService(pub Arc<Context>);
+pub struct MaintenanceService {
+    pub context: Arc<Context>,
+}
 
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
@@ -38,10 +40,10 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         if request.action == AlarmAction::Get as i32 {
-            self.0.authorize(&caller, Need::Login).await?;
+            self.context.authorize(&caller, Need::Login).await?;
             // etcd sends this through the log; a read barrier is equivalent. Without a leader,
             // return the error that a proposal would.
-            let raft = &self.0.raft;
+            let raft = &self.context.raft;
             raft.read_barrier().await.map_err(|error| {
                 let leaderless = error == ProposeError::Timeout && raft.status().leader == 0;
                 status::from_propose(if leaderless {
@@ -51,8 +53,12 @@ impl Maintenance for MaintenanceService {
                 })
             })?;
             return Ok(Response::new(pb::AlarmResponse {
-                header: Some(self.0.headers.at(self.0.store.view().revision())),
-                alarms: self.0.alarms.get(request.alarm),
+                header: Some(
+                    self.context
+                        .headers
+                        .at(self.context.store.view().revision()),
+                ),
+                alarms: self.context.alarms.get(request.alarm),
             }));
         }
         let action = format!(
@@ -61,18 +67,18 @@ impl Maintenance for MaintenanceService {
             request.alarm().as_str_name(),
             request.member_id
         );
-        self.0.administer(&caller, &action).await?;
-        self.0.propose(request).await.map(Response::new)
+        self.context.administer(&caller, &action).await?;
+        self.context.propose(request).await.map(Response::new)
     }
 
     async fn status(
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.0
+        self.context
             .authorize(&Caller::of(&request)?, Need::Login)
             .await?;
-        let context = &self.0;
+        let context = &self.context;
         // Before the sizes, so that they are final if no defragmentation is reported.
         let metadata = supervision::status_metadata(context).await;
         let raft = context.raft.status();
@@ -117,8 +123,8 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        self.0.administer(&Caller::of(&request)?, "").await?;
-        match self.0.defragmenter.run(Cause::Asked).await {
+        self.context.administer(&Caller::of(&request)?, "").await?;
+        match self.context.defragmenter.run(Cause::Asked).await {
             // etcd's response has no header.
             Ok(_) => Ok(Response::new(pb::DefragmentResponse::default())),
             Err(error) => Err(Status::unknown(error.to_string())),
@@ -129,9 +135,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        self.0.administer(&Caller::of(&request)?, "").await?;
-        let store = Arc::clone(&self.0.store);
-        let permit = self.0.full_scans.acquire().await?;
+        self.context.administer(&Caller::of(&request)?, "").await?;
+        let store = Arc::clone(&self.context.store);
+        let permit = self.context.full_scans.acquire().await?;
         let started = Clock::default().now();
         let (hash, revision) = super::blocking(move || {
             let _permit = permit;
@@ -140,7 +146,7 @@ impl Maintenance for MaintenanceService {
         .await?;
         metrics::HASH.observe((Clock::default().now() - started).as_secs_f64());
         Ok(Response::new(pb::HashResponse {
-            header: Some(self.0.headers.at(revision)),
+            header: Some(self.context.headers.at(revision)),
             hash,
         }))
     }
@@ -151,8 +157,10 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let action = format!("revision:{}", request.revision);
-        self.0.administer(&caller, &action).await?;
-        hash_kv(&self.0, request.revision).await.map(Response::new)
+        self.context.administer(&caller, &action).await?;
+        hash_kv(&self.context, request.revision)
+            .await
+            .map(Response::new)
     }
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
@@ -161,10 +169,10 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.0.administer(&Caller::of(&request)?, "").await?;
-        let store = Arc::clone(&self.0.store);
-        let version = self.0.cluster.storage_version();
-        let permit = self.0.full_scans.acquire().await?;
+        self.context.administer(&Caller::of(&request)?, "").await?;
+        let store = Arc::clone(&self.context.store);
+        let version = self.context.cluster.storage_version();
+        let permit = self.context.full_scans.acquire().await?;
         Ok(Response::new(Box::pin(snapshot::stream(
             store, version, permit,
         ))))
@@ -176,18 +184,18 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let action = format!("member:{:x}", request.target_id);
-        self.0.administer(&caller, &action).await?;
+        self.context.administer(&caller, &action).await?;
         let target = request.target_id;
-        if !self.0.raft.is_leader() {
+        if !self.context.raft.is_leader() {
             return Err(Error::NotLeader.into());
         }
-        match self.0.cluster.member(target) {
+        match self.context.cluster.member(target) {
             Some(member) if !member.is_learner => {}
             _ => return Err(Error::BadLeaderTransferee.into()),
         }
-        if target != self.0.cluster.member_id {
-            let moved = self.0.raft.transfer_leadership(target);
-            let moved = tokio::time::timeout(self.0.limits.request_timeout, moved).await;
+        if target != self.context.cluster.member_id {
+            let moved = self.context.raft.transfer_leadership(target);
+            let moved = tokio::time::timeout(self.context.limits.request_timeout, moved).await;
             if !moved.unwrap_or_default() {
                 return Err(Status::unknown(
                     "etcdserver: request timed out, leader transfer took too long",
@@ -207,10 +215,10 @@ impl Maintenance for MaintenanceService {
             request.action().as_str_name(),
             request.version
         );
-        self.0.administer(&caller, &action).await?;
+        self.context.administer(&caller, &action).await?;
         let action = DowngradeAction::try_from(request.action)
             .map_err(|_| Status::unknown("etcdserver: unknown method"))?;
-        let context = &self.0;
+        let context = &self.context;
         match action {
             DowngradeAction::Cancel => cancel_downgrade(context).await?,
             DowngradeAction::Validate => {
