@@ -12,7 +12,7 @@ use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_server::apply::{Answer, Applied, Apply, GroupMember};
 use ballast_server::raft::RaftOptions;
 use ballast_server::raft::entry::TypeConfig;
-use ballast_server::raft::log_store::LogStore;
+use ballast_server::raft::log::LogStore;
 use ballast_server::raft::open::open_storage;
 use ballast_server::raft::state_machine::StateMachine;
 use ballast_storage::LogPosition;

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use crate::apply::Apply;
 use crate::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
 use crate::raft::failure::{Failure, raft_error};
-use crate::raft::log_store::LogStore;
+use crate::raft::log::LogStore;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::{RaftOptions, StartError};

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::raft::failure::Failure;
-use crate::raft::log_store::LogStore;
+use crate::raft::log::LogStore;
 use crate::raft::open::Parts;
 
 /// What a message reveals about an entry in the leader's log.

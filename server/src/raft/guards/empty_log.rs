@@ -27,7 +27,7 @@ use crate::fatal::Exit;
 use crate::peer::{Peers, Purpose};
 use crate::raft::RaftOptions;
 use crate::raft::failure::Failure;
-use crate::raft::log_store::LogStore;
+use crate::raft::log::LogStore;
 use crate::raft::open::Parts;
 
 /// How much of the unapplied log is searched for published client URLs.

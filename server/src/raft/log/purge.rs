@@ -17,7 +17,7 @@ const KEPT_FOR_SNAPSHOT_MAX: u64 = 1_000_000;
 impl RaftNode {
     /// Every `snapshot_count` entries, flushes the database and purges the log up to that index,
     /// except for the last `catchup_entries`.
-    pub(super) async fn purge_regularly(
+    pub(in crate::raft) async fn purge_regularly(
         self: Arc<Self>,
         snapshot_count: u64,
         catchup_entries: u64,

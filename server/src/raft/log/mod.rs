@@ -4,6 +4,11 @@
 //! synced index before openraft does, and writes only synced entries to the database.
 //!
 //! Recent entries are cached decoded, so that applying them needs no disk read and no parsing.
+//!
+//! Not here: when the log is purged (`purge.rs`), how long a follower delays that (`cutoff.rs`).
+
+pub(super) mod cutoff;
+mod purge;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
