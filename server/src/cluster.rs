@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::etcdserverpb::Member;
+use ballast_api::{ClusterId, MemberId};
 use parking_lot::RwLock;
 use sha1::{Digest, Sha1};
 use tokio::sync::watch;
@@ -20,25 +21,25 @@ use crate::version::Version;
 /// The members and the cluster version.
 #[derive(Debug)]
 pub struct Cluster {
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// This member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     state: RwLock<State>,
     changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<MemberId, Member>,
     /// The ids of removed members, which are never reused.
-    removed: BTreeSet<u64>,
+    removed: BTreeSet<MemberId>,
     version: Option<String>,
     /// The target version of a downgrade in progress.
     downgrade: Option<String>,
 }
 
 impl Cluster {
-    pub fn new(cluster_id: u64, member_id: u64) -> Self {
+    pub fn new(cluster_id: ClusterId, member_id: MemberId) -> Self {
         Self {
             cluster_id,
             member_id,
@@ -51,7 +52,7 @@ impl Cluster {
     pub fn load(
         &self,
         members: Vec<Member>,
-        removed: Vec<u64>,
+        removed: Vec<MemberId>,
         version: Option<String>,
         downgrade: Option<String>,
     ) {
@@ -75,7 +76,7 @@ impl Cluster {
         for (id, member) in before {
             if !state.members.contains_key(&id) {
                 tracing::info!(
-                    removed_remote_peer_id = %format!("{id:x}"),
+                    removed_remote_peer_id = %id,
                     removed_remote_peer_urls = %member.peer_ur_ls.join(","),
                     "removed member"
                 );
@@ -91,11 +92,11 @@ impl Cluster {
         self.changed.subscribe()
     }
 
-    pub fn is_removed(&self, id: u64) -> bool {
+    pub fn is_removed(&self, id: MemberId) -> bool {
         self.state.read().removed.contains(&id)
     }
 
-    pub fn removed(&self) -> Vec<u64> {
+    pub fn removed(&self) -> Vec<MemberId> {
         self.state.read().removed.iter().copied().collect()
     }
 
@@ -111,7 +112,14 @@ impl Cluster {
         self.state.read().members.values().cloned().collect()
     }
 
-    pub fn member(&self, id: u64) -> Option<Member> {
+    /// The ids of the members other than this one, sorted.
+    pub fn other_ids(&self) -> Vec<MemberId> {
+        let state = self.state.read();
+        let ids = state.members.keys().copied();
+        ids.filter(|id| *id != self.member_id).collect()
+    }
+
+    pub fn member(&self, id: MemberId) -> Option<Member> {
         self.state.read().members.get(&id).cloned()
     }
 
@@ -152,7 +160,7 @@ impl Cluster {
     /// Sets a member's name and client URLs, and returns the member. None if the id is unknown.
     pub fn set_attributes(
         &self,
-        id: u64,
+        id: MemberId,
         name: String,
         client_urls: Vec<String>,
     ) -> Option<Member> {
@@ -164,10 +172,10 @@ impl Cluster {
     }
 }
 
-fn by_id(members: Vec<Member>) -> BTreeMap<u64, Member> {
+fn by_id(members: Vec<Member>) -> BTreeMap<MemberId, Member> {
     members
         .into_iter()
-        .map(|member| (member.id, member))
+        .map(|member| (MemberId(member.id), member))
         .collect()
 }
 
@@ -182,7 +190,7 @@ pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Ve
     let founder = |(name, urls): (&String, &Vec<Url>)| {
         let peer_urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
         Member {
-            id: member_id(&peer_urls, token),
+            id: member_id(&peer_urls, token).0,
             name: name.clone(),
             peer_ur_ls: peer_urls,
             ..Default::default()
@@ -192,18 +200,19 @@ pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Ve
 }
 
 /// Derives a founding member's id from its sorted peer URLs and the cluster token.
-pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
+pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
-    sha1_prefix(&format!("{}{token}", urls.concat()).into_bytes())
+    MemberId(sha1_prefix(format!("{}{token}", urls.concat()).as_bytes()))
 }
 
-/// Derives the cluster id from the founding members' ids.
-pub fn cluster_id(member_ids: &[u64]) -> u64 {
-    let mut ids = member_ids.to_vec();
+/// Derives the cluster id from the founding members' ids. Without `salt` it is the one of etcd.
+pub fn cluster_id(founders: &[Member], salt: &[u64]) -> ClusterId {
+    let mut ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
+    ids.extend(salt);
     ids.sort_unstable();
     let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_be_bytes()).collect();
-    sha1_prefix(&bytes)
+    ClusterId(sha1_prefix(&bytes))
 }
 
 fn sha1_prefix(bytes: &[u8]) -> u64 {
@@ -219,7 +228,11 @@ mod tests {
     #[test]
     fn default_flags_give_the_same_ids_as_in_etcd() {
         let member = member_id(&["http://localhost:2380".to_owned()], "etcd-cluster");
-        assert_eq!(format!("{member:x}"), "8e9e05c52164694d");
-        assert_eq!(format!("{:x}", cluster_id(&[member])), "cdf818194e3a8c32");
+        assert_eq!(member.to_string(), "8e9e05c52164694d");
+        let founder = Member {
+            id: member.0,
+            ..Member::default()
+        };
+        assert_eq!(cluster_id(&[founder], &[]).to_string(), "cdf818194e3a8c32");
     }
 }

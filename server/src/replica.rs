@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ballast_api::{etcdserverpb as pb, leasepb};
+use ballast_api::{MemberId, etcdserverpb as pb, leasepb};
 use ballast_storage::StorageError;
 use ballast_storage::mvcc::Store;
 use ballast_storage::schema::{Table, meta};
@@ -126,8 +126,8 @@ fn decode<M: Message + Default>(store: &Store, table: Table) -> Result<Vec<M>, L
         .collect()
 }
 
-fn removed_id(key: &[u8]) -> Result<u64, LoadError> {
-    let id = key.try_into().map(u64::from_be_bytes);
+fn removed_id(key: &[u8]) -> Result<MemberId, LoadError> {
+    let id = key.try_into().map(u64::from_be_bytes).map(MemberId);
     id.map_err(|_| LoadError::RemovedMember(hex::encode(key)))
 }
 
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn an_unreadable_removed_member_or_downgrade_record_is_an_error() {
-        assert_eq!(removed_id(&7_u64.to_be_bytes()).unwrap(), 7);
+        assert_eq!(removed_id(&7_u64.to_be_bytes()).unwrap(), MemberId(7));
         assert!(
             removed_id(&[0xab, 1])
                 .unwrap_err()

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::etcdserverpb::InternalRaftRequest;
+use ballast_api::{ClusterId, MemberId};
 use ballast_server::apply::{Answer, Applied, Apply, GroupMember};
 use ballast_server::raft::RaftOptions;
 use ballast_server::raft::entry::TypeConfig;
@@ -151,7 +152,7 @@ impl StoreBuilder<TypeConfig, Padded, StateMachine, tempfile::TempDir> for Build
             batch_limit: 1000,
         })
         .unwrap();
-        let options = RaftOptions::new(1, 1, dir.path().join("wal"));
+        let options = RaftOptions::new(MemberId(1), ClusterId(1), dir.path().join("wal"));
         let apply = Arc::new(NoopApplier(Arc::clone(&store)));
         let (log, machine) = open_storage(&options, &store, apply).await.unwrap();
         // The suite applies entries that were never in the log.

@@ -2,6 +2,7 @@
 //!
 //! etcd: server/etcdserver/api/membership.
 
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb::Member;
 use ballast_api::membershippb;
 use ballast_storage::mvcc::WriteTxn;
@@ -24,7 +25,7 @@ pub(super) fn set_attributes(
         return;
     };
     let member = cluster.set_attributes(
-        request.member_id,
+        MemberId(request.member_id),
         attributes.name.clone(),
         attributes.client_urls.clone(),
     );
@@ -44,10 +45,10 @@ pub(super) fn set_members(txn: &mut WriteTxn<'_>, cluster: &Cluster, members: &[
     for member in members {
         let mut row = known
             .iter()
-            .find(|row| row.id == member.id)
+            .find(|row| row.id == member.id.0)
             .cloned()
             .unwrap_or_else(|| Member {
-                id: member.id,
+                id: member.id.0,
                 ..Default::default()
             });
         if !member.peer_urls.is_empty() {
@@ -63,7 +64,7 @@ pub(super) fn set_members(txn: &mut WriteTxn<'_>, cluster: &Cluster, members: &[
     }
     let gone = known
         .iter()
-        .filter(|row| members.iter().all(|member| member.id != row.id));
+        .filter(|row| members.iter().all(|member| member.id.0 != row.id));
     for row in gone {
         txn.table_delete(Table::Member, &row.id.to_be_bytes());
         txn.table_put(Table::MemberRemoved, &row.id.to_be_bytes(), Bytes::new());

@@ -19,6 +19,7 @@ pub mod waiters;
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::{Committed, Compaction, Store, WriteTxn};
@@ -51,7 +52,7 @@ pub trait Apply: Send + Sync + std::fmt::Debug {
 /// A member as Raft's membership describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
-    pub id: u64,
+    pub id: MemberId,
     /// Empty if an older release wrote the membership. The stored URLs are then kept.
     pub peer_urls: Vec<String>,
     pub is_learner: bool,

@@ -20,6 +20,7 @@ use std::time::Duration;
 use ballast_api::ballastpeerpb::MembersRequest;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use ballast_api::etcdserverpb::Member;
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::Store;
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
@@ -53,8 +54,8 @@ pub enum BootstrapError {
     Resolving(#[from] JoinError),
     #[error("{path} holds entries but no cluster and member id")]
     NoIdentity { path: PathBuf },
-    #[error("member {id:x} has already been bootstrapped")]
-    AlreadyBootstrapped { id: u64 },
+    #[error("member {id} has already been bootstrapped")]
+    AlreadyBootstrapped { id: MemberId },
     #[error(
         "--initial-cluster-state=existing: no member of the cluster has the peer URL {urls}; add it with `member add` first"
     )]
@@ -72,8 +73,8 @@ pub enum BootstrapError {
 /// This member's ids, and how it enters the cluster.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    pub cluster_id: u64,
-    pub member_id: u64,
+    pub cluster_id: ClusterId,
+    pub member_id: MemberId,
     /// If its log is empty, this member initializes the cluster from its member list.
     pub founds: bool,
     /// Members that are known before the first entry is applied.
@@ -105,8 +106,8 @@ pub async fn identity(
     };
     save_identity(store, &identity)?;
     tracing::info!(
-        cluster_id = %format!("{:x}", identity.cluster_id),
-        local_member_id = %format!("{:x}", identity.member_id),
+        cluster_id = %identity.cluster_id,
+        local_member_id = %identity.member_id,
         "starting local member"
     );
     Ok(identity)
@@ -132,8 +133,8 @@ async fn initial_members(config: &Config) -> Result<Members, BootstrapError> {
 pub fn save_identity(store: &Store, identity: &Identity) -> Result<(), StorageError> {
     let mut txn = store.begin(LogPosition::default());
     let bytes = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
-    txn.table_put(Table::Meta, meta::CLUSTER_ID, bytes(identity.cluster_id));
-    txn.table_put(Table::Meta, meta::MEMBER_ID, bytes(identity.member_id));
+    txn.table_put(Table::Meta, meta::CLUSTER_ID, bytes(identity.cluster_id.0));
+    txn.table_put(Table::Meta, meta::MEMBER_ID, bytes(identity.member_id.0));
     if identity.founds {
         for member in &identity.known {
             txn.table_put(
@@ -153,13 +154,14 @@ fn load_identity(config: &Config, store: &Store) -> Result<Option<Identity>, Boo
         let (_, value) = stored.iter().find(|(key, _)| key == name)?;
         Some(u64::from_be_bytes(value.as_ref().try_into().ok()?))
     };
-    let (Some(cluster_id), Some(member_id)) = (id(meta::CLUSTER_ID), id(meta::MEMBER_ID)) else {
+    let cluster_id = id(meta::CLUSTER_ID).map(ClusterId);
+    let Some((cluster_id, member_id)) = cluster_id.zip(id(meta::MEMBER_ID).map(MemberId)) else {
         return Ok(None);
     };
     if config.force_new_cluster {
         remove_other_members(store, member_id)?;
     }
-    let own = member_id.to_be_bytes();
+    let own = member_id.0.to_be_bytes();
     let is_listed = store
         .table(Table::Member)?
         .iter()
@@ -181,12 +183,11 @@ async fn new_cluster(
     dial: &Dial,
 ) -> Result<Identity, BootstrapError> {
     let founders = cluster::founders(listed, &config.initial_cluster_token);
-    let ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     let own = founders
         .iter()
         .find(|member| member.name == config.name)
         .map_or(0, |member| member.id);
-    let cluster_id = cluster::cluster_id(&ids);
+    let cluster_id = cluster::cluster_id(&founders, &[]);
     let asked = fetch_views(others(config, listed), dial).await;
     let started = asked
         .iter()
@@ -194,11 +195,11 @@ async fn new_cluster(
         .flat_map(|known| &known.members)
         .any(|member| member.id == own && has_run(member));
     if started {
-        return Err(BootstrapError::AlreadyBootstrapped { id: own });
+        return Err(BootstrapError::AlreadyBootstrapped { id: MemberId(own) });
     }
     Ok(Identity {
         cluster_id,
-        member_id: own,
+        member_id: MemberId(own),
         founds: true,
         // Name and client URLs are published once the member runs, as etcd does.
         known: founders
@@ -231,11 +232,13 @@ async fn join(config: &Config, listed: &Members, dial: &Dial) -> Result<Identity
         // Some members may lag, so one report that this member has run is enough.
         let mut listed = views.iter().flat_map(|known| &known.members);
         if let Some(me) = listed.find(|member| is_me(member) && has_run(member)) {
-            return Err(BootstrapError::AlreadyBootstrapped { id: me.id });
+            return Err(BootstrapError::AlreadyBootstrapped {
+                id: MemberId(me.id),
+            });
         }
         for known in views {
             let me = known.members.iter().find(is_me);
-            if let Some(member_id) = me.map(|me| me.id) {
+            if let Some(member_id) = me.map(|me| MemberId(me.id)) {
                 return Ok(Identity {
                     cluster_id: known.cluster_id,
                     member_id,
@@ -268,14 +271,14 @@ async fn own_urls_in(views: &[ClusterView], own: Vec<Url>) -> Result<Vec<String>
 
 /// One member's view of its cluster.
 struct ClusterView {
-    cluster_id: u64,
+    cluster_id: ClusterId,
     members: Vec<Member>,
     removed: Vec<u64>,
 }
 
 /// Drops each member that any reply lists as removed, because the other replies may be stale.
 fn drop_removed(views: &mut [ClusterView]) {
-    let removed: HashSet<(u64, u64)> = views
+    let removed: HashSet<(ClusterId, u64)> = views
         .iter()
         .flat_map(|known| known.removed.iter().map(|id| (known.cluster_id, *id)))
         .collect();
@@ -316,19 +319,19 @@ async fn fetch_view(url: &Url, dial: &Dial) -> Result<ClusterView, tonic::Status
     let reply = PeerClient::new(channel).members(MembersRequest {}).await?;
     let reply = reply.into_inner();
     Ok(ClusterView {
-        cluster_id: reply.cluster_id,
+        cluster_id: ClusterId(reply.cluster_id),
         members: reply.members,
         removed: reply.removed,
     })
 }
 
 /// Removes all other members from the member list. Their ids are never reused.
-fn remove_other_members(store: &Store, member_id: u64) -> Result<(), StorageError> {
+fn remove_other_members(store: &Store, member_id: MemberId) -> Result<(), StorageError> {
     let at = store.applied();
     let members = store.table(Table::Member)?;
     let mut txn = store.begin(at);
     for (id, _) in members {
-        if id != member_id.to_be_bytes().as_slice() {
+        if id != member_id.0.to_be_bytes().as_slice() {
             txn.table_delete(Table::Member, &id);
             txn.table_put(Table::MemberRemoved, &id, Bytes::new());
         }
@@ -354,7 +357,7 @@ mod tests {
             ..Member::default()
         };
         let known = |cluster_id, members: &[u64], removed: &[u64]| ClusterView {
-            cluster_id,
+            cluster_id: ClusterId(cluster_id),
             members: members.iter().copied().map(member).collect(),
             removed: removed.to_vec(),
         };

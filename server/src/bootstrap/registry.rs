@@ -99,7 +99,7 @@ impl Registry<'_> {
         let size = self.size().await?;
         let urls: Vec<String> = own.advertised.iter().map(Url::to_string).collect();
         let own_key = self.key(&format!(
-            "members/{:x}",
+            "members/{}",
             cluster::member_id(&urls, self.cluster_token)
         ));
         let oldest = pb::RangeRequest {

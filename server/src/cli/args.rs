@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
 
 use crate::cluster;
@@ -87,7 +88,7 @@ impl TargetArgs {
         let own = members.iter().find(|member| member.name == config.name);
         Ok(Target {
             data_dir: config.data_dir,
-            member_id: own.map_or(0, |member| member.id),
+            member_id: MemberId(own.map_or(0, |member| member.id)),
             members,
         })
     }

@@ -6,6 +6,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballast::v1::change::Subject;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::{Change, ChangesRequest, ChangesResponse, changes_request};
@@ -187,7 +188,7 @@ fn to_json(change: Change, with_value: bool) -> Value {
         Some(Subject::Member(change)) => {
             let action = change.action().as_str_name();
             let member = change.member.unwrap_or_default();
-            line["member"] = json!(format!("{:x}", member.id));
+            line["member"] = json!(MemberId(member.id).to_string());
             set_text(&mut line, "name", member.name.as_bytes());
             line["peer_urls"] = json!(member.peer_ur_ls);
             line["client_urls"] = json!(member.client_ur_ls);

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballast::v1::insight_client::InsightClient;
 use ballast_api::ballast::v1::running_defragment::Phase;
 use ballast_api::ballast::v1::{self, usage_request::Order};
@@ -144,8 +145,8 @@ fn summary(status: &v1::DefragmentStatusResponse) -> String {
     };
     let header = status.header.unwrap_or_default();
     format!(
-        "Member {:x}, revision {}, database {}, {} in use\nDefragmentation: {defragmentation}\n",
-        header.member_id,
+        "Member {}, revision {}, database {}, {} in use\nDefragmentation: {defragmentation}\n",
+        MemberId(header.member_id),
         header.revision,
         human_bytes(status.db_size),
         human_bytes(status.db_size_in_use)

@@ -168,7 +168,7 @@ impl Context {
         caller: &Caller,
         need: Need<'_>,
     ) -> Result<Principal, Status> {
-        if self.raft.status().leader != 0 {
+        if self.raft.status().leader.is_some() {
             self.raft
                 .read_barrier()
                 .await

@@ -3,6 +3,7 @@
 //! etcd: server/etcdserver/api/v3rpc/header.go.
 
 use ballast_api::etcdserverpb as pb;
+use ballast_api::{ClusterId, MemberId};
 use tokio::sync::watch;
 
 use crate::cluster::Cluster;
@@ -12,8 +13,8 @@ use crate::raft::{RaftNode, RaftStatus};
 #[derive(Clone, Debug)]
 pub struct Headers {
     raft: watch::Receiver<RaftStatus>,
-    cluster_id: u64,
-    member_id: u64,
+    cluster_id: ClusterId,
+    member_id: MemberId,
 }
 
 impl Headers {
@@ -28,11 +29,11 @@ impl Headers {
     pub fn at(&self, revision: i64) -> pb::ResponseHeader {
         let raft = *self.raft.borrow();
         pb::ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
+            cluster_id: self.cluster_id.0,
+            member_id: self.member_id.0,
             revision,
             raft_term: raft.term,
-            leader_id: raft.leader,
+            leader_id: MemberId::to_wire(raft.leader),
         }
     }
 }

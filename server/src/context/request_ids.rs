@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb as pb;
 
 /// Request ids that are unique in the cluster: 16 bits of the member id, then a counter with a
@@ -11,9 +12,9 @@ use ballast_api::etcdserverpb as pb;
 pub struct RequestIds(AtomicU64);
 
 impl RequestIds {
-    pub fn new(member_id: u64) -> Self {
+    pub fn new(member_id: MemberId) -> Self {
         let beginning = rand::random::<u64>() >> 17;
-        Self(AtomicU64::new((member_id & 0xffff) << 48 | beginning))
+        Self(AtomicU64::new((member_id.0 & 0xffff) << 48 | beginning))
     }
 
     pub fn next(&self) -> u64 {
@@ -34,7 +35,8 @@ mod tests {
 
     #[test]
     fn ids_of_two_runs_of_a_member_are_not_the_same_whatever_the_clock_says() {
-        let (first, second) = (RequestIds::new(0x1_0007), RequestIds::new(0x1_0007));
+        let member = MemberId(0x1_0007);
+        let (first, second) = (RequestIds::new(member), RequestIds::new(member));
         let (a, b) = (first.next(), second.next());
         assert_eq!((a >> 48, b >> 48), (7, 7));
         // The two counters start far apart.

@@ -28,8 +28,8 @@ pub fn from_propose(error: ProposeError) -> Status {
 /// The error for a request that timed out waiting for the leader (etcd: waitLeader).
 pub fn waited_for_leader(raft: &RaftNode) -> Status {
     match raft.status().leader {
-        0 => Error::NoLeader.into(),
-        _ => Error::Timeout.into(),
+        None => Error::NoLeader.into(),
+        Some(_) => Error::Timeout.into(),
     }
 }
 

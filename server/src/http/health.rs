@@ -117,7 +117,7 @@ impl Http {
                 return format!("ALARM {name}");
             }
         }
-        if !query.serializable && self.context.raft.status().leader == 0 {
+        if !query.serializable && self.context.raft.status().leader.is_none() {
             return "RAFT NO LEADER".to_owned();
         }
         match self.read(query.serializable).await {

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::mvcc::RangeOptions;
 use prometheus::{Gauge, GaugeVec};
@@ -101,7 +102,7 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
     let raft = context.raft.status();
     let sizes = context.store.sizes();
     let view = context.store.view();
-    STATE.has_leader.set(flag(raft.leader != 0));
+    STATE.has_leader.set(flag(raft.leader.is_some()));
     STATE.is_leader.set(flag(context.raft.is_leader()));
     STATE.is_learner.set(flag(raft.is_learner));
     STATE.committed.set(raft.committed_index as f64);
@@ -126,10 +127,11 @@ pub(super) fn render(context: &Context) -> Vec<u8> {
         let name = pb::AlarmType::try_from(alarm.alarm).map_or("NONE", |alarm| alarm.as_str_name());
         STATE
             .alarms
-            .with_label_values(&[format!("{:x}", alarm.member_id).as_str(), name])
+            .with_label_values(&[MemberId(alarm.member_id).to_string().as_str(), name])
             .set(1.0);
     }
-    let members: Vec<u64> = context.cluster.members().iter().map(|m| m.id).collect();
+    let members = context.cluster.members();
+    let members: Vec<_> = members.iter().map(|member| MemberId(member.id)).collect();
     peer::set_members(
         context.cluster.member_id,
         &members,

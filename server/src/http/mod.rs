@@ -131,7 +131,7 @@ impl Http {
         let body = serde_json::to_string(&members).unwrap_or_default();
         let body = logging::escape_controls(body) + "\n";
         let mut reply = json(StatusCode::OK, body);
-        let id = format!("{:x}", cluster.cluster_id);
+        let id = cluster.cluster_id.to_string();
         if let Ok(id) = header::HeaderValue::from_str(&id) {
             reply.headers_mut().insert("x-etcd-cluster-id", id);
         }

@@ -33,7 +33,7 @@ async fn report_old_members(context: &Context) {
         old.retain(|_| context.auth.epoch().is_enabled());
         for id in old.iter().filter(|id| !reported.contains(*id)) {
             tracing::warn!(
-                remote_peer_id = %format!("{id:x}"),
+                remote_peer_id = %id,
                 "a member's release has no authentication, so it may serve every key to any client; upgrade or remove it"
             );
         }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb, membershippb};
+use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb, membershippb};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -85,17 +85,18 @@ pub async fn run(context: Arc<Context>, check_downgrades: Duration, stop: Cancel
 async fn ask_all(context: &Context) -> Vec<Option<Version>> {
     let members = context.cluster.members();
     let asked = members.iter().map(|member| async {
-        if member.id == context.cluster.member_id {
+        let id = MemberId(member.id);
+        if id == context.cluster.member_id {
             return Some(Version::own());
         }
-        let mut client = context.raft.peers().client(member.id, Purpose::Forward)?;
+        let mut client = context.raft.peers().client(id, Purpose::Forward)?;
         let asked = client.versions(peerpb::VersionsRequest {});
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await.ok()?;
         let version = Version::parse(&answer.ok()?.into_inner().server)?;
         if version > Version::own() {
             tracing::warn!(
                 local_member_version = %Version::own(),
-                remote_member_id = %format!("{:x}", member.id),
+                remote_member_id = %id,
                 remote_member_version = %version,
                 "leader found higher-versioned member"
             );

@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::ReadError;
 use ballast_storage::mvcc::{HashKv, Store};
@@ -24,10 +25,13 @@ use crate::config::options::CorruptionChecks;
 use crate::context::Context;
 use crate::peer::{Peers, Purpose};
 
+/// The member of an alarm when no majority says which one is corrupt.
+const UNDECIDED: MemberId = MemberId(0);
+
 /// One member's hash, or the reason why it gave none.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    pub member_id: u64,
+    pub member_id: MemberId,
     pub hash: Result<PeerHash, String>,
 }
 
@@ -45,14 +49,14 @@ pub struct PeerHash {
 enum Verdict {
     /// All members that answered agree.
     Equal,
-    Corrupt(Vec<u64>),
+    Corrupt(Vec<MemberId>),
     /// No hash has a majority.
     Undecided,
 }
 
 /// Finds the members that differ from the majority of a cluster of size `members`. All `hashes`
 /// must have the same revision and compact revision.
-fn compare_hashes(hashes: &[(u64, u32)], members: usize) -> Verdict {
+fn compare_hashes(hashes: &[(MemberId, u32)], members: usize) -> Verdict {
     let votes = |of: u32| hashes.iter().filter(|(_, hash)| *hash == of).count();
     if hashes.iter().all(|(_, hash)| *hash == hashes[0].1) {
         return Verdict::Equal;
@@ -74,7 +78,7 @@ fn compare_hashes(hashes: &[(u64, u32)], members: usize) -> Verdict {
 }
 
 /// Asks the members for their hash at a revision, all at once.
-pub async fn ask(peers: &Peers, ids: &[u64], revision: i64, timeout: Duration) -> Vec<Answer> {
+pub async fn ask(peers: &Peers, ids: &[MemberId], revision: i64, timeout: Duration) -> Vec<Answer> {
     let asked = ids.iter().map(|&member_id| async move {
         let hash = match peers.client(member_id, Purpose::Forward) {
             None => Err("no peer URL is known for the member".to_owned()),
@@ -89,7 +93,7 @@ pub async fn ask(peers: &Peers, ids: &[u64], revision: i64, timeout: Duration) -
         };
         if let Err(why) = &hash {
             tracing::warn!(
-                remote_peer_id = %format!("{member_id:x}"),
+                remote_peer_id = %member_id,
                 requested_revision = revision,
                 error = %why,
                 "failed hash kv request"
@@ -109,7 +113,7 @@ fn peer_hash(answer: pb::HashKvResponse) -> PeerHash {
 }
 
 /// Counts the members, `id` included, that have the same hash as member `id`.
-pub fn agreeing_with(id: u64, answers: &[Answer]) -> usize {
+pub fn agreeing_with(id: MemberId, answers: &[Answer]) -> usize {
     let of = |answer: &Answer| {
         let hash = answer.hash.as_ref().ok()?;
         Some((hash.hash, hash.compact_revision))
@@ -125,7 +129,7 @@ pub fn agreeing_with(id: u64, answers: &[Answer]) -> usize {
 }
 
 /// Returns `own` and the answers that have the same compact revision.
-fn comparable(own_id: u64, own: &HashKv, answers: &[Answer]) -> Vec<(u64, u32)> {
+fn comparable(own_id: MemberId, own: &HashKv, answers: &[Answer]) -> Vec<(MemberId, u32)> {
     let mut hashes = vec![(own_id, own.hash)];
     for answer in answers {
         match &answer.hash {
@@ -133,7 +137,7 @@ fn comparable(own_id: u64, own: &HashKv, answers: &[Answer]) -> Vec<(u64, u32)> 
                 hashes.push((answer.member_id, hash.hash));
             }
             Ok(hash) => tracing::warn!(
-                peer_id = %format!("{:x}", answer.member_id),
+                peer_id = %answer.member_id,
                 compact_revision = hash.compact_revision,
                 local_compact_revision = own.compact_revision,
                 "skipped peer's hash; its compact revision differs"
@@ -146,29 +150,29 @@ fn comparable(own_id: u64, own: &HashKv, answers: &[Answer]) -> Vec<(u64, u32)> 
 
 /// Refuses to start with data that the other members contradict. Unreachable members do not count.
 pub async fn check_at_start(
-    own_id: u64,
+    own_id: MemberId,
     store: &Arc<Store>,
     peers: &Peers,
-    ids: &[u64],
+    ids: &[MemberId],
     timeout: Duration,
 ) -> Result<(), String> {
     tracing::info!(
-        local_member_id = %format!("{own_id:x}"),
+        local_member_id = %own_id,
         timeout = ?timeout,
         "starting initial corruption check"
     );
     let own = hash(store, 0)
         .await
-        .map_err(|error| format!("{own_id:x} failed to fetch hash ({error})"))?;
+        .map_err(|error| format!("{own_id} failed to fetch hash ({error})"))?;
     let answers = ask(peers, ids, own.hash_revision, timeout).await;
     let hashes = comparable(own_id, &own, &answers);
     let mismatches = hashes.iter().filter(|(_, hash)| *hash != own.hash);
     for (id, hash) in mismatches {
         tracing::warn!(
-            local_member_id = %format!("{own_id:x}"),
+            local_member_id = %own_id,
             local_member_revision = own.hash_revision,
             local_member_hash = own.hash,
-            remote_peer_id = %format!("{id:x}"),
+            remote_peer_id = %id,
             remote_peer_hash = hash,
             "found different hash values from remote peer"
         );
@@ -176,7 +180,7 @@ pub async fn check_at_start(
     match compare_hashes(&hashes, ids.len() + 1) {
         Verdict::Equal => {
             tracing::info!(
-                local_member_id = %format!("{own_id:x}"),
+                local_member_id = %own_id,
                 compared_with = hashes.len() - 1,
                 "initial corruption checking passed; no corruption"
             );
@@ -190,7 +194,7 @@ pub async fn check_at_start(
             Ok(())
         }
         _ => Err(format!(
-            "{own_id:x} found data inconsistency with peers; `ballast rebuild` replaces this member's data by the leader's"
+            "{own_id} found data inconsistency with peers; `ballast rebuild` replaces this member's data by the leader's"
         )),
     }
 }
@@ -199,7 +203,7 @@ pub async fn check_at_start(
 pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: CancellationToken) {
     if let Some(interval) = checks.periodic_interval {
         tracing::info!(
-            local_member_id = %format!("{:x}", context.cluster.member_id),
+            local_member_id = %context.cluster.member_id,
             interval = ?interval,
             "enabled corruption checking"
         );
@@ -245,7 +249,7 @@ async fn tick(ticks: &mut Option<tokio::time::Interval>) {
 async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
     let own_id = context.cluster.member_id;
     let own = hash(&context.store, 0).await.map_err(|e| e.to_string())?;
-    let ids = other_ids(context);
+    let ids = context.cluster.other_ids();
     let answers = ask(context.raft.peers(), &ids, own.hash_revision, timeout).await;
     // After the barrier, this member has applied everything that the peers had when they answered.
     let barrier = context.raft.read_barrier().await;
@@ -270,7 +274,7 @@ async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
                 leader_compact_revision = now.compact_revision,
                 follower_revision = hash.current_revision,
                 follower_compact_revision = hash.compact_revision,
-                follower_peer_id = %format!("{:x}", answer.member_id),
+                follower_peer_id = %answer.member_id,
                 "revision from follower must be less than or equal to leader's"
             );
             raise(context, answer.member_id).await;
@@ -289,7 +293,7 @@ async fn check_now(context: &Context, timeout: Duration) -> Result<(), String> {
 /// agree on one. Returns the newest revision that is now checked.
 async fn check_compactions(context: &Context, timeout: Duration, checked: i64) -> i64 {
     let own_id = context.cluster.member_id;
-    let ids = other_ids(context);
+    let ids = context.cluster.other_ids();
     let left = context.store.compaction_hashes();
     let unchecked = left.iter().filter(|hash| hash.hash_revision > checked);
     for own in unchecked {
@@ -320,30 +324,30 @@ async fn check_compactions(context: &Context, timeout: Duration, checked: i64) -
 /// Raises the alarm for each member that differs. Returns true on a mismatch.
 async fn raise_alarms(
     context: &Context,
-    hashes: &[(u64, u32)],
+    hashes: &[(MemberId, u32)],
     members: usize,
     own: &HashKv,
 ) -> bool {
     // Leave out members that already have the alarm: their hash could outvote a healthy one while
     // another member is unreachable.
     let known = context.alarms.get(pb::AlarmType::Corrupt as i32);
-    let trusted: Vec<(u64, u32)> = hashes
+    let trusted: Vec<(MemberId, u32)> = hashes
         .iter()
-        .filter(|(id, _)| known.iter().all(|alarm| alarm.member_id != *id))
+        .filter(|(id, _)| known.iter().all(|alarm| alarm.member_id != id.0))
         .copied()
         .collect();
     let wrong = match compare_hashes(&trusted, members) {
         Verdict::Equal => return false,
         Verdict::Corrupt(wrong) => wrong,
-        Verdict::Undecided => vec![0],
+        Verdict::Undecided => vec![UNDECIDED],
     };
     tracing::error!(
-        leader_id = %format!("{:x}", context.cluster.member_id),
+        leader_id = %context.cluster.member_id,
         leader_revision = own.hash_revision,
         leader_compact_revision = own.compact_revision,
         leader_hash = own.hash,
         peer_ids = %ids_text(&wrong),
-        quorum_exist = wrong != [0],
+        quorum_exist = wrong != [UNDECIDED],
         "Detected hash mismatch"
     );
     for id in wrong {
@@ -352,16 +356,16 @@ async fn raise_alarms(
     true
 }
 
-async fn raise(context: &Context, member_id: u64) {
+async fn raise(context: &Context, member_id: MemberId) {
     let known = context.alarms.get(pb::AlarmType::Corrupt as i32);
-    if known.iter().any(|alarm| alarm.member_id == member_id) {
+    if known.iter().any(|alarm| alarm.member_id == member_id.0) {
         return;
     }
     let request = pb::InternalRaftRequest {
         header: Some(context.ids.header()),
         alarm: Some(pb::AlarmRequest {
             action: AlarmAction::Activate as i32,
-            member_id,
+            member_id: member_id.0,
             alarm: pb::AlarmType::Corrupt as i32,
         }),
         ..Default::default()
@@ -371,14 +375,8 @@ async fn raise(context: &Context, member_id: u64) {
     }
 }
 
-fn other_ids(context: &Context) -> Vec<u64> {
-    let members = context.cluster.members();
-    let ids = members.iter().map(|member| member.id);
-    ids.filter(|id| *id != context.cluster.member_id).collect()
-}
-
-fn ids_text(ids: &[u64]) -> String {
-    let texts: Vec<String> = ids.iter().map(|id| format!("{id:x}")).collect();
+fn ids_text(ids: &[MemberId]) -> String {
+    let texts: Vec<String> = ids.iter().map(ToString::to_string).collect();
     texts.join(",")
 }
 
@@ -397,27 +395,42 @@ async fn hash(store: &Arc<Store>, revision: i64) -> Result<HashKv, ReadError> {
 mod tests {
     use super::*;
 
+    fn with_ids(hashes: &[(u64, u32)]) -> Vec<(MemberId, u32)> {
+        hashes
+            .iter()
+            .map(|&(id, hash)| (MemberId(id), hash))
+            .collect()
+    }
+
     #[test]
     fn a_majority_of_all_members_decides_which_is_corrupt() {
         for (hashes, members, expected) in [
             (&[(1, 7)][..], 1, Verdict::Equal),
             (&[(1, 7), (2, 7)], 3, Verdict::Equal),
-            (&[(1, 7), (2, 7), (3, 8)], 3, Verdict::Corrupt(vec![3])),
+            (
+                &[(1, 7), (2, 7), (3, 8)],
+                3,
+                Verdict::Corrupt(vec![MemberId(3)]),
+            ),
             // The leader itself may be corrupt.
-            (&[(1, 8), (2, 7), (3, 7)], 3, Verdict::Corrupt(vec![1])),
+            (
+                &[(1, 8), (2, 7), (3, 7)],
+                3,
+                Verdict::Corrupt(vec![MemberId(1)]),
+            ),
             (&[(1, 7), (2, 8)], 2, Verdict::Undecided),
             (&[(1, 7), (2, 8)], 3, Verdict::Undecided),
             (&[(1, 7), (2, 8), (3, 9)], 3, Verdict::Undecided),
             (
                 &[(1, 7), (2, 8), (3, 7), (4, 9), (5, 7)],
                 5,
-                Verdict::Corrupt(vec![2, 4]),
+                Verdict::Corrupt(vec![MemberId(2), MemberId(4)]),
             ),
             // Two that do not answer could be on either side.
             (&[(1, 7), (2, 8), (3, 7)], 5, Verdict::Undecided),
         ] {
             assert_eq!(
-                compare_hashes(hashes, members),
+                compare_hashes(&with_ids(hashes), members),
                 expected,
                 "{hashes:?} of {members}"
             );
@@ -433,7 +446,7 @@ mod tests {
             current_revision: 9,
         };
         let answer = |member_id, hash, compact_revision| Answer {
-            member_id,
+            member_id: MemberId(member_id),
             hash: Ok(PeerHash {
                 hash,
                 compact_revision,
@@ -441,10 +454,13 @@ mod tests {
             }),
         };
         let silent = Answer {
-            member_id: 4,
+            member_id: MemberId(4),
             hash: Err("compacted".to_owned()),
         };
         let answers = [answer(2, 7, 3), answer(3, 8, 4), silent];
-        assert_eq!(comparable(1, &own, &answers), [(1, 7), (2, 7)]);
+        assert_eq!(
+            comparable(MemberId(1), &own, &answers),
+            with_ids(&[(1, 7), (2, 7)])
+        );
     }
 }

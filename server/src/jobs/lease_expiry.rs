@@ -31,12 +31,14 @@ pub async fn follow_leadership(
 ) {
     let mut changes = raft.changes();
     let mut led_term = None;
-    let mut leader = 0;
+    let mut leader = None;
     loop {
         let now = raft.status().leader;
-        if now != leader && now != 0 {
+        if now != leader
+            && let Some(leader_id) = now
+        {
             crate::metrics::leader_changed();
-            tracing::info!(leader_id = %format!("{now:x}"), "raft leader changed");
+            tracing::info!(%leader_id, "raft leader changed");
         }
         leader = now;
         let term = raft.is_leader().then(|| raft.status().term);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
@@ -30,7 +31,7 @@ pub async fn follow_members(cluster: Arc<Cluster>, raft: Arc<RaftNode>, stop: Ca
         changes.mark_unchanged();
         let members = cluster.members();
         for member in &members {
-            peers.set(member.id, &member.peer_ur_ls);
+            peers.set(MemberId(member.id), &member.peer_ur_ls);
         }
         peers.retain(&|id| !cluster.is_removed(id));
         if cluster.is_removed(cluster.member_id) {

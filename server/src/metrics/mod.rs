@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use ballast_api::{API_VERSION, CLUSTER_VERSION};
+use ballast_api::{API_VERSION, CLUSTER_VERSION, MemberId};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
@@ -240,7 +240,7 @@ pub struct GateState {
 }
 
 /// Registers all metrics, so that a scrape shows those still at zero, and sets the constant ones.
-pub fn start(member_id: u64, extensive: bool, feature_gates: &[GateState]) {
+pub fn start(member_id: MemberId, extensive: bool, feature_gates: &[GateState]) {
     touch_counters();
     touch_gauges();
     LazyLock::force(&LEASE_TTLS);
@@ -249,8 +249,7 @@ pub fn start(member_id: u64, extensive: bool, feature_gates: &[GateState]) {
     grpc::start(extensive);
     timed::start();
     disk::start();
-    // etcd reports 1 for a store that has never had a user.
-    let id = format!("{member_id:x}");
+    let id = member_id.to_string();
     constant(
         "etcd_server_id",
         "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",

@@ -5,6 +5,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use ballast_api::MemberId;
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     exponential_buckets,
@@ -158,19 +159,20 @@ pub struct SnapshotTimer {
 }
 
 impl SnapshotTimer {
-    pub fn sending(peer: &str) -> Self {
+    pub fn sending(peer: MemberId) -> Self {
         Self::new(&SNAPSHOTS_SENT, peer)
     }
 
-    pub fn receiving(peer: &str) -> Self {
+    pub fn receiving(peer: MemberId) -> Self {
         Self::new(&SNAPSHOTS_RECEIVED, peer)
     }
 
-    fn new(counted: &'static Snapshots, peer: &str) -> Self {
-        counted.in_flight.with_label_values(&[peer]).inc();
+    fn new(counted: &'static Snapshots, peer: MemberId) -> Self {
+        let peer = peer.to_string();
+        counted.in_flight.with_label_values(&[peer.as_str()]).inc();
         Self {
             counted,
-            peer: peer.to_owned(),
+            peer,
             began: Clock::default().now(),
             done: false,
         }
@@ -208,8 +210,8 @@ pub struct PeerMetrics {
 }
 
 impl PeerMetrics {
-    pub fn new(local: u64, remote: u64) -> Self {
-        let (local, remote) = (format!("{local:x}"), format!("{remote:x}"));
+    pub fn new(local: MemberId, remote: MemberId) -> Self {
+        let (local, remote) = (local.to_string(), remote.to_string());
         let both = [local.as_str(), remote.as_str()];
         let remote = [remote.as_str()];
         Self {
@@ -249,11 +251,11 @@ impl PeerMetrics {
 }
 
 /// Sets `etcd_network_known_peers`: 1 for each member, this one included, and 0 for removed ones.
-pub fn set_members(local: u64, members: &[u64], removed: &[u64]) {
-    let local = format!("{local:x}");
+pub fn set_members(local: MemberId, members: &[MemberId], removed: &[MemberId]) {
+    let local = local.to_string();
     for (ids, known) in [(members, 1), (removed, 0)] {
         for id in ids {
-            let remote = format!("{id:x}");
+            let remote = id.to_string();
             KNOWN
                 .with_label_values(&[local.as_str(), remote.as_str()])
                 .set(known);

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb::Member;
 use ballast_storage::LogPosition;
 use prost::Message;
@@ -104,7 +105,7 @@ pub(super) fn encode(target: &Target, LogPosition { term, index }: LogPosition) 
 }
 
 fn member_node(member: &Member) -> (String, Value) {
-    let id = format!("{:x}", member.id);
+    let id = MemberId(member.id).to_string();
     let path = format!("/0/members/{id}");
     let leaf =
         |name, value: Value| json!({"Path": format!("{path}/{name}"), "Value": value.to_string()});

@@ -17,6 +17,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::LogPosition;
 use bytes::Bytes;
 use prost::Message;
@@ -346,8 +347,8 @@ fn has_unwritten_sector(bytes: &[u8], offset: u64) -> bool {
 
 /// The log of a member whose whole state is a snapshot at `at`.
 pub(super) fn new_segment(
-    cluster_id: u64,
-    member_id: u64,
+    ClusterId(cluster_id): ClusterId,
+    MemberId(member_id): MemberId,
     voters: Vec<u64>,
     at: LogPosition,
 ) -> Vec<u8> {

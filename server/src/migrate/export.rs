@@ -66,7 +66,7 @@ pub(crate) fn export(source: &Path, wal_dir: Option<&Path>, target: &Target) -> 
     write(&wal, etcd_wal::FIRST_SEGMENT, &segment)?;
     staging.publish()?;
     Ok(format!(
-        "{text}exported revision {revision}, cluster ID {cluster_id:x}; \
+        "{text}exported revision {revision}, cluster ID {cluster_id}; \
          etcd's --quota-backend-bytes must exceed {bytes}\n"
     ))
 }

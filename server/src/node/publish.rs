@@ -28,7 +28,7 @@ impl Node {
             .is_none_or(|member| member.name != config.name || member.client_ur_ls != client_urls)
         {
             let request = membershippb::ClusterMemberAttrSetRequest {
-                member_id: cluster.member_id,
+                member_id: cluster.member_id.0,
                 member_attributes: Some(membershippb::Attributes {
                     name: config.name.clone(),
                     client_urls,
@@ -40,7 +40,7 @@ impl Node {
             })
             .await?;
             tracing::info!(
-                local_member_id = %format!("{:x}", cluster.member_id),
+                local_member_id = %cluster.member_id,
                 "published local member to cluster through raft"
             );
         }

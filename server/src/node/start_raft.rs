@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb as pb;
 
 use super::StartError;
@@ -34,23 +35,19 @@ pub(super) async fn start_raft(
         Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
     let peers = Arc::new(Peers::new(local, dial, Clock::default()));
     for member in identity.known.iter().chain(&replica.cluster.members()) {
-        peers.set(member.id, &member.peer_ur_ls);
+        peers.set(MemberId(member.id), &member.peer_ur_ls);
     }
     if config.gate(gates::INITIAL_CORRUPT_CHECK) && replica.store.applied().index > 0 {
         let own_id = replica.cluster.member_id;
-        let members = replica.cluster.members();
-        let ids: Vec<u64> = members
-            .iter()
-            .map(|member| member.id)
-            .filter(|id| *id != own_id)
-            .collect();
+        let ids = replica.cluster.other_ids();
         let timeout = config.corruption.timeout;
         let checked =
             corruption_check::check_at_start(own_id, &replica.store, &peers, &ids, timeout);
         checked.await.map_err(StartError::Corrupt)?;
     }
     let founders = identity.founds.then(|| {
-        let node = |member: &pb::Member| (member.id, PeerNode::at(member.peer_ur_ls.clone()));
+        let node =
+            |member: &pb::Member| (MemberId(member.id), PeerNode::at(member.peer_ur_ls.clone()));
         replica.cluster.members().iter().map(node).collect()
     });
     let options = RaftOptions {

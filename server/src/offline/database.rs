@@ -80,7 +80,7 @@ pub(crate) fn assign(store: &Store, hash: HashKv, target: &Target) -> Result<Str
     save_identity(store, &identity)?;
     store.close()?;
     Ok(format!(
-        "revision {}, hash {}, {} leases, cluster ID {cluster_id:x}",
+        "revision {}, hash {}, {} leases, cluster ID {cluster_id}",
         hash.hash_revision,
         hash.hash,
         leases.len()

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use ballast_api::ballastpeerpb as peerpb;
 use ballast_api::etcdserverpb::Member;
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
 use ballast_storage::schema::{Table, meta};
 use ballast_storage::{LogPosition, StorageError};
@@ -58,10 +59,10 @@ pub(crate) enum RebuildError {
     #[error("found no leader among the other members: {0}")]
     NoLeader(String),
     #[error(
-        "most members do not agree with the leader {leader:x}, or are unreachable: start them, \
+        "most members do not agree with the leader {leader}, or are unreachable: start them, \
          or move leadership to a healthy member; a rebuild needs at least three members"
     )]
-    LeaderWrong { leader: u64 },
+    LeaderWrong { leader: MemberId },
     #[error("failed to receive the leader's snapshot: {0}")]
     Snapshot(String),
     #[error("the leader's applied index is behind this member's: retry once it has caught up")]
@@ -104,9 +105,10 @@ async fn replace(
         let Ok(member) = Member::decode(stored) else {
             continue;
         };
-        if member.id != identity.member_id {
-            peers.set(member.id, &member.peer_ur_ls);
-            others.push(member.id);
+        let id = MemberId(member.id);
+        if id != identity.member_id {
+            peers.set(id, &member.peer_ur_ls);
+            others.push(id);
         }
     }
     let own_applied = store.applied();
@@ -146,8 +148,8 @@ fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, RebuildError> 
     };
     match (id(meta::CLUSTER_ID), id(meta::MEMBER_ID)) {
         (Some(cluster_id), Some(member_id)) => Ok(MemberIdentity {
-            cluster_id,
-            member_id,
+            cluster_id: ClusterId(cluster_id),
+            member_id: MemberId(member_id),
         }),
         _ => Err(RebuildError::NoIdentity {
             path: path.to_owned(),
@@ -158,8 +160,8 @@ fn identity(store: &Store, path: &Path) -> Result<MemberIdentity, RebuildError> 
 /// Requests a snapshot from each member in turn; only the leader accepts. Returns its ID too.
 async fn request_snapshot(
     peers: &Peers,
-    others: &[u64],
-) -> Result<(u64, Streaming<peerpb::SnapshotPart>), RebuildError> {
+    others: &[MemberId],
+) -> Result<(MemberId, Streaming<peerpb::SnapshotPart>), RebuildError> {
     let mut refusals = Vec::new();
     for id in others {
         let Some(mut client) = peers.client(*id, Purpose::Snapshot) else {
@@ -170,7 +172,7 @@ async fn request_snapshot(
         };
         match client.fetch_snapshot(request).await {
             Ok(parts) => return Ok((*id, parts.into_inner())),
-            Err(status) => refusals.push(format!("{id:x}: {}", status.message())),
+            Err(status) => refusals.push(format!("{id}: {}", status.message())),
         }
     }
     Err(RebuildError::NoLeader(refusals.join("; ")))
@@ -179,8 +181,8 @@ async fn request_snapshot(
 /// Checks that a majority of members have the leader's hash at the leader's revision.
 async fn check_leader(
     peers: &Peers,
-    leader: u64,
-    others: &[u64],
+    leader: MemberId,
+    others: &[MemberId],
     timeout: Duration,
 ) -> Result<(), RebuildError> {
     // Ask the leader first, to learn the revision.

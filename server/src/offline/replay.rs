@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use ballast_api::etcdserverpb::InternalRaftRequest;
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::mvcc::Store;
 
 use crate::apply::{Applier, Apply as _};
@@ -23,8 +24,8 @@ pub(crate) struct Replay(Applier);
 impl Replay {
     pub(crate) fn new(store: &Arc<Store>) -> Result<Self> {
         let no_member = Identity {
-            cluster_id: 0,
-            member_id: 0,
+            cluster_id: ClusterId(0),
+            member_id: MemberId(0),
             founds: false,
             known: Vec::new(),
         };

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use ballast_api::etcdserverpb::Member;
+use ballast_api::{ClusterId, MemberId};
 
 use crate::cluster;
 
@@ -10,7 +11,7 @@ use crate::cluster;
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) data_dir: PathBuf,
-    pub(crate) member_id: u64,
+    pub(crate) member_id: MemberId,
     pub(crate) members: Vec<Member>,
 }
 
@@ -21,7 +22,7 @@ impl Target {
 
     /// Without `contents` this is etcd's cluster ID. With numbers that describe the data, members
     /// that were given different data refuse each other; Raft would take them to be equal.
-    pub(crate) fn cluster_id(&self, contents: &[u64]) -> u64 {
-        cluster::cluster_id(&[&self.member_ids(), contents].concat())
+    pub(crate) fn cluster_id(&self, contents: &[u64]) -> ClusterId {
+        cluster::cluster_id(&self.members, contents)
     }
 }

@@ -9,6 +9,7 @@
 //!
 //! etcd: checkClusterCompatibilityFromHeader in server/etcdserver/api/rafthttp.
 
+use ballast_api::{ClusterId, MemberId};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Code, Request, Status};
@@ -25,8 +26,8 @@ const MEMBER_ID_MISMATCH: &str = "member ID mismatch";
 /// A member of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberIdentity {
-    pub cluster_id: u64,
-    pub member_id: u64,
+    pub cluster_id: ClusterId,
+    pub member_id: MemberId,
 }
 
 /// An interceptor that adds the cluster, sender and receiver ids to each request.
@@ -38,14 +39,12 @@ pub struct IdentityHeader {
 }
 
 impl IdentityHeader {
-    pub fn new(identity: MemberIdentity, to: u64) -> Self {
-        let value = |id: u64| {
-            MetadataValue::try_from(format!("{id:x}")).expect("hexadecimal digits are ASCII")
-        };
+    pub fn new(identity: MemberIdentity, to: MemberId) -> Self {
+        let value = |id: String| MetadataValue::try_from(id).expect("hexadecimal digits are ASCII");
         Self {
-            cluster: value(identity.cluster_id),
-            from: value(identity.member_id),
-            to: value(to),
+            cluster: value(identity.cluster_id.to_string()),
+            from: value(identity.member_id.to_string()),
+            to: value(to.to_string()),
         }
     }
 }
@@ -64,8 +63,8 @@ impl Interceptor for IdentityHeader {
 pub fn check(
     metadata: &MetadataMap,
     own: MemberIdentity,
-    is_removed: impl FnOnce(u64) -> bool,
-) -> Result<u64, Status> {
+    is_removed: impl FnOnce(MemberId) -> bool,
+) -> Result<MemberId, Status> {
     let id = |name: &str| {
         let value = metadata.get(name)?.to_str().ok()?;
         u64::from_str_radix(value, 16).ok()
@@ -75,27 +74,28 @@ pub fn check(
             "the peer request has no valid cluster and member IDs",
         ));
     };
+    let (cluster, from, to) = (ClusterId(cluster), MemberId(from), MemberId(to));
     if cluster != own.cluster_id {
         tracing::error!(
-            remote_peer_id = %format!("{from:x}"),
-            remote_cluster_id = %format!("{cluster:x}"),
-            local_cluster_id = %format!("{:x}", own.cluster_id),
+            remote_peer_id = %from,
+            remote_cluster_id = %cluster,
+            local_cluster_id = %own.cluster_id,
             "request cluster ID mismatch"
         );
         return Err(Status::failed_precondition(CLUSTER_ID_MISMATCH));
     }
     if is_removed(from) {
         tracing::warn!(
-            remote_peer_id = %format!("{from:x}"),
+            remote_peer_id = %from,
             "rejected a request from a removed member; stop that member"
         );
         return Err(Status::failed_precondition(REMOVED));
     }
     if to != own.member_id {
         tracing::error!(
-            remote_peer_id = %format!("{from:x}"),
-            requested_member_id = %format!("{to:x}"),
-            local_member_id = %format!("{:x}", own.member_id),
+            remote_peer_id = %from,
+            requested_member_id = %to,
+            local_member_id = %own.member_id,
             "request member ID mismatch; another member's peer URL points to this member, check `member list`"
         );
         return Err(Status::failed_precondition(MEMBER_ID_MISMATCH));
@@ -121,20 +121,20 @@ mod tests {
     #[test]
     fn requests_with_wrong_ids_or_from_removed_members_are_rejected() {
         let own = MemberIdentity {
-            cluster_id: 1,
-            member_id: 2,
+            cluster_id: ClusterId(1),
+            member_id: MemberId(2),
         };
         let check_request = |cluster_id, member_id, to| {
             let identity = MemberIdentity {
-                cluster_id,
-                member_id,
+                cluster_id: ClusterId(cluster_id),
+                member_id: MemberId(member_id),
             };
-            let request = IdentityHeader::new(identity, to)
+            let request = IdentityHeader::new(identity, MemberId(to))
                 .call(Request::new(()))
                 .unwrap();
-            check(request.metadata(), own, |id| id == 9)
+            check(request.metadata(), own, |id| id == MemberId(9))
         };
-        assert_eq!(check_request(1, 7, 2).unwrap(), 7);
+        assert_eq!(check_request(1, 7, 2).unwrap(), MemberId(7));
         assert!(is_unknown_member(&check_request(3, 7, 2).unwrap_err()));
         assert!(is_unknown_member(&check_request(1, 7, 4).unwrap_err()));
         assert!(is_removed_member(&check_request(1, 9, 2).unwrap_err()));

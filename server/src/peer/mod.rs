@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::peer_client::PeerClient;
 use parking_lot::RwLock;
 use tonic::service::interceptor::InterceptedService;
@@ -111,7 +112,7 @@ pub struct Peers {
     pub identity: MemberIdentity,
     dial: Dial,
     clock: Clock,
-    known: RwLock<HashMap<u64, PeerState>>,
+    known: RwLock<HashMap<MemberId, PeerState>>,
     requests_received: AtomicU64,
 }
 
@@ -143,7 +144,7 @@ impl Peers {
 
     /// Sets a member's peer URLs, and reconnects if they changed. The member listens on new URLs
     /// only after a restart, so this process keeps the previous ones as a fallback.
-    pub fn set(&self, id: u64, urls: &[String]) {
+    pub fn set(&self, id: MemberId, urls: &[String]) {
         if id == self.identity.member_id || urls.is_empty() {
             return;
         }
@@ -163,7 +164,7 @@ impl Peers {
         let refused = |url: &String| Url::parse(url).is_ok_and(|url| self.dial.refuses(&url));
         if urls.iter().all(refused) {
             tracing::warn!(
-                remote_peer_id = %format!("{id:x}"),
+                remote_peer_id = %id,
                 urls = %urls.join(","),
                 "not connecting to a member without a TLS peer URL, because this member requires peer certificates"
             );
@@ -184,7 +185,7 @@ impl Peers {
             .collect();
         let urls = urls.to_vec();
         let peer = if let Some(before) = before {
-            tracing::info!(remote_peer_id = %format!("{id:x}"), urls = %urls.join(","), "updated remote peer");
+            tracing::info!(remote_peer_id = %id, urls = %urls.join(","), "updated remote peer");
             PeerState {
                 urls,
                 dial_urls,
@@ -192,7 +193,7 @@ impl Peers {
                 ..before
             }
         } else {
-            tracing::info!(remote_peer_id = %format!("{id:x}"), urls = %urls.join(","), "added remote peer");
+            tracing::info!(remote_peer_id = %id, urls = %urls.join(","), "added remote peer");
             PeerState {
                 urls,
                 dial_urls,
@@ -212,18 +213,18 @@ impl Peers {
         tls.is_none_or(|tls| tls.admits_plaintext_members())
     }
 
-    pub fn remove(&self, id: u64) {
+    pub fn remove(&self, id: MemberId) {
         if let Some(peer) = self.known.write().remove(&id) {
             if peer.active_since.is_some() {
                 peer.metrics.became_inactive();
             }
-            tracing::info!(removed_remote_peer_id = %format!("{id:x}"), "removed remote peer");
+            tracing::info!(removed_remote_peer_id = %id, "removed remote peer");
         }
     }
 
     /// Removes the peers for which `ids` returns false.
-    pub fn retain(&self, ids: &dyn Fn(u64) -> bool) {
-        let gone: Vec<u64> = self
+    pub fn retain(&self, ids: &dyn Fn(MemberId) -> bool) {
+        let gone: Vec<MemberId> = self
             .known
             .read()
             .keys()
@@ -236,24 +237,24 @@ impl Peers {
     }
 
     /// None if the member's URLs are unknown.
-    pub fn client(&self, id: u64, purpose: Purpose) -> Option<Client> {
+    pub fn client(&self, id: MemberId, purpose: Purpose) -> Option<Client> {
         let known = self.known.read();
         let slot = PURPOSES.iter().position(|other| *other == purpose)?;
         Some(known.get(&id)?.clients[slot].clone())
     }
 
-    pub fn ids(&self) -> Vec<u64> {
+    pub fn ids(&self) -> Vec<MemberId> {
         self.known.read().keys().copied().collect()
     }
 
     /// Records that a member replied to a request.
-    pub fn record_reply(&self, id: u64) {
+    pub fn record_reply(&self, id: MemberId) {
         self.mark_active(id, true);
     }
 
     /// Records a request from a member. It proves only the inbound direction, so after a failed
     /// request only a reply makes the member active again.
-    pub fn record_request(&self, id: u64) {
+    pub fn record_request(&self, id: MemberId) {
         self.requests_received.fetch_add(1, Ordering::Relaxed);
         self.mark_active(id, false);
     }
@@ -263,7 +264,7 @@ impl Peers {
         self.requests_received.load(Ordering::Relaxed)
     }
 
-    fn mark_active(&self, id: u64, answered: bool) {
+    fn mark_active(&self, id: MemberId, answered: bool) {
         let becomes_active =
             |peer: &PeerState| peer.active_since.is_none() && (answered || !peer.unanswered);
         if !self.known.read().get(&id).is_some_and(becomes_active) {
@@ -275,36 +276,36 @@ impl Peers {
             peer.active_since = Some(self.clock.now());
             peer.unanswered = false;
             peer.metrics.became_active();
-            tracing::info!(peer_id = %format!("{id:x}"), "peer became active");
+            tracing::info!(peer_id = %id, "peer became active");
         }
     }
 
     /// Records that a request to a member failed.
-    pub fn record_failure(&self, id: u64, why: &dyn std::fmt::Display) {
+    pub fn record_failure(&self, id: MemberId, why: &dyn std::fmt::Display) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.unanswered = true;
             peer.metrics.send_failed();
             if peer.active_since.take().is_some() {
                 peer.metrics.became_inactive();
-                tracing::warn!(peer_id = %format!("{id:x}"), error = %why, "peer became inactive (message send to peer failed)");
+                tracing::warn!(peer_id = %id, error = %why, "peer became inactive (message send to peer failed)");
             }
         }
     }
 
     /// Counts bytes sent to a member.
-    pub fn sent(&self, id: u64, bytes: usize) {
+    pub fn sent(&self, id: MemberId, bytes: usize) {
         if let Some(peer) = self.known.read().get(&id) {
             peer.metrics.sent(bytes);
         }
     }
 
-    pub fn received(&self, id: u64, bytes: usize) {
+    pub fn received(&self, id: MemberId, bytes: usize) {
         if let Some(peer) = self.known.read().get(&id) {
             peer.metrics.received(bytes);
         }
     }
 
-    fn record_ping(&self, id: u64, took: Duration, supports_auth: bool) {
+    fn record_ping(&self, id: MemberId, took: Duration, supports_auth: bool) {
         if let Some(peer) = self.known.write().get_mut(&id) {
             peer.supports_auth = Some(supports_auth);
             peer.metrics.answered_in(took);
@@ -312,19 +313,19 @@ impl Peers {
     }
 
     /// When the member became reachable. None if it is unreachable.
-    pub fn active_since(&self, id: u64) -> Option<Instant> {
+    pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.known.read().get(&id)?.active_since
     }
 
     /// The members that did not answer the last request to them.
-    pub fn unreachable(&self) -> Vec<u64> {
+    pub fn unreachable(&self) -> Vec<MemberId> {
         let known = self.known.read();
         let silent = known.iter().filter(|(_, peer)| peer.unanswered);
         silent.map(|(id, _)| *id).collect()
     }
 
     /// The members whose release had no authentication when they last answered.
-    pub fn without_auth(&self) -> Vec<u64> {
+    pub fn without_auth(&self) -> Vec<MemberId> {
         let known = self.known.read();
         let old = known
             .iter()
@@ -344,24 +345,26 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
+    use ballast_api::ClusterId;
+
     use super::*;
 
     /// Otherwise the peer would flap between active and inactive on a one-way link.
     #[tokio::test]
     async fn a_peer_that_sends_requests_but_does_not_reply_stays_inactive() {
         let identity = MemberIdentity {
-            cluster_id: 1,
-            member_id: 2,
+            cluster_id: ClusterId(1),
+            member_id: MemberId(2),
         };
         let dial = Dial::new(None, Duration::from_secs(1));
         let peers = Peers::new(identity, dial, Clock::default());
-        peers.set(3, &["http://127.0.0.1:1".to_owned()]);
-        peers.record_request(3);
+        peers.set(MemberId(3), &["http://127.0.0.1:1".to_owned()]);
+        peers.record_request(MemberId(3));
         assert_eq!(peers.active(), 1);
-        peers.record_failure(3, &"refused");
-        peers.record_request(3);
+        peers.record_failure(MemberId(3), &"refused");
+        peers.record_request(MemberId(3));
         assert_eq!(peers.active(), 0);
-        peers.record_reply(3);
+        peers.record_reply(MemberId(3));
         assert_eq!(peers.active(), 1);
     }
 }

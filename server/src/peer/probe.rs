@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::{PingReply, PingRequest};
 use tonic::{Response, Status};
 
@@ -52,15 +53,15 @@ pub(crate) async fn ping(client: &mut Client, timeout: Duration) -> Result<PingR
 
 /// Asks a member which members it cannot reach, after a new attempt to reach this one. None if it
 /// does not reply.
-pub(crate) async fn unreachable_from(peers: &Peers, id: u64) -> Option<Vec<u64>> {
+pub(crate) async fn unreachable_from(peers: &Peers, id: MemberId) -> Option<Vec<MemberId>> {
     let mut client = peers.client(id, Purpose::Control)?;
     let request = PingRequest { call_back: true };
     let reply = send(&mut client, request, 2 * PING_TIMEOUT).await.ok()?;
-    Some(reply.unreachable)
+    Some(reply.unreachable.into_iter().map(MemberId).collect())
 }
 
 /// Probes a member now, without waiting for its turn.
-pub(crate) async fn refresh(peers: &Peers, id: u64) {
+pub(crate) async fn refresh(peers: &Peers, id: MemberId) {
     probe(peers, id, Duration::MAX).await;
 }
 
@@ -76,7 +77,7 @@ async fn send(
 
 /// Whether a member's release has auth commands. `None` if it has never answered this process.
 /// Unless the member is known to have them, it is asked now if `ask` is set or it seems to be up.
-pub async fn supports_auth(peers: &Peers, id: u64, ask: bool) -> Option<bool> {
+pub async fn supports_auth(peers: &Peers, id: MemberId, ask: bool) -> Option<bool> {
     let last = || {
         let known = peers.known.read();
         known
@@ -91,7 +92,7 @@ pub async fn supports_auth(peers: &Peers, id: u64, ask: bool) -> Option<bool> {
 }
 
 /// Returns true if the peer reports that this member was removed.
-async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
+async fn probe(peers: &Peers, id: MemberId, slow_after: Duration) -> bool {
     let Some(mut client) = peers.client(id, Purpose::Control) else {
         return false;
     };
@@ -108,7 +109,7 @@ async fn probe(peers: &Peers, id: u64, slow_after: Duration) -> bool {
                 && let Some(suppressed) = SLOW.pass(now)
             {
                 tracing::warn!(
-                    remote_peer_id = %format!("{id:x}"),
+                    remote_peer_id = %id,
                     ?took,
                     suppressed,
                     "peer is slow to respond; check the network latency and the peer's load"

@@ -24,6 +24,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::MembershipRecord;
 use ballast_api::ballastpeerpb::membership_record::{Node, Voters};
 use ballast_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
@@ -100,8 +101,8 @@ impl PeerNode {
     }
 }
 
-/// The members of a cluster, by id.
-pub type Nodes = BTreeMap<u64, PeerNode>;
+/// The members of a cluster, by openraft's node id.
+pub(crate) type Nodes = BTreeMap<u64, PeerNode>;
 
 /// openraft requires serde for these types. The impls fail, so that only the encoding below is
 /// used.
@@ -354,8 +355,8 @@ pub(crate) fn decode_stored(bytes: &[u8]) -> Result<Stored, DecodeError> {
 }
 
 /// The payload of a membership entry that makes `member_id` the only voter.
-pub(crate) fn single_voter_payload(member_id: u64, node: PeerNode) -> Bytes {
-    let members = Nodes::from([(member_id, node)]);
+pub(crate) fn single_voter_payload(member_id: MemberId, node: PeerNode) -> Bytes {
+    let members = Nodes::from([(member_id.0, node)]);
     let membership = Membership::from(members);
     Bytes::from(membership_bytes(&membership, LogPosition::default()).encode_to_vec())
 }
@@ -396,7 +397,7 @@ mod tests {
         // Field 2047, with the value 1.
         let field = &b"\xf8\x7f\x01"[..];
         let put = &b"\x22\x03\x0a\x01k"[..];
-        let members = &single_voter_payload(1, PeerNode::default())[..];
+        let members = &single_voter_payload(MemberId(1), PeerNode::default())[..];
         for (kind, payload, why) in [
             (0x11, vec![put], "format 1"),
             (9, vec![], "kind 9"),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ballast_api::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{Instant as _, ServerState};
@@ -126,7 +127,7 @@ impl LeaderContact {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct LeadershipView {
-    leader: u64,
+    leader: Option<MemberId>,
     term: u64,
     is_learner: bool,
     leads: bool,
@@ -182,7 +183,7 @@ impl RaftNode {
     }
 
     fn leadership_view(&self, server: &RaftServerMetrics<TypeConfig>) -> LeadershipView {
-        let me = self.member_id;
+        let me = self.member_id.0;
         let term = server.vote.leader_id.term;
         let elected = server.state == ServerState::Leader && server.vote.committed;
         let (committed, effective) = (
@@ -199,12 +200,12 @@ impl RaftNode {
             && self.wal.term_of(applied) == Some(term)
             && (only_voter || self.has_quorum_contact());
         let leader = if leads {
-            me
+            Some(self.member_id)
         } else {
             let other = server.current_leader.filter(|leader| *leader != me);
             other
                 .filter(|_| self.leadership.contact.within(self.timeouts.election))
-                .unwrap_or_default()
+                .map(MemberId)
         };
         let membership = committed.membership();
         let is_learner = membership
@@ -230,18 +231,18 @@ impl RaftNode {
         if failed {
             return ProposeError::LeaderFailed;
         }
-        let reached = |id: u64| {
+        let reached = |id: MemberId| {
             let since = self.peers().active_since(id);
             since.is_some_and(|since| since < began)
         };
         let leader = self.leadership.status().leader;
-        let lost = if leader == self.member_id {
+        let lost = if leader == Some(self.member_id) {
             let others = self.other_voters();
             let reached = others.iter().filter(|id| reached(**id)).count();
             // Half of the other voters and this member make a quorum.
             reached < others.len().div_ceil(2)
         } else {
-            leader != 0 && !reached(leader)
+            leader.is_some_and(|leader| !reached(leader))
         };
         if lost {
             ProposeError::ConnectionLost
@@ -273,7 +274,7 @@ impl RaftNode {
             is_learner: view.is_learner,
             ..self.status()
         };
-        if view.leader != 0 && view.leader != leadership.status().leader {
+        if view.leader.is_some() && view.leader != leadership.status().leader {
             *leadership.elected_at.lock() = Some(Clock::default().now());
         }
         leadership.published.send_if_modified(|current| {

@@ -16,10 +16,12 @@
 //! running.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use ballast_api::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
@@ -38,13 +40,32 @@ const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKS_BEFORE_WARNING: u32 = 100;
 
 /// A membership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Change {
-    AddVoter { id: u64, urls: Vec<String> },
-    AddLearner { id: u64, urls: Vec<String> },
-    Promote { id: u64 },
-    Remove { id: u64 },
-    Update { id: u64, urls: Vec<String> },
+    AddVoter { id: MemberId, urls: Vec<String> },
+    AddLearner { id: MemberId, urls: Vec<String> },
+    Promote { id: MemberId },
+    Remove { id: MemberId },
+    Update { id: MemberId, urls: Vec<String> },
+}
+
+/// As a derived one, but with the id in decimal, which is how the log's `change` field has it.
+impl fmt::Debug for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, id, urls) = match self {
+            Self::AddVoter { id, urls } => ("AddVoter", id, Some(urls)),
+            Self::AddLearner { id, urls } => ("AddLearner", id, Some(urls)),
+            Self::Promote { id } => ("Promote", id, None),
+            Self::Remove { id } => ("Remove", id, None),
+            Self::Update { id, urls } => ("Update", id, Some(urls)),
+        };
+        let mut fields = f.debug_struct(name);
+        fields.field("id", &id.0);
+        if let Some(urls) = urls {
+            fields.field("urls", urls);
+        }
+        fields.finish()
+    }
 }
 
 /// The membership changes that this member is making.
@@ -186,12 +207,12 @@ impl RaftNode {
             .collect();
         match change {
             Change::Update { id, urls } => {
-                let votes = nodes.get(id).is_some_and(|node| node.votes);
+                let votes = nodes.get(&id.0).is_some_and(|node| node.votes);
                 let node = PeerNode {
                     urls: urls.clone(),
                     votes,
                 };
-                let set = ChangeMembers::SetNodes([(*id, node)].into());
+                let set = ChangeMembers::SetNodes([(id.0, node)].into());
                 return self.raft().change_membership_if(set, true, [last]).await;
             }
             Change::AddVoter { id, urls } => {
@@ -199,17 +220,17 @@ impl RaftNode {
                     urls: urls.clone(),
                     votes: true,
                 };
-                nodes.insert(*id, node);
+                nodes.insert(id.0, node);
             }
             Change::AddLearner { id, urls } => {
-                nodes.insert(*id, PeerNode::at(urls.clone()));
+                nodes.insert(id.0, PeerNode::at(urls.clone()));
             }
             Change::Promote { id } => {
-                voters.insert(*id);
+                voters.insert(id.0);
             }
             Change::Remove { id } => {
-                voters.remove(id);
-                nodes.remove(id);
+                voters.remove(&id.0);
+                nodes.remove(&id.0);
             }
         }
         let proposed = Membership::new(vec![voters], nodes).map_err(|error| {
@@ -227,13 +248,13 @@ impl RaftNode {
     pub async fn complete_urls(
         &self,
         group: &mut Group<'_>,
-        known: &[(u64, Vec<String>)],
+        known: &[(MemberId, Vec<String>)],
     ) -> Result<(), ProposeError> {
-        let without_urls: Vec<u64> = group
+        let without_urls: Vec<MemberId> = group
             .base
             .nodes()
             .filter(|(_, node)| node.urls.is_empty())
-            .map(|(id, _)| *id)
+            .map(|(id, _)| MemberId(*id))
             .collect();
         for id in without_urls {
             if let Some((_, urls)) = known.iter().find(|(known, _)| *known == id) {
@@ -246,22 +267,25 @@ impl RaftNode {
 
     /// Returns the member's matched index and the leader's last index. None for a member that this
     /// one does not replicate to.
-    pub fn progress_of(&self, id: u64) -> Option<(u64, u64)> {
+    pub fn progress_of(&self, id: MemberId) -> Option<(u64, u64)> {
         let last = self.wal.last().index;
         if id == self.member_id {
             return Some((last, last));
         }
         let data = self.raft().data_metrics();
         let data = data.borrow_watched();
-        let matched = data.replication.as_ref()?.get(&id)?;
+        let matched = data.replication.as_ref()?.get(&id.0)?;
         Some((matched.as_ref().map_or(0, |at| position(at).index), last))
     }
 
     /// The other voters in the effective membership, which may be uncommitted.
-    pub fn other_voters(&self) -> Vec<u64> {
+    pub fn other_voters(&self) -> Vec<MemberId> {
         let server = self.raft().server_metrics().borrow_watched().clone();
         let voters = server.membership_config.membership().voter_ids();
-        voters.filter(|id| *id != self.member_id).collect()
+        voters
+            .map(MemberId)
+            .filter(|id| *id != self.member_id)
+            .collect()
     }
 
     /// Promotes pending voters that have caught up, while this member is the leader.
@@ -291,17 +315,21 @@ impl RaftNode {
             let Some(id) = ready else {
                 checks += 1;
                 if checks == CHECKS_BEFORE_WARNING {
-                    tracing::warn!(members = ?pending, "added members have not caught up and cannot vote yet; check that they are running and reachable");
+                    let members: Vec<u64> = pending.iter().map(|id| id.0).collect();
+                    tracing::warn!(
+                        ?members,
+                        "added members have not caught up and cannot vote yet; check that they are running and reachable"
+                    );
                 }
                 continue;
             };
             if let Err(error) = self.promote(id).await {
-                tracing::warn!(member_id = %format!("{id:x}"), %error, "failed to promote a member that has caught up; will retry");
+                tracing::warn!(member_id = %id, %error, "failed to promote a member that has caught up; will retry");
             }
         }
     }
 
-    async fn promote(&self, id: u64) -> Result<(), ProposeError> {
+    async fn promote(&self, id: MemberId) -> Result<(), ProposeError> {
         let lock = self.lock_changes().await;
         let mut group = self.group(&lock).await?;
         // The member may have been removed in the meantime.
@@ -312,12 +340,12 @@ impl RaftNode {
         promoted.map(drop)
     }
 
-    fn pending_voters(&self) -> Vec<u64> {
+    fn pending_voters(&self) -> Vec<MemberId> {
         let server = self.raft().server_metrics().borrow_watched().clone();
         pending_voters(server.membership_config.membership())
     }
 
-    fn has_matched(&self, id: u64, index: u64) -> bool {
+    fn has_matched(&self, id: MemberId, index: u64) -> bool {
         let progress = self.progress_of(id);
         progress.is_some_and(|(matched, _)| matched > 0 && matched >= index)
     }
@@ -339,15 +367,15 @@ impl CatchUpRound {
 }
 
 /// The members that were added as voters and are not promoted yet.
-pub(super) fn pending_voters(membership: &Membership<u64, PeerNode>) -> Vec<u64> {
+pub(super) fn pending_voters(membership: &Membership<u64, PeerNode>) -> Vec<MemberId> {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let pending = membership
         .nodes()
         .filter(|(id, node)| node.votes && !voters.contains(id));
-    pending.map(|(id, _)| *id).collect()
+    pending.map(|(id, _)| MemberId(*id)).collect()
 }
 
 /// Whether `count` of the other voters are a majority of all voters, this member included.
-pub(super) fn is_quorum_without_this_member(count: usize, other_voters: &[u64]) -> bool {
+pub(super) fn is_quorum_without_this_member(count: usize, other_voters: &[MemberId]) -> bool {
     2 * count > other_voters.len() + 1
 }

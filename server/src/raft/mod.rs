@@ -1,6 +1,7 @@
 //! Replicates commands with openraft; no other folder names that crate.
 //!
 //! The layers above see commands and log positions. Below are the WAL and the peer connections.
+//! openraft's node id is the number in a `MemberId`.
 //!
 //! - `node.rs` starts Raft and proposes, `read/` makes reads linearizable, `members.rs` changes the
 //!   membership, and `leadership.rs` and `transfer.rs` follow and move the leader.
@@ -28,7 +29,7 @@ mod status;
 mod tests;
 mod transfer;
 
-pub use entry::{Nodes, PeerNode};
+pub use entry::PeerNode;
 pub use failure::{End, ProposeError, StartError};
 pub use guards::disk::DiskFault;
 pub use node::RaftNode;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::refusal::Reason;
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::mvcc::Store;
@@ -24,7 +25,7 @@ use tokio::time::timeout;
 use crate::apply::{Applied, Apply};
 use crate::clock::Clock;
 use crate::peer::Peers;
-use crate::raft::entry::{Command, TypeConfig, committed_leader};
+use crate::raft::entry::{Command, Nodes, TypeConfig, committed_leader};
 use crate::raft::failure::{Failure, raft_error};
 use crate::raft::guards::disk::DiskWatch;
 use crate::raft::guards::diverged::HistoryGuard;
@@ -54,7 +55,7 @@ pub struct RaftNode {
     pub(super) wal: Arc<Wal>,
     pub(super) log: LogStore,
     pub(super) applied: watch::Receiver<u64>,
-    pub(super) member_id: u64,
+    pub(super) member_id: MemberId,
     peers: Arc<Peers>,
     pub(super) timeouts: Timeouts,
     pub(super) leadership: Leadership,
@@ -131,7 +132,7 @@ impl RaftNode {
             failure: parts.failure.clone(),
         };
         let raft = Raft::new(
-            options.member_id,
+            options.member_id.0,
             Arc::new(config),
             transport,
             parts.log.clone(),
@@ -143,7 +144,8 @@ impl RaftNode {
         if let Some(founders) = &options.founders
             && !raft.is_initialized().await.map_err(raft_error)?
         {
-            raft.initialize(founders.clone())
+            let nodes = founders.iter().map(|(id, node)| (id.0, node.clone()));
+            raft.initialize(nodes.collect::<Nodes>())
                 .await
                 .map_err(raft_error)?;
         }
@@ -292,7 +294,7 @@ impl RaftNode {
     /// Forwards the request to the leader, and waits until it is refused or applied here.
     async fn forward(
         &self,
-        leader: u64,
+        leader: MemberId,
         request: &InternalRaftRequest,
     ) -> Result<Applied, NotApplied> {
         let mut registration = self.forwarded.register(request_id(request));
@@ -378,12 +380,12 @@ impl RaftNode {
     }
 
     /// Waits until a leader is known, and returns its id.
-    pub async fn wait_for_leader(&self) -> Result<u64, ProposeError> {
+    pub async fn wait_for_leader(&self) -> Result<MemberId, ProposeError> {
         let mut changes = self.changes();
         let mut stopping = self.stopping.subscribe();
         tokio::select! {
-            known = changes.wait_for(|status| status.leader != 0) => {
-                known.map(|status| status.leader).map_err(|_| ProposeError::Stopping)
+            known = changes.wait_for(|status| status.leader.is_some()) => {
+                known.ok().and_then(|status| status.leader).ok_or(ProposeError::Stopping)
             }
             _ = stopping.wait_for(|stopping| *stopping) => Err(ProposeError::Stopping),
         }
@@ -419,7 +421,7 @@ impl RaftNode {
         self.leadership.subscribe()
     }
 
-    pub fn member_id(&self) -> u64 {
+    pub fn member_id(&self) -> MemberId {
         self.member_id
     }
 
@@ -475,7 +477,7 @@ impl RaftNode {
 
     /// A single voter need not wait for an election timeout.
     async fn campaign_if_only_voter(&self) -> Result<(), StartError> {
-        let me = self.member_id;
+        let me = self.member_id.0;
         // Query openraft's core loop, because its metrics may not be published yet.
         let alone = self
             .raft

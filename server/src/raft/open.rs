@@ -27,7 +27,7 @@ use crate::tasks::blocking;
 pub(super) const fn self_vote(term: u64, options: &RaftOptions) -> WalVote {
     WalVote {
         term,
-        voted_for: Some(options.member_id),
+        voted_for: Some(options.member_id.0),
         committed: false,
     }
 }
@@ -121,7 +121,7 @@ async fn force_alone(wal: &Wal, store: &Store, options: &RaftOptions) -> Result<
     let own = store
         .table(Table::Member)?
         .into_iter()
-        .find(|(id, _)| id[..] == options.member_id.to_be_bytes())
+        .find(|(id, _)| id[..] == options.member_id.0.to_be_bytes())
         .and_then(|(_, bytes)| Member::decode(bytes).ok());
     let node = PeerNode::at(own.map(|member| member.peer_ur_ls).unwrap_or_default());
     let last = wal.last();
@@ -137,7 +137,7 @@ async fn force_alone(wal: &Wal, store: &Store, options: &RaftOptions) -> Result<
         payload: single_voter_payload(options.member_id, node),
     };
     tracing::warn!(
-        local_member_id = %format!("{:x}", options.member_id),
+        local_member_id = %options.member_id,
         index = entry.position.index,
         "forcing a new cluster with this member only; remove --force-new-cluster before the next start"
     );

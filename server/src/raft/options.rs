@@ -1,9 +1,11 @@
 //! The settings of the Raft layer, and how they map to those of openraft and of the log.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::runner::{Runner, Threads};
 use ballast_storage::wal::{Identity, SEGMENT_BYTES, Unobserved, WalObserver, WalOptions};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
@@ -11,7 +13,7 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use crate::clock::Clock;
 use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers};
-use crate::raft::entry::{Nodes, PeerNode};
+use crate::raft::entry::PeerNode;
 use crate::raft::observe::ApplyObserver;
 
 /// Proposals are rejected while more entries than this are committed but not applied (etcd:
@@ -21,11 +23,11 @@ pub(super) const APPLY_GAP_MAX: u64 = 5000;
 /// The settings that a [`super::RaftNode`] starts with.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
-    pub member_id: u64,
-    pub cluster_id: u64,
+    pub member_id: MemberId,
+    pub cluster_id: ClusterId,
     /// The initial voters of a new cluster, the same on each of them. Used only when the log is
     /// empty. None joins an existing cluster.
-    pub founders: Option<Nodes>,
+    pub founders: Option<BTreeMap<MemberId, PeerNode>>,
     pub peers: Arc<Peers>,
     /// `--force-new-cluster`: makes this member the only voter. Ignored when the log is empty.
     pub force_alone: bool,
@@ -63,7 +65,7 @@ pub(super) struct Timeouts {
 impl RaftOptions {
     /// Options for a single member, as tests use them. The server takes its settings and their
     /// defaults from `config/flags.rs` instead (see `node/start_raft.rs`).
-    pub fn new(member_id: u64, cluster_id: u64, wal_dir: impl Into<PathBuf>) -> Self {
+    pub fn new(member_id: MemberId, cluster_id: ClusterId, wal_dir: impl Into<PathBuf>) -> Self {
         let identity = MemberIdentity {
             cluster_id,
             member_id,
@@ -74,7 +76,7 @@ impl RaftOptions {
             member_id,
             cluster_id,
             snapshot_path: wal_dir.with_file_name("snapshot.received"),
-            founders: Some(Nodes::from([(member_id, PeerNode::default())])),
+            founders: Some(BTreeMap::from([(member_id, PeerNode::default())])),
             peers: Arc::new(Peers::new(identity, dial, Clock::default())),
             force_alone: false,
             wal_dir,
@@ -94,8 +96,8 @@ impl RaftOptions {
 
     pub(crate) fn wal(&self) -> WalOptions {
         let identity = Identity {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
+            cluster_id: self.cluster_id.0,
+            member_id: self.member_id.0,
         };
         WalOptions {
             segment_bytes: self.wal_segment_bytes,
@@ -133,7 +135,7 @@ impl RaftOptions {
         let election_timeout_min = self.shortest_election_millis();
         let election_timeout_max = (election * 3 / 5).max(election_timeout_min + 1);
         Config {
-            cluster_name: format!("{:x}", self.cluster_id),
+            cluster_name: self.cluster_id.to_string(),
             heartbeat_interval: heartbeat.max(1),
             election_timeout_min,
             election_timeout_max,

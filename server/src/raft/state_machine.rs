@@ -12,6 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_storage::LogPosition;
 use ballast_storage::error::Cause;
 use ballast_storage::mvcc::{IncomingSnapshot, InstallOptions, Store};
@@ -133,7 +134,7 @@ pub(crate) fn group_members(membership: &Membership) -> Vec<GroupMember> {
     membership
         .nodes()
         .map(|(id, node)| GroupMember {
-            id: *id,
+            id: MemberId(*id),
             peer_urls: node.urls.clone(),
             is_learner: !node.votes && !voters.contains(id),
         })

@@ -1,10 +1,12 @@
 //! Defines the current Raft status, as response headers, Status and metrics report it.
 
+use ballast_api::MemberId;
+
 /// The Raft state as this member sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// 0 when unknown.
-    pub leader: u64,
+    /// `None` when unknown.
+    pub leader: Option<MemberId>,
     pub term: u64,
     /// Last index in the log.
     pub last_index: u64,

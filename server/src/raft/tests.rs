@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::etcdserverpb::{InternalRaftRequest, PutRequest, PutResponse};
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::LogPosition;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::committer::encode_position;
@@ -19,10 +20,10 @@ use futures::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::entry::{KIND_BLANK, Stored, encode_stored, log_id};
+use super::entry::{KIND_BLANK, Nodes, Stored, encode_stored, log_id};
 use super::members::Change;
 use super::open::self_vote;
-use super::{Nodes, PeerNode, ProposeError, RaftNode};
+use super::{PeerNode, ProposeError, RaftNode};
 use crate::apply::{Answer, Applied, Apply, GroupMember};
 use crate::raft::RaftOptions;
 
@@ -104,7 +105,7 @@ fn options(dir: &Path) -> RaftOptions {
     RaftOptions {
         snapshot_count: 50,
         catchup_entries: 10,
-        ..RaftOptions::new(7, 0xc1, dir.join("wal"))
+        ..RaftOptions::new(MemberId(7), ClusterId(0xc1), dir.join("wal"))
     }
 }
 
@@ -172,7 +173,11 @@ impl Member {
 async fn force_new_cluster_makes_one_of_three_members_the_only_voter_for_good() {
     let dir = tempfile::tempdir().unwrap();
     let of_three = RaftOptions {
-        founders: Some([7, 8, 9].map(|id| (id, PeerNode::default())).into()),
+        founders: Some(
+            [7, 8, 9]
+                .map(|id| (MemberId(id), PeerNode::default()))
+                .into(),
+        ),
         ..options(dir.path())
     };
     let member = start_with(dir.path(), of_three).await;
@@ -227,7 +232,7 @@ async fn acknowledged_writes_are_readable_before_and_after_a_restart() {
     assert_eq!(member.get("k19").await.as_deref(), Some(&b"v"[..]));
     let status = member.node.status();
     assert!(member.node.is_leader());
-    assert_eq!(status.leader, 7);
+    assert_eq!(status.leader, Some(MemberId(7)));
     // A membership, a new leader's entry, and the puts.
     assert_eq!(status.last_index, 22);
     assert_eq!(status.applied_index, 22);
@@ -385,18 +390,18 @@ async fn a_cancelled_membership_change_is_visible_to_the_next_one() {
     member.put("a leader", "").await.unwrap();
     for _ in 0..20 {
         let add = Change::AddLearner {
-            id: 8,
+            id: MemberId(8),
             urls: urls.clone(),
         };
         let update = Change::Update {
-            id: 8,
+            id: MemberId(8),
             urls: urls.clone(),
         };
         {
             let lock = node.lock_changes().await;
             let mut group = node.group(&lock).await.unwrap();
             node.change(&mut group, &add).await.unwrap();
-            let cancelled = node.change(&mut group, &Change::Remove { id: 8 });
+            let cancelled = node.change(&mut group, &Change::Remove { id: MemberId(8) });
             futures::pin_mut!(cancelled);
             assert!(futures::poll!(cancelled).is_pending());
         }
@@ -478,7 +483,10 @@ async fn a_snapshot_from_a_later_term_than_its_senders_is_rejected() {
         ..pb::SnapshotPart::default()
     };
     let parts = futures::stream::iter([Ok(part)]);
-    let refused = member.node.receive_snapshot(&member.store, 9, parts).await;
+    let refused = member
+        .node
+        .receive_snapshot(&member.store, MemberId(9), parts)
+        .await;
     let error = refused.unwrap_err();
     assert!(error.message().contains("leader of term 8"), "{error}");
     member.put("k", "v").await.unwrap();
@@ -619,13 +627,13 @@ async fn a_proposal_that_the_leader_cannot_decode_fails_without_a_retry() {
     };
     let leader = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", leader.local_addr().unwrap());
-    joining.peers.set(8, &[url]);
+    joining.peers.set(MemberId(8), &[url]);
     let member = start_with(dir.path(), joining).await;
     member
         .node
         .leadership
         .published
-        .send_modify(|status| status.leader = 8);
+        .send_modify(|status| status.leader = Some(MemberId(8)));
 
     let mut put = Box::pin(member.put("k", "v"));
     assert!(futures::poll!(&mut put).is_pending());

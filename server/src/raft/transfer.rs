@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
@@ -21,28 +22,36 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl RaftNode {
     /// Makes `target` the leader. Returns false if that takes more than three election timeouts.
-    pub async fn transfer_leadership(&self, target: u64) -> bool {
+    pub async fn transfer_leadership(&self, target: MemberId) -> bool {
         let started = Clock::default().now();
         tracing::info!(
-            current_leader_member_id = %format!("{:x}", self.member_id()),
-            transferee_member_id = %format!("{target:x}"),
+            current_leader_member_id = %self.member_id(),
+            transferee_member_id = %target,
             "leadership transfer starting"
         );
         let moved = async {
             while !self.may_take_over(target) {
                 tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             }
-            if self.raft().trigger().transfer_leader(target).await.is_err() {
+            if self
+                .raft()
+                .trigger()
+                .transfer_leader(target.0)
+                .await
+                .is_err()
+            {
                 return false;
             }
             let mut changes = self.changes();
-            changes.wait_for(|now| now.leader == target).await.is_ok()
+            changes
+                .wait_for(|now| now.leader == Some(target))
+                .await
+                .is_ok()
         };
         let moved = timeout(self.timeouts.election * 3, moved)
             .await
             .unwrap_or_default();
         let took = Clock::default().now() - started;
-        let target = format!("{target:x}");
         if moved {
             tracing::info!(new_leader_member_id = %target, ?took, "leadership transfer finished");
         } else {
@@ -51,7 +60,7 @@ impl RaftNode {
         moved
     }
 
-    fn may_take_over(&self, id: u64) -> bool {
+    fn may_take_over(&self, id: MemberId) -> bool {
         self.peers().active_since(id).is_some()
             && self.other_voters().contains(&id)
             && self
@@ -71,10 +80,10 @@ impl RaftNode {
 
     /// Starts a transfer whose end this member may not see. If it fails, an election follows,
     /// because openraft has stopped sending heartbeats.
-    pub(super) async fn resign_to(&self, term: u64, successor: u64) -> bool {
+    pub(super) async fn resign_to(&self, term: u64, successor: MemberId) -> bool {
         self.leadership.resign(term);
         let trigger = self.raft().trigger();
-        trigger.transfer_leader(successor).await.is_ok()
+        trigger.transfer_leader(successor.0).await.is_ok()
     }
 
     /// Transfers the leadership before a shutdown, to spare clients an election timeout.

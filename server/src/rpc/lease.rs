@@ -126,7 +126,7 @@ impl LeaseService {
     ) -> Result<pb::LeaseLeasesResponse, Status> {
         // etcd responds from local state. Try a read barrier first, and fall back to local state if
         // the leader does not confirm it soon.
-        if self.context.raft.status().leader != 0 {
+        if self.context.raft.status().leader.is_some() {
             let timeout = self.context.watch.election_timeout / 2;
             let _ = tokio::time::timeout(timeout, self.context.raft.read_barrier()).await;
         }
@@ -174,7 +174,7 @@ where
                 let mut changes = context.raft.changes();
                 tokio::select! {
                     response = remote(client) => response,
-                    _ = changes.wait_for(|now| now.leader != leader) => Err(Error::LeaderChanged.into()),
+                    _ = changes.wait_for(|now| now.leader != Some(leader)) => Err(Error::LeaderChanged.into()),
                 }
             } else {
                 Err(Error::NotLeader.into())

@@ -167,7 +167,7 @@ impl Mux {
         if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
             return refuse(request, Error::InvalidClientAPIVersion.into());
         }
-        if requires_leader && self.leadership.borrow().leader == 0 {
+        if requires_leader && self.leadership.borrow().leader.is_none() {
             return refuse(request, Error::NoLeader.into());
         }
         if request.uri().path().starts_with("/etcdserverpb.KV/") {

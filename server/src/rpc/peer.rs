@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use ballast_api::error::Error;
-use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
+use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{Request as HttpRequest, Response as HttpResponse};
@@ -69,7 +69,7 @@ impl PeerService {
         Ok(request)
     }
 
-    fn check_sender<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+    fn check_sender<T>(&self, request: &Request<T>) -> Result<MemberId, Status> {
         let cluster = &self.context.cluster;
         let own = MemberIdentity {
             cluster_id: cluster.cluster_id,
@@ -81,26 +81,30 @@ impl PeerService {
     }
 
     /// Checks the sender of `FetchSnapshot`, and returns its member id.
-    fn admit_rebuild<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+    fn admit_rebuild<T>(&self, request: &Request<T>) -> Result<MemberId, Status> {
         let from = self.check_sender(request)?;
         if self.context.auth.epoch().is_enabled()
             && self.context.raft.peers().without_auth().contains(&from)
         {
             return Err(Status::failed_precondition(format!(
-                "member {from:x} last ran a release without authentication; start it with a newer one first"
+                "member {from} last ran a release without authentication; start it with a newer one first"
             )));
         }
         Ok(from)
     }
 }
 
+fn numbers(ids: &[MemberId]) -> Vec<u64> {
+    ids.iter().map(|id| id.0).collect()
+}
+
 /// Logs a message that is too large. Its stream just ends, so the sender does not learn why.
-fn log_if_too_large<T>(from: u64, received: &Result<T, Status>) {
+fn log_if_too_large<T>(from: MemberId, received: &Result<T, Status>) {
     if let Err(status) = received
         && status.code() == Code::OutOfRange
     {
         tracing::error!(
-            remote_peer_id = %format!("{from:x}"),
+            remote_peer_id = %from,
             error = status.message(),
             "rejected a peer message that is too large; give all members the same --max-request-bytes"
         );
@@ -175,7 +179,7 @@ impl Peer for PeerService {
     ) -> Result<Response<peerpb::SnapshotReply>, Status> {
         let from = self.check_sender(&request)?;
         self.context.raft.empty_log.check_never_ran(from).await?;
-        let timed = SnapshotTimer::receiving(&format!("{from:x}"));
+        let timed = SnapshotTimer::receiving(from);
         let received = self
             .context
             .raft
@@ -188,7 +192,7 @@ impl Peer for PeerService {
             }
             Err(status) => {
                 tracing::error!(
-                    remote_peer_id = %format!("{from:x}"),
+                    remote_peer_id = %from,
                     error = %status,
                     "failed to receive database snapshot"
                 );
@@ -263,7 +267,7 @@ impl Peer for PeerService {
             snapshot_format: snapshot::FORMAT,
             disk_fault: self.context.raft.disk_fault().is_some(),
             auth: true,
-            unreachable: peers.unreachable(),
+            unreachable: numbers(&peers.unreachable()),
         }))
     }
 
@@ -309,7 +313,7 @@ impl Peer for PeerService {
         let format_max = request.get_ref().format;
         let parts = self.context.raft.snapshot_for_rebuild(store, format_max);
         let mut action = self.context.auth_settings.audit.clone().map(|log| {
-            let event = Event::new(&caller, "", FETCH_SNAPSHOT, &format!("member:{from:x}"));
+            let event = Event::new(&caller, "", FETCH_SNAPSHOT, &format!("member:{from}"));
             StreamedAction::begin(Action { log, event })
         });
         let end = stream::poll_fn(move |_| {
@@ -343,10 +347,10 @@ impl Peer for PeerService {
             Vec::new()
         };
         Ok(Response::new(peerpb::MembersReply {
-            publishing,
-            cluster_id: cluster.cluster_id,
+            publishing: numbers(&publishing),
+            cluster_id: cluster.cluster_id.0,
             members: cluster.members(),
-            removed: cluster.removed(),
+            removed: numbers(&cluster.removed()),
         }))
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn check(context: &Context, cost: u64) -> Result<(), Error> {
     if !context.alarms.no_space() {
         let raise = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate as i32,
-            member_id: context.cluster.member_id,
+            member_id: context.cluster.member_id.0,
             alarm: pb::AlarmType::Nospace as i32,
         };
         let request = pb::InternalRaftRequest {

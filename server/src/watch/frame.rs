@@ -4,6 +4,7 @@
 //!
 //! Fields are written in order and zeros are omitted, so the bytes equal a protobuf encoder's.
 
+use ballast_api::{ClusterId, MemberId};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
@@ -12,8 +13,8 @@ use crate::net::grpc_frames::FRAME_HEADER_BYTES;
 /// The ids in every response header. They are constant for the life of the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeaderIds {
-    pub cluster_id: u64,
-    pub member_id: u64,
+    pub cluster_id: ClusterId,
+    pub member_id: MemberId,
 }
 
 /// The fields of a response other than its events and [`HeaderIds`].
@@ -21,7 +22,7 @@ pub struct HeaderIds {
 pub(crate) struct Head {
     pub(crate) revision: i64,
     pub(crate) term: u64,
-    pub(crate) leader: u64,
+    pub(crate) leader: Option<MemberId>,
     pub(crate) watch_id: i64,
     pub(crate) created: bool,
     pub(crate) canceled: bool,
@@ -72,11 +73,11 @@ pub(crate) fn head_len(ids: HeaderIds, head: &Head) -> usize {
 
 fn header_len(ids: HeaderIds, head: &Head) -> usize {
     [
-        ids.cluster_id,
-        ids.member_id,
+        ids.cluster_id.0,
+        ids.member_id.0,
         head.revision as u64,
         head.term,
-        head.leader,
+        MemberId::to_wire(head.leader),
     ]
     .into_iter()
     .filter(|v| *v != 0)
@@ -88,11 +89,11 @@ fn put_head(out: &mut BytesMut, ids: HeaderIds, head: &Head) {
     let header = header_len(ids, head);
     out.put_u8(0x0a);
     encode_varint(header as u64, out);
-    put_varint(out, 0x08, ids.cluster_id);
-    put_varint(out, 0x10, ids.member_id);
+    put_varint(out, 0x08, ids.cluster_id.0);
+    put_varint(out, 0x10, ids.member_id.0);
     put_varint(out, 0x18, head.revision as u64);
     put_varint(out, 0x20, head.term);
-    put_varint(out, 0x28, head.leader);
+    put_varint(out, 0x28, MemberId::to_wire(head.leader));
     put_varint(out, 0x10, head.watch_id as u64);
     put_varint(out, 0x18, u64::from(head.created));
     put_varint(out, 0x20, u64::from(head.canceled));
@@ -122,15 +123,15 @@ mod tests {
     #[test]
     fn a_response_has_the_same_bytes_as_with_prost() {
         let ids = HeaderIds {
-            cluster_id: u64::MAX - 5,
-            member_id: 300,
+            cluster_id: ClusterId(u64::MAX - 5),
+            member_id: MemberId(300),
         };
         let heads = [
             Head::default(),
             Head {
                 revision: 77,
                 term: 3,
-                leader: u64::MAX,
+                leader: Some(MemberId(u64::MAX)),
                 watch_id: -1,
                 created: true,
                 canceled: true,
@@ -144,11 +145,11 @@ mod tests {
             write(&mut out, ids, &head, std::iter::empty());
             let expected = pb::WatchResponse {
                 header: Some(pb::ResponseHeader {
-                    cluster_id: ids.cluster_id,
-                    member_id: ids.member_id,
+                    cluster_id: ids.cluster_id.0,
+                    member_id: ids.member_id.0,
                     revision: head.revision,
                     raft_term: head.term,
-                    leader_id: head.leader,
+                    leader_id: MemberId::to_wire(head.leader),
                 }),
                 watch_id: head.watch_id,
                 created: head.created,

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ballast_api::etcdserverpb::{InternalRaftRequest, Member};
+use ballast_api::{ClusterId, MemberId};
 use ballast_server::apply::{Applied, Applier, Apply, GroupMember};
 use ballast_server::bootstrap::{self, Identity};
 use ballast_server::clock::Clock;
@@ -35,7 +36,7 @@ use crate::disk::Disk;
 use crate::findings::Findings;
 use crate::net;
 
-pub(crate) const CLUSTER_ID: u64 = 0xc1;
+pub(crate) const CLUSTER_ID: ClusterId = ClusterId(0xc1);
 pub(crate) const ELECTION: Duration = Duration::from_secs(1);
 const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Small, so that the log is purged and a member that was away needs a snapshot.
@@ -47,7 +48,7 @@ const WAL_SEGMENT_BYTES: u64 = 64 << 10;
 #[derive(Debug)]
 pub(crate) enum AdminRequest {
     Change(Change),
-    Transfer(u64),
+    Transfer(MemberId),
 }
 
 /// A member's host: the state that survives a crash of its process.
@@ -56,7 +57,7 @@ pub(crate) struct Machine {
     /// The index among the run's machines.
     pub(crate) number: usize,
     pub(crate) name: String,
-    pub(crate) id: u64,
+    pub(crate) id: MemberId,
     pub(crate) dir: PathBuf,
     identity: Identity,
     seed: u64,
@@ -70,8 +71,8 @@ pub(crate) struct Machine {
     findings: Arc<Findings>,
 }
 
-pub(crate) fn id_of(number: usize) -> u64 {
-    0x10 + number as u64
+pub(crate) fn id_of(number: usize) -> MemberId {
+    MemberId(0x10 + number as u64)
 }
 
 pub(crate) fn name_of(number: usize) -> String {
@@ -82,7 +83,7 @@ pub(crate) fn name_of(number: usize) -> String {
 pub(crate) fn member_entry(number: usize) -> Member {
     let name = name_of(number);
     Member {
-        id: id_of(number),
+        id: id_of(number).0,
         peer_ur_ls: vec![net::url(&name)],
         name,
         ..Member::default()
@@ -145,7 +146,7 @@ impl Machine {
     pub(crate) async fn run(self: Arc<Self>) -> turmoil::Result {
         let boot = self.boots.fetch_add(1, Ordering::Relaxed);
         let disk = Disk::new(
-            self.seed ^ (self.id << 32) ^ boot,
+            self.seed ^ (self.id.0 << 32) ^ boot,
             Arc::clone(&self.slow_disk),
             Arc::clone(&self.hung_disk),
         );
@@ -203,9 +204,10 @@ impl Machine {
         let peers = Arc::new(Peers::new(whose, net::dial(), Clock::default()));
         let members = replica.cluster.members();
         for member in self.identity.known.iter().chain(&members) {
-            peers.set(member.id, &member.peer_ur_ls);
+            peers.set(MemberId(member.id), &member.peer_ur_ls);
         }
-        let founder = |member: &Member| (member.id, PeerNode::at(member.peer_ur_ls.clone()));
+        let founder =
+            |member: &Member| (MemberId(member.id), PeerNode::at(member.peer_ur_ls.clone()));
         let options = RaftOptions {
             founders: self
                 .identity
@@ -256,7 +258,7 @@ impl Machine {
 }
 
 fn is_still_needed(context: &Context, change: &Change) -> bool {
-    let member = |id: &u64| context.cluster.member(*id);
+    let member = |id: &MemberId| context.cluster.member(*id);
     match change {
         Change::AddVoter { id, .. } | Change::AddLearner { id, .. } => {
             member(id).is_none() && !context.cluster.is_removed(*id)

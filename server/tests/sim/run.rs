@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb::Member;
 use ballast_server::raft::{End, RaftStatus};
 use ballast_storage::check::{self, Problems};
@@ -76,7 +77,7 @@ impl Outcome {
 }
 
 /// A member's view: the leader, the term, whether it leads, and whether it is a learner.
-type View = (u64, u64, bool, bool);
+type View = (Option<MemberId>, u64, bool, bool);
 
 pub(crate) struct World {
     sim: Sim<'static>,
@@ -293,7 +294,7 @@ impl World {
                 if self.views[number] != view {
                     self.views[number] = view;
                     self.note(format!(
-                        "{} sees {leader:x} lead in term {term}, leads {leads}, learns {is_learner}",
+                        "{} sees {leader:?} lead in term {term}, leads {leads}, learns {is_learner}",
                         machine.name
                     ));
                 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
+use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
@@ -64,9 +65,10 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
         check_hash(&args.file).map_err(|why| explain(why, &args.file))?;
     }
     let file = BoltFile::open(&args.file)?;
+    let cluster_id = target.cluster_id(&[]);
     let options = RestoreOptions {
-        cluster_id: target.cluster_id(&[]),
-        member_id: target.member_id,
+        cluster_id: cluster_id.0,
+        member_id: target.member_id.0,
         members: target.members,
         engine: args.storage_engine,
         revision_bump: args.bump_revision,
@@ -76,7 +78,7 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
     tracing::info!(
         path = %args.file.display(),
         data_dir = %data_dir.display(),
-        cluster_id = %format!("{:x}", options.cluster_id),
+        %cluster_id,
         "restoring snapshot"
     );
     let staging = Staging::temporary(data_dir)?;
@@ -120,8 +122,8 @@ fn summary(report: &RestoreReport) -> String {
         );
     }
     for alarm in &report.dropped_alarms {
-        let (kind, member) = (alarm.alarm().as_str_name(), alarm.member_id);
-        text.push_str(&format!("warning: dropped the alarm {kind} of member {member:x}, which is not in the new cluster\n"));
+        let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));
+        text.push_str(&format!("warning: dropped the alarm {kind} of member {member}, which is not in the new cluster\n"));
     }
     for unknown in &report.unknown {
         text.push_str(&format!("not restored, unknown: {unknown}\n"));

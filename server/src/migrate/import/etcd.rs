@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use ballast_storage::bolt::{BoltFile, etcd};
 use ballast_storage::mvcc::Store;
@@ -44,9 +45,9 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
     known.extend(in_snapshot);
     ensure!(
         known.is_empty() || known.contains(&tail.member_id),
-        "{} is the log of member {:x}, which is not in this database's cluster",
+        "{} is the log of member {}, which is not in this database's cluster",
         wal_dir.display(),
-        tail.member_id
+        MemberId(tail.member_id)
     );
     let received = dir.join(format!("member/snap/{:016x}.snap.db", tail.snapshot));
     ensure!(

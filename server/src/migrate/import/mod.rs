@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use ballast_api::MemberId;
 use ballast_api::etcdserverpb::AlarmMember;
 use ballast_storage::bolt::BoltFile;
 use ballast_storage::mvcc::{RestoreOptions, Store, restore};
@@ -47,9 +48,9 @@ pub(crate) fn import(
     };
     for (alarm, _) in store.table(Table::Alarm)? {
         let alarm = AlarmMember::decode(alarm)?;
-        let (kind, member) = (alarm.alarm().as_str_name(), alarm.member_id);
+        let (kind, member) = (alarm.alarm().as_str_name(), MemberId(alarm.member_id));
         import.notes.push(format!(
-            "warning: dropped the alarm {kind} of member {member:x}"
+            "warning: dropped the alarm {kind} of member {member}"
         ));
     }
     let summary = database::assign(&store, database::current_hash(&store)?, target)?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use ballast_api::ClusterId;
 use ballast_api::error::Error as EtcdError;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::event::EventType;
@@ -46,7 +47,7 @@ pub(super) struct Mirror {
 impl Mirror {
     /// Opens or creates the directory, once the source has answered a read.
     pub(super) async fn open(data_dir: &Path, source: &Connection) -> Result<Self> {
-        let cluster_id = read_header(source, 0).await?.cluster_id;
+        let cluster_id = ClusterId(read_header(source, 0).await?.cluster_id);
         let staging = Staging::resumable(data_dir, MIRRORING)?;
         let (db, report) = (staging.join("db"), staging.join(report::FILE));
         let report = if report.exists() {
@@ -54,7 +55,7 @@ impl Mirror {
         } else {
             Report {
                 mirror_id: rand::random(),
-                source_cluster_id: format!("{cluster_id:x}"),
+                source_cluster_id: cluster_id.to_string(),
                 started: report::now(),
                 ..Report::default()
             }
@@ -87,7 +88,7 @@ impl Mirror {
 
     /// The database, if the source still has the history that follows it.
     async fn resumable(&mut self, source: &Connection) -> Result<Option<Arc<Store>>> {
-        let found = format!("{:x}", read_header(source, 0).await?.cluster_id);
+        let found = ClusterId(read_header(source, 0).await?.cluster_id).to_string();
         let expected = &self.report.source_cluster_id;
         ensure!(
             found == *expected,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_storage::mvcc::Store;
 use parking_lot::Mutex;
 
@@ -114,14 +115,14 @@ impl RaftNode {
         };
         tracing::warn!(
             %fault,
-            transferee_member_id = %format!("{successor:x}"),
+            transferee_member_id = %successor,
             "transferring leadership because of a disk fault; check this member's disk"
         );
         self.resign_to(term, successor).await
     }
 
     /// The healthy voter with the longest log, if the healthy voters form a quorum.
-    async fn successor(&self, fault: DiskFault) -> Option<u64> {
+    async fn successor(&self, fault: DiskFault) -> Option<MemberId> {
         let others = self.other_voters();
         let pings = others.iter().map(|&id| async move {
             self.peers().active_since(id)?;
@@ -133,7 +134,7 @@ impl RaftNode {
             (!answer.disk_fault).then_some((matched, id))
         });
         let healthy = futures::future::join_all(pings).await;
-        let healthy: Vec<(u64, u64)> = healthy.into_iter().flatten().collect();
+        let healthy: Vec<(u64, MemberId)> = healthy.into_iter().flatten().collect();
         let &(matched, id) = healthy.iter().max()?;
         // The successor's disk may be stalled too without having noticed, so it must be ahead.
         let is_ahead = fault != DiskFault::LogHangs || matched > self.wal.synced_index();

@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use ballast_storage::LogPosition;
 use ballast_storage::wal::Wal;
@@ -109,9 +110,13 @@ impl HistoryGuard {
             return Ok(());
         }
         let why = format!(
-            "conflict with committed entry: this member has committed entry {} of term {}, and leader {:x} has another history, with entry {} of \
+            "conflict with committed entry: this member has committed entry {} of term {}, and leader {} has another history, with entry {} of \
              term {}. Members that lost their data have formed a majority; this data directory may hold the only copy of acknowledged writes",
-            ours.index, ours.term, leader.voted_for, theirs.index, theirs.term
+            ours.index,
+            ours.term,
+            MemberId(leader.voted_for),
+            theirs.index,
+            theirs.term
         );
         self.failure.set(&why);
         Err(Status::data_loss(why))

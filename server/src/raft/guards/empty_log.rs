@@ -16,6 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::MembersRequest;
 use ballast_storage::wal::Wal;
 use openraft::EntryPayload;
@@ -38,7 +39,7 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Tells a new member from one that lost its data.
 #[derive(Debug)]
 pub(crate) struct EmptyLogGuard {
-    member_id: u64,
+    member_id: MemberId,
     /// At startup, no leader had written to the log.
     started_empty: bool,
     wal: Arc<Wal>,
@@ -68,13 +69,13 @@ impl EmptyLogGuard {
 
     /// Stops this member if `peer` knows that it has run before and its log is empty. Call it
     /// before handling a vote request, entries or a snapshot from `peer`.
-    pub(crate) async fn check_never_ran(&self, peer: u64) -> Result<(), Status> {
+    pub(crate) async fn check_never_ran(&self, peer: MemberId) -> Result<(), Status> {
         if !self.log_is_empty() {
             return Ok(());
         }
         // A peer that joined later may be unknown here. Then any known member is asked.
         let known = self.peers.ids();
-        let ask = |id: &u64| Box::pin(self.peer_reports_has_run(*id));
+        let ask = |id: &MemberId| Box::pin(self.peer_reports_has_run(*id));
         let has_run = if known.contains(&peer) {
             ask(&peer).await?
         } else if known.is_empty() {
@@ -89,7 +90,7 @@ impl EmptyLogGuard {
             return Ok(());
         }
         let why = format!(
-            "member {:x} has already been bootstrapped, and its data is gone: rejoining could lose acknowledged writes. Remove the member, empty \
+            "member {} has already been bootstrapped, and its data is gone: rejoining could lose acknowledged writes. Remove the member, empty \
              its data directory, and add it again",
             self.member_id
         );
@@ -97,32 +98,32 @@ impl EmptyLogGuard {
         Err(Status::failed_precondition(why))
     }
 
-    async fn peer_reports_has_run(&self, peer: u64) -> Result<bool, Status> {
+    async fn peer_reports_has_run(&self, peer: MemberId) -> Result<bool, Status> {
         let client = self.peers.client(peer, Purpose::Control);
         let mut client = client.ok_or_else(|| Status::unavailable("the member was removed"))?;
         let known = client.members(MembersRequest {}).await.map_err(|status| {
             let why = status.message();
             Status::unavailable(format!(
-                "a member without data cannot ask {peer:x} whether it has run before: {why}"
+                "a member without data cannot ask {peer} whether it has run before: {why}"
             ))
         })?;
-        let known = known.into_inner();
-        let own = known.members.iter().find(|row| row.id == self.member_id);
+        let (known, me) = (known.into_inner(), self.member_id.0);
+        let own = known.members.iter().find(|row| row.id == me);
         Ok(own.is_some_and(cluster::has_run)
-            || known.publishing.contains(&self.member_id)
-            || known.removed.contains(&self.member_id))
+            || known.publishing.contains(&me)
+            || known.removed.contains(&me))
     }
 
     /// The members whose client URLs are in the log but not applied here. After a crash a member
     /// may not know that its last entries were committed.
-    pub(crate) fn members_publishing(&self) -> std::io::Result<Vec<u64>> {
+    pub(crate) fn members_publishing(&self) -> std::io::Result<Vec<MemberId>> {
         let first = *self.applied.borrow() + 1;
         let last = self.wal.last().index;
         let entries = self.log.read(first, last, UNAPPLIED_BYTES_MAX)?;
         let ids = entries.iter().filter_map(|entry| match &entry.payload {
-            EntryPayload::Normal(command) => {
-                Some(command.0.cluster_member_attr_set.as_ref()?.member_id)
-            }
+            EntryPayload::Normal(command) => Some(MemberId(
+                command.0.cluster_member_attr_set.as_ref()?.member_id,
+            )),
             _ => None,
         });
         Ok(ids.collect())

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -50,7 +51,7 @@ impl RaftNode {
         let successors = self.successors_if_cut_off().await.into_iter();
         if let Some(successor) = successors.max_by_key(|id| self.progress_of(*id)) {
             tracing::warn!(
-                transferee_member_id = %format!("{successor:x}"),
+                transferee_member_id = %successor,
                 "transferring leadership because no member can connect to this one; check its peer URLs, DNS and firewall"
             );
             self.resign_to(term, successor).await;
@@ -58,10 +59,10 @@ impl RaftNode {
     }
 
     /// The voters that reach a quorum, if none reaches this member.
-    async fn successors_if_cut_off(&self) -> Vec<u64> {
+    async fn successors_if_cut_off(&self) -> Vec<MemberId> {
         let others = self.other_voters();
         let mut successors = Vec::new();
-        let leaves_quorum = |unreachable: &[u64]| {
+        let leaves_quorum = |unreachable: &[MemberId]| {
             let reachable = others.iter().filter(|id| !unreachable.contains(id));
             is_quorum_without_this_member(reachable.count(), &others)
         };

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::etcdserverpb::InternalRaftRequest;
 use bytes::Bytes;
@@ -126,7 +127,7 @@ pub(crate) struct Forwarder {
 /// An open stream of proposals to one leader.
 #[derive(Debug)]
 struct ProposalStream {
-    leader: u64,
+    leader: MemberId,
     queue: mpsc::Sender<Queued>,
 }
 
@@ -146,7 +147,7 @@ impl Forwarder {
     }
 
     /// Queues a request for the leader. The caller must have registered it to get the outcome.
-    pub(crate) async fn send(&self, leader: u64, request: &InternalRaftRequest) {
+    pub(crate) async fn send(&self, leader: MemberId, request: &InternalRaftRequest) {
         let queued = Queued {
             id: request_id(request),
             request: request.encode_to_vec().into(),
@@ -160,7 +161,7 @@ impl Forwarder {
         }
     }
 
-    async fn queue_to(&self, leader: u64) -> Option<mpsc::Sender<Queued>> {
+    async fn queue_to(&self, leader: MemberId) -> Option<mpsc::Sender<Queued>> {
         let mut stream = self.stream.lock().await;
         if let Some(open) = &*stream
             && open.leader == leader
@@ -189,7 +190,7 @@ async fn run_stream(
     queued: mpsc::Receiver<Queued>,
     forwarded: &ForwardedProposals,
     peers: &Peers,
-    leader: u64,
+    leader: MemberId,
 ) {
     let queued = Arc::new(tokio::sync::Mutex::new(queued));
     let requests = futures::stream::unfold(Arc::clone(&queued), |queued| async move {

@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use ballast_storage::mvcc::Store;
 use futures::{Stream, StreamExt};
@@ -74,7 +75,7 @@ pub(crate) struct Peer {
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
     failure: Failure,
-    target: u64,
+    target: MemberId,
     purpose: Purpose,
     heartbeats: Option<HeartbeatStream>,
     /// The delay after the next failed snapshot.
@@ -119,6 +120,7 @@ impl HeartbeatStream {
 
 impl Transport {
     fn client(&self, target: u64, node: &PeerNode, purpose: Purpose) -> Peer {
+        let target = MemberId(target);
         // The member list may not have the target yet: openraft uses a membership as soon as it is
         // appended, before it is applied.
         if self.peers.client(target, purpose).is_none() {
@@ -173,8 +175,7 @@ impl Peer {
         status: &Status,
         cancel: impl Future<Output = ReplicationClosed>,
     ) -> StreamingError<TypeConfig> {
-        let to = format!("{:x}", self.target);
-        tracing::warn!(%to, error = %status, rest = ?self.snapshot_backoff, "failed to send merged snapshot");
+        tracing::warn!(to = %self.target, error = %status, rest = ?self.snapshot_backoff, "failed to send merged snapshot");
         tokio::select! {
             () = tokio::time::sleep(self.snapshot_backoff) => {}
             closed = cancel => return StreamingError::Closed(closed),
@@ -191,7 +192,7 @@ impl Peer {
             self.failure.set_removed();
         } else if is_unknown_member(status) {
             tracing::error!(
-                remote_peer_id = %format!("{:x}", self.target),
+                remote_peer_id = %self.target,
                 error = status.message(),
                 "peer rejected the request because of an ID mismatch; check the peer URLs and --initial-cluster on both members"
             );
@@ -273,7 +274,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         // whole store.
         let answer = probe::ping(&mut client, PING_TIMEOUT).await;
         let answer = answer.map_err(|status| {
-            tracing::debug!(to = %format!("{:x}", self.target), error = %status, "no snapshot for a member that is unreachable");
+            tracing::debug!(to = %self.target, error = %status, "no snapshot for a member that is unreachable");
             StreamingError::Unreachable(self.unreachable(&status))
         })?;
         if !answer.auth && self.store.has_auth_enabled() {
@@ -284,10 +285,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         }
         let log_hold = self.snapshots.hold_log();
         let receiver_guard = self.snapshots.mark_receiver(self.target);
-        let target = format!("{:x}", self.target);
-        tracing::info!(to = %target, "sending merged snapshot");
+        tracing::info!(to = %self.target, "sending merged snapshot");
         let started = Clock::default().now();
-        let timed = SnapshotTimer::sending(&target);
+        let timed = SnapshotTimer::sending(self.target);
         let store = Arc::clone(&self.store);
         let parts = snapshot::parts(store, wire::vote_to_pb(&vote), answer.snapshot_format);
         let (parts, relayed) = spool::relay(Arc::clone(&self.store), parts);
@@ -308,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         self.record_reply();
         timed.done();
         let took = Clock::default().now() - started;
-        tracing::info!(to = %target, ?took, "sent merged snapshot");
+        tracing::info!(to = %self.target, ?took, "sent merged snapshot");
         let vote = wire::vote_from_pb(reply.vote)
             .map_err(|error| StreamingError::Network(NetworkError::from_string(error)))?;
         Ok(SnapshotResponse::new(vote))
@@ -478,7 +478,7 @@ impl AppendReplies<'_> {
     /// the follower a snapshot.
     fn cut_off(&self, log_cutoff: u64) -> RPCError<TypeConfig> {
         tracing::warn!(
-            remote_peer_id = %format!("{:x}", self.peer.target),
+            remote_peer_id = %self.peer.target,
             reached = self.matched,
             given_up = log_cutoff,
             "member is not catching up; purging the log, it will need a snapshot; check its disk and network"

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use openraft::ReadPolicy;
 use parking_lot::Mutex;
@@ -110,7 +111,7 @@ impl RaftNode {
     }
 
     /// Asks the leader for the index that must be applied before a read. None on failure.
-    async fn request_read_index(&self, leader: u64) -> Option<u64> {
+    async fn request_read_index(&self, leader: MemberId) -> Option<u64> {
         if leader == self.member_id() {
             return self.read_index().await;
         }

@@ -31,6 +31,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ballast_api::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ pub(crate) fn lease_duration(shortest_election: Duration) -> Duration {
 /// openraft's `last_quorum_acked` is not safe for a lease: it credits a late reply to an append to
 /// any later request without entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HeartbeatAcks(Arc<Mutex<HashMap<u64, Ack>>>);
+pub(crate) struct HeartbeatAcks(Arc<Mutex<HashMap<MemberId, Ack>>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Ack {
@@ -57,17 +58,23 @@ struct Ack {
 }
 
 impl HeartbeatAcks {
-    pub(crate) fn record(&self, member: u64, term: u64, sent: Instant) {
+    pub(crate) fn record(&self, member: MemberId, term: u64, sent: Instant) {
         self.0.lock().insert(member, Ack { term, sent });
     }
 
     /// Whether a majority of each voter set acknowledged a heartbeat of this term that was sent
     /// after `since`. The leader counts itself.
-    fn has_quorum(&self, sets: &[BTreeSet<u64>], leader: u64, term: u64, since: Instant) -> bool {
+    fn has_quorum(
+        &self,
+        sets: &[BTreeSet<u64>],
+        leader: MemberId,
+        term: u64,
+        since: Instant,
+    ) -> bool {
         let all = self.0.lock();
         let has_acked = |id: &&u64| {
-            let ack = all.get(id);
-            **id == leader || ack.is_some_and(|ack| ack.term == term && ack.sent > since)
+            let ack = all.get(&MemberId(**id));
+            **id == leader.0 || ack.is_some_and(|ack| ack.term == term && ack.sent > since)
         };
         sets.iter()
             .all(|voters| 2 * voters.iter().filter(has_acked).count() > voters.len())
@@ -177,14 +184,15 @@ mod tests {
         let now = Clock::default().now();
         let at = |millis| now + Duration::from_millis(millis);
         let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
-        let holds = |sets, term, since| heartbeat_acks.has_quorum(sets, 1, term, at(since));
+        let holds =
+            |sets, term, since| heartbeat_acks.has_quorum(sets, MemberId(1), term, at(since));
         assert!(!holds(&sets[..1], 7, 0));
-        heartbeat_acks.record(2, 7, at(10));
+        heartbeat_acks.record(MemberId(2), 7, at(10));
         assert!(holds(&sets[..1], 7, 9));
         assert!(!holds(&sets[..1], 7, 10), "it was sent too early");
         assert!(!holds(&sets[..1], 8, 9), "it belongs to an earlier term");
         assert!(!holds(&sets, 7, 9), "half of the second set");
-        heartbeat_acks.record(4, 7, at(11));
+        heartbeat_acks.record(MemberId(4), 7, at(11));
         assert!(holds(&sets, 7, 9));
     }
 

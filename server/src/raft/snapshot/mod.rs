@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb as pb;
 use ballast_api::ballastpeerpb::snapshot_part::Holds;
 use ballast_storage::background::Throttle;
@@ -62,7 +63,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_mins(10);
 #[derive(Clone, Debug)]
 pub(crate) struct OutgoingSnapshots {
     log_holds: Arc<AtomicUsize>,
-    receivers: watch::Sender<BTreeSet<u64>>,
+    receivers: watch::Sender<BTreeSet<MemberId>>,
 }
 
 impl Default for OutgoingSnapshots {
@@ -80,7 +81,7 @@ impl OutgoingSnapshots {
     }
 
     /// Marks `member` as receiving a snapshot until the guard is dropped.
-    pub(crate) fn mark_receiver(&self, member: u64) -> ReceiverGuard {
+    pub(crate) fn mark_receiver(&self, member: MemberId) -> ReceiverGuard {
         self.receivers.send_modify(|receivers| {
             receivers.insert(member);
         });
@@ -91,7 +92,7 @@ impl OutgoingSnapshots {
     }
 
     /// Waits until `member` is not receiving a snapshot, or until `timeout` has passed.
-    pub(crate) async fn wait_until_received(&self, member: u64, timeout: Duration) {
+    pub(crate) async fn wait_until_received(&self, member: MemberId, timeout: Duration) {
         let mut receivers = self.receivers.subscribe();
         let taken = receivers.wait_for(|receivers| !receivers.contains(&member));
         let _ = tokio::time::timeout(timeout, taken).await;
@@ -112,8 +113,8 @@ impl OutgoingSnapshots {
 
 /// See [`OutgoingSnapshots::mark_receiver`].
 pub(crate) struct ReceiverGuard {
-    receivers: watch::Sender<BTreeSet<u64>>,
-    member: u64,
+    receivers: watch::Sender<BTreeSet<MemberId>>,
+    member: MemberId,
 }
 
 impl Drop for ReceiverGuard {
@@ -332,7 +333,7 @@ impl RaftNode {
     pub async fn receive_snapshot<S>(
         self: &Arc<Self>,
         store: &Arc<Store>,
-        from: u64,
+        from: MemberId,
         parts: S,
     ) -> Result<pb::SnapshotReply, Status>
     where
@@ -354,7 +355,7 @@ impl RaftNode {
         check_sender_term(applied, &vote)?;
         self.history.check_snapshot(&head)?;
         tracing::info!(
-            remote_peer_id = %format!("{from:x}"),
+            remote_peer_id = %from,
             incoming_snapshot_index = applied.index,
             format = head.format,
             "receiving database snapshot"

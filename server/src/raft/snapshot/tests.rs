@@ -82,16 +82,16 @@ async fn the_wait_for_a_receiver_ends_with_its_snapshot_or_the_timeout() {
     let snapshots = OutgoingSnapshots::default();
     let begun = tokio::time::Instant::now();
     let timeout = Duration::from_secs(5);
-    let receiver_guard = snapshots.mark_receiver(7);
-    snapshots.wait_until_received(8, timeout).await;
+    let receiver_guard = snapshots.mark_receiver(MemberId(7));
+    snapshots.wait_until_received(MemberId(8), timeout).await;
     assert_eq!(begun.elapsed(), Duration::ZERO);
-    snapshots.wait_until_received(7, timeout).await;
+    snapshots.wait_until_received(MemberId(7), timeout).await;
     assert_eq!(begun.elapsed(), timeout);
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(receiver_guard);
     });
-    snapshots.wait_until_received(7, timeout).await;
+    snapshots.wait_until_received(MemberId(7), timeout).await;
     assert_eq!(begun.elapsed(), timeout + Duration::from_secs(1));
 }
 

@@ -2,6 +2,7 @@
 //!
 //! etcd: Authenticate in server/etcdserver/v3_server.go.
 
+use ballast_api::MemberId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use prost::Message;
@@ -108,7 +109,8 @@ pub(super) async fn require_support(context: &Context, enables: bool) -> Result<
     let epoch = context.auth.epoch();
     let strict = epoch.revision() == FIRST_REVISION || (enables && !epoch.is_enabled());
     let check = |member: pb::Member| async move {
-        let problem = match probe::supports_auth(context.raft.peers(), member.id, strict).await {
+        let id = MemberId(member.id);
+        let problem = match probe::supports_auth(context.raft.peers(), id, strict).await {
             Some(false) => "runs a release without authentication; upgrade it first",
             // A member has a name once it has started.
             None if strict && !member.name.is_empty() => {
@@ -117,12 +119,11 @@ pub(super) async fn require_support(context: &Context, enables: bool) -> Result<
             _ => return Ok(()),
         };
         Err(Status::failed_precondition(format!(
-            "ballast: member {:x} {problem}",
-            member.id
+            "ballast: member {id} {problem}"
         )))
     };
     let mut others = context.cluster.members();
-    others.retain(|member| member.id != context.cluster.member_id);
+    others.retain(|member| member.id != context.cluster.member_id.0);
     futures::future::try_join_all(others.into_iter().map(check)).await?;
     Ok(())
 }

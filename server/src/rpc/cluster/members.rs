@@ -11,7 +11,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_api::error::Error;
-use ballast_api::{ballastpeerpb as peerpb, etcdserverpb as pb};
+use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use peerpb::change_members_request::Change as ChangeRequest;
 use tonic::Status;
 
@@ -59,13 +59,15 @@ async fn call_leader(
     requested: &ChangeRequest,
 ) -> Result<peerpb::ChangeMembersReply, Status> {
     loop {
-        if context.raft.status().leader == 0 {
+        if context.raft.status().leader.is_none() {
             // This member's view of its peers may be enough to reject the change without waiting
             // for a leader.
             let members = context.cluster.members();
             match requested {
                 ChangeRequest::Add(add) => may_add(context, &members, add.is_learner)?,
-                ChangeRequest::Remove(remove) => may_remove(context, &members, remove.id)?,
+                ChangeRequest::Remove(remove) => {
+                    may_remove(context, &members, MemberId(remove.id))?;
+                }
                 ChangeRequest::Update(_) | ChangeRequest::Promote(_) => {}
             }
         }
@@ -118,11 +120,11 @@ pub(in crate::rpc) async fn change_as_leader(
             return Err(error.into());
         }
     };
-    let known: Vec<(u64, Vec<String>)> = context
+    let known: Vec<(MemberId, Vec<String>)> = context
         .cluster
         .members()
         .into_iter()
-        .map(|member| (member.id, member.peer_ur_ls))
+        .map(|member| (MemberId(member.id), member.peer_ur_ls))
         .collect();
     let changed = async {
         context.raft.complete_urls(&mut group, &known).await?;
@@ -137,7 +139,7 @@ pub(in crate::rpc) async fn change_as_leader(
     }
     let member = match &change {
         Change::AddVoter { id, urls } | Change::AddLearner { id, urls } => Some(pb::Member {
-            id: *id,
+            id: id.0,
             peer_ur_ls: urls.clone(),
             is_learner: matches!(change, Change::AddLearner { .. }),
             ..Default::default()
@@ -162,7 +164,7 @@ fn check_schemes(context: &Context, requested: &ChangeRequest) -> Result<(), Sta
     match urls.find(|url| !url.is_secure()) {
         Some(url) if !context.raft.peers().admits_plaintext_members() => {
             Err(Status::invalid_argument(format!(
-                "ballast: the peer URL {url} has no TLS, and member {:x} requires peer certificates; use https, or first add an http URL to --listen-peer-urls on every member",
+                "ballast: the peer URL {url} has no TLS, and member {} requires peer certificates; use https, or first add an http URL to --listen-peer-urls on every member",
                 context.cluster.member_id
             )))
         }
@@ -173,7 +175,7 @@ fn check_schemes(context: &Context, requested: &ChangeRequest) -> Result<(), Sta
 /// Returns the Raft change for a request, if the request is allowed.
 fn validate(context: &Context, requested: ChangeRequest) -> Result<Change, Error> {
     let members = context.cluster.members();
-    let find = |id: u64| members.iter().find(|member| member.id == id);
+    let find = |id: MemberId| members.iter().find(|member| member.id == id.0);
     match requested {
         ChangeRequest::Add(add) => {
             let urls = peer_urls(&add.peer_ur_ls)?;
@@ -196,7 +198,7 @@ fn validate(context: &Context, requested: ChangeRequest) -> Result<Change, Error
             Ok(Change::AddLearner { id, urls })
         }
         ChangeRequest::Promote(promote) => {
-            let id = promote.id;
+            let id = MemberId(promote.id);
             check_ready(context, id)?;
             if context.rules.strict && !enough_started(&members, |_| true, 1, 1) {
                 return Err(Error::MemberNotEnoughStarted);
@@ -208,13 +210,13 @@ fn validate(context: &Context, requested: ChangeRequest) -> Result<Change, Error
             Ok(Change::Promote { id })
         }
         ChangeRequest::Remove(remove) => {
-            let id = remove.id;
+            let id = MemberId(remove.id);
             may_remove(context, &members, id)?;
             find(id).ok_or(Error::MemberNotFound)?;
             Ok(Change::Remove { id })
         }
         ChangeRequest::Update(update) => {
-            let id = update.id;
+            let id = MemberId(update.id);
             find(id).ok_or(Error::MemberNotFound)?;
             let urls = peer_urls(&update.peer_ur_ls)?;
             check_urls_are_free(&members, &urls, Some(id))?;
@@ -235,7 +237,7 @@ pub(super) fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
 }
 
 /// Derives an added member's id from its URLs and the current time in seconds.
-fn new_id(urls: &[String], clock: Clock) -> u64 {
+fn new_id(urls: &[String], clock: Clock) -> MemberId {
     let since = clock.wall().duration_since(UNIX_EPOCH);
     let second = since.map_or(0, |since| since.as_secs());
     cluster::member_id(urls, &second.to_string())
@@ -244,11 +246,11 @@ fn new_id(urls: &[String], clock: Clock) -> u64 {
 fn check_urls_are_free(
     members: &[pb::Member],
     urls: &[String],
-    own: Option<u64>,
+    own: Option<MemberId>,
 ) -> Result<(), Error> {
     let taken = members
         .iter()
-        .filter(|member| Some(member.id) != own)
+        .filter(|member| Some(MemberId(member.id)) != own)
         .flat_map(|member| &member.peer_ur_ls)
         .any(|url| urls.contains(url));
     if taken {
@@ -296,17 +298,17 @@ fn may_add(context: &Context, members: &[pb::Member], is_learner: bool) -> Resul
     Ok(())
 }
 
-fn may_remove(context: &Context, members: &[pb::Member], id: u64) -> Result<(), Error> {
+fn may_remove(context: &Context, members: &[pb::Member], id: MemberId) -> Result<(), Error> {
     if !context.rules.strict {
         return Ok(());
     }
     if members
         .iter()
-        .any(|member| member.id == id && member.is_learner)
+        .any(|member| member.id == id.0 && member.is_learner)
     {
         return Ok(());
     }
-    if !enough_started(members, |member| member.id != id, 0, 0) {
+    if !enough_started(members, |member| member.id != id.0, 0, 0) {
         return Err(Error::MemberNotEnoughStarted);
     }
     // Removing an unreachable member cannot break the active quorum.
@@ -324,19 +326,20 @@ fn may_remove(context: &Context, members: &[pb::Member], id: u64) -> Result<(), 
 /// Counts the voters that have been reachable for [`HEALTH_INTERVAL`], including this member.
 fn healthy_voters(context: &Context, members: &[pb::Member]) -> usize {
     let now = context.rules.clock.now();
-    let reachable = |id: u64| {
+    let reachable = |id: MemberId| {
         let since = context.raft.peers().active_since(id);
         since.is_some_and(|since| now.saturating_duration_since(since) > HEALTH_INTERVAL)
     };
     members
         .iter()
         .filter(|member| !member.is_learner)
-        .filter(|member| member.id == context.cluster.member_id || reachable(member.id))
+        .map(|member| MemberId(member.id))
+        .filter(|id| *id == context.cluster.member_id || reachable(*id))
         .count()
 }
 
 /// Checks that a member has at least [`READY_SHARE`] of the leader's log.
-fn check_ready(context: &Context, id: u64) -> Result<(), Error> {
+fn check_ready(context: &Context, id: MemberId) -> Result<(), Error> {
     let (matched, last) = context.raft.progress_of(id).ok_or(Error::MemberNotFound)?;
     let share = matched as f64 / (last.max(1)) as f64;
     if share < READY_SHARE {
@@ -391,7 +394,10 @@ mod tests {
             check_urls_are_free(&members, &urls, None),
             Err(Error::PeerURLExist)
         );
-        assert_eq!(check_urls_are_free(&members, &urls, Some(1)), Ok(()));
+        assert_eq!(
+            check_urls_are_free(&members, &urls, Some(MemberId(1))),
+            Ok(())
+        );
         assert_eq!(peer_urls(&[]), Err(Error::MemberBadURLs));
         assert_eq!(
             peer_urls(&["not a url".to_owned()]),

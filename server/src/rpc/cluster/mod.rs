@@ -8,6 +8,7 @@ pub(super) mod members;
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use ballast_api::ballastpeerpb::change_members_request::Change as ChangeRequest;
 use ballast_api::etcdserverpb as pb;
 use pb::cluster_server::Cluster;
@@ -57,7 +58,7 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        let action = format!("member:{:x}", request.id);
+        let action = format!("member:{}", MemberId(request.id));
         self.context.administer(&caller, &action).await?;
         let reply = members::change(&self.context, ChangeRequest::Remove(request)).await?;
         Ok(Response::new(pb::MemberRemoveResponse {
@@ -71,7 +72,11 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        let action = format!("member:{:x} peer_urls:{:?}", request.id, request.peer_ur_ls);
+        let action = format!(
+            "member:{} peer_urls:{:?}",
+            MemberId(request.id),
+            request.peer_ur_ls
+        );
         self.context.administer(&caller, &action).await?;
         let reply = members::change(&self.context, ChangeRequest::Update(request)).await?;
         Ok(Response::new(pb::MemberUpdateResponse {
@@ -101,7 +106,7 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        let action = format!("member:{:x}", request.id);
+        let action = format!("member:{}", MemberId(request.id));
         self.context.administer(&caller, &action).await?;
         let reply = members::change(&self.context, ChangeRequest::Promote(request)).await?;
         Ok(Response::new(pb::MemberPromoteResponse {

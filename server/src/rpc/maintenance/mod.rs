@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use ballast_api::error::Error;
-use ballast_api::{API_VERSION, etcdserverpb as pb};
+use ballast_api::{API_VERSION, MemberId, etcdserverpb as pb};
 use futures::Stream;
 use pb::alarm_request::AlarmAction;
 use pb::downgrade_request::DowngradeAction;
@@ -45,7 +45,7 @@ impl Maintenance for MaintenanceService {
             // return the error that a proposal would.
             let raft = &self.context.raft;
             raft.read_barrier().await.map_err(|error| {
-                let leaderless = error == ProposeError::Timeout && raft.status().leader == 0;
+                let leaderless = error == ProposeError::Timeout && raft.status().leader.is_none();
                 status::from_propose(if leaderless {
                     ProposeError::NeverProposed
                 } else {
@@ -62,10 +62,10 @@ impl Maintenance for MaintenanceService {
             }));
         }
         let action = format!(
-            "action:{} alarm:{} member:{:x}",
+            "action:{} alarm:{} member:{}",
             request.action().as_str_name(),
             request.alarm().as_str_name(),
-            request.member_id
+            MemberId(request.member_id)
         );
         self.context.administer(&caller, &action).await?;
         self.context.propose(request).await.map(Response::new)
@@ -84,7 +84,7 @@ impl Maintenance for MaintenanceService {
         let raft = context.raft.status();
         let sizes = context.store.sizes();
         let mut errors = Vec::new();
-        if raft.leader == 0 {
+        if raft.leader.is_none() {
             errors.push(Error::NoLeader.text().to_owned());
         }
         errors.extend(
@@ -98,7 +98,7 @@ impl Maintenance for MaintenanceService {
             header: Some(context.headers.at(context.store.view().revision())),
             version: API_VERSION.to_owned(),
             db_size: sizes.allocated as i64,
-            leader: raft.leader,
+            leader: MemberId::to_wire(raft.leader),
             raft_index: raft.committed_index,
             raft_term: raft.term,
             raft_applied_index: raft.applied_index,
@@ -183,9 +183,9 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
-        let action = format!("member:{:x}", request.target_id);
+        let target = MemberId(request.target_id);
+        let action = format!("member:{target}");
         self.context.administer(&caller, &action).await?;
-        let target = request.target_id;
         if !self.context.raft.is_leader() {
             return Err(Error::NotLeader.into());
         }

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use bytes::{Bytes, BytesMut};
 
 use super::session::Watchers;
@@ -54,7 +55,7 @@ struct Link {
 pub(super) struct ResponseSettings {
     pub(super) ids: HeaderIds,
     pub(super) term: u64,
-    pub(super) leader: u64,
+    pub(super) leader: Option<MemberId>,
     pub(super) fragment_bytes: usize,
 }
 

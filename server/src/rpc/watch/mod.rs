@@ -120,7 +120,7 @@ impl WatchService {
         }
         let (parts, body) = request.into_parts();
         let needs_leader = require_leader::is_requested(&parts.headers);
-        if needs_leader && status.leader == 0 {
+        if needs_leader && status.leader.is_none() {
             return Err(Error::NoLeader.into());
         }
         // `wire/limit.rs` has already enforced the size limit, with etcd's error.

@@ -21,8 +21,8 @@ pub(in crate::rpc) fn is_requested(metadata: &HeaderMap) -> bool {
 
 /// Resolves when the member has had no leader for [`NO_LEADER_ELECTIONS`] election timeouts.
 pub(in crate::rpc) async fn lost(mut changes: watch::Receiver<RaftStatus>, election: Duration) {
-    while changes.wait_for(|now| now.leader == 0).await.is_ok() {
-        let back = changes.wait_for(|now| now.leader != 0);
+    while changes.wait_for(|now| now.leader.is_none()).await.is_ok() {
+        let back = changes.wait_for(|now| now.leader.is_some());
         let back = tokio::time::timeout(election * NO_LEADER_ELECTIONS, back);
         if !matches!(back.await, Ok(Ok(_))) {
             return;

@@ -477,7 +477,7 @@ async fn streams_that_require_a_leader() {
     server
         .leadership
         .send(RaftStatus {
-            leader: 0,
+            leader: None,
             ..status
         })
         .unwrap();
@@ -507,7 +507,7 @@ async fn a_leader_that_comes_back_in_time_ends_no_stream() {
     server
         .leadership
         .send(RaftStatus {
-            leader: 0,
+            leader: None,
             ..status
         })
         .unwrap();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_api::etcdserverpb::watch_request::RequestUnion;
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::LogPosition;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::mvcc::{Committed, Store, StoreOptions};
@@ -74,7 +75,7 @@ impl Server {
         let metrics = WatchMetrics::default();
         let hub = Hub::new(store.clone(), metrics.clone());
         let (leadership, receiver) = watch::channel(RaftStatus {
-            leader: 7,
+            leader: Some(MemberId(7)),
             term: 2,
             ..RaftStatus::default()
         });
@@ -83,8 +84,8 @@ impl Server {
             hub.clone(),
             receiver,
             HeaderIds {
-                cluster_id: 11,
-                member_id: 7,
+                cluster_id: ClusterId(11),
+                member_id: MemberId(7),
             },
             WatchConfig {
                 progress_interval,
