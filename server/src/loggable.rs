@@ -7,6 +7,7 @@
 
 use std::fmt::Write;
 
+use ballast_api::LeaseId;
 use ballast_api::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
@@ -84,11 +85,12 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
                 out.flag("physical", compaction.physical);
             }),
             Kind::LeaseGrant(grant) => out.add(format_args!(
-                "lease_grant:<ttl:{}-second id:{:016x}>",
-                grant.ttl, grant.id
+                "lease_grant:<ttl:{}-second id:{}>",
+                grant.ttl,
+                LeaseId(grant.id)
             )),
             Kind::LeaseRevoke(revoke) => {
-                out.add(format_args!("lease_revoke:<id:{:016x}>", revoke.id));
+                out.add(format_args!("lease_revoke:<id:{}>", LeaseId(revoke.id)));
             }
             Kind::LeaseCheckpoint(batch) => out.add(format_args!(
                 "lease_checkpoint:<count:{}>",

@@ -8,6 +8,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use ballast_api::LeaseId;
 use ballast_api::etcdserverpb as pb;
 use http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
@@ -208,8 +209,8 @@ pub fn txn(request: &pb::TxnRequest, read_only: bool) -> Description {
     ("txn", attributes)
 }
 
-pub fn lease_renew(id: i64) -> Description {
-    ("lease_renew", vec![KeyValue::new("id", id)])
+pub fn lease_renew(id: LeaseId) -> Description {
+    ("lease_renew", vec![KeyValue::new("id", id.0)])
 }
 
 pub fn proposal(request: &pb::InternalRaftRequest) -> Description {

@@ -2,6 +2,7 @@
 //!
 //! etcd: server/etcdserver/txn/{put,delete}.go.
 
+use ballast_api::LeaseId;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
 use ballast_storage::mvcc::{RangeOptions, View, WriteTxn};
@@ -17,7 +18,7 @@ pub(super) fn check_put(
     lessor: &Lessor,
     request: &pb::PutRequest,
 ) -> Result<(), Failure> {
-    if request.lease != 0 && !lessor.exists(request.lease) {
+    if LeaseId::from_wire(request.lease).is_some_and(|id| !lessor.exists(id)) {
         return Err(ApplyError::LeaseNotFound.into());
     }
     if (request.ignore_value || request.ignore_lease) && current(view, &request.key)?.is_none() {
@@ -55,7 +56,8 @@ pub(super) fn put(
         }
     }
     let touched = txn.put(request.key.clone(), value, lease)?;
-    lessor.move_key(&touched.key, touched.old_lease, lease);
+    let old_lease = LeaseId::from_wire(touched.old_lease);
+    lessor.move_key(&touched.key, old_lease, LeaseId::from_wire(lease));
     crate::metrics::PUTS.inc();
     crate::metrics::PUT_BYTES.add((request.key.len() + request.value.len()) as i64);
     Ok(pb::PutResponse {
@@ -80,7 +82,7 @@ pub(super) fn delete_range(
     }
     let touched = txn.delete_range(&request.key, &request.range_end)?;
     for one in &touched {
-        lessor.move_key(&one.key, one.old_lease, 0);
+        lessor.move_key(&one.key, LeaseId::from_wire(one.old_lease), None);
     }
     crate::metrics::DELETES.inc();
     Ok(pb::DeleteRangeResponse {

@@ -6,7 +6,7 @@
 //! etcd: the lessor's Grant, Revoke and Checkpoint.
 
 use ballast_api::etcdserverpb as pb;
-use ballast_api::leasepb;
+use ballast_api::{LeaseId, leasepb};
 use ballast_storage::mvcc::WriteTxn;
 use ballast_storage::schema::Table;
 use prost::Message;
@@ -20,7 +20,7 @@ pub(super) fn grant(
     request: &pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Failure> {
     let lease = lessor
-        .grant(request.id, request.ttl)
+        .grant(LeaseId(request.id), request.ttl)
         .map_err(ApplyError::from)?;
     store(txn, &lease);
     crate::metrics::LEASES_GRANTED.inc();
@@ -39,12 +39,13 @@ pub(super) fn revoke(
     lessor: &Lessor,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Failure> {
-    let keys = lessor.keys(request.id).ok_or(ApplyError::LeaseNotFound)?;
+    let id = LeaseId(request.id);
+    let keys = lessor.keys(id).ok_or(ApplyError::LeaseNotFound)?;
     for key in &keys {
         txn.delete_range(key, &[])?;
     }
     txn.table_delete(Table::Lease, &request.id.cast_unsigned().to_be_bytes());
-    lessor.remove(request.id);
+    lessor.remove(id);
     crate::metrics::LEASES_REVOKED.inc();
     Ok(pb::LeaseRevokeResponse { header: None })
 }
@@ -55,7 +56,7 @@ pub(super) fn checkpoint(
     request: &pb::LeaseCheckpointRequest,
 ) {
     for checkpoint in &request.checkpoints {
-        if let Some(lease) = lessor.checkpoint(checkpoint.id, checkpoint.remaining_ttl) {
+        if let Some(lease) = lessor.checkpoint(LeaseId(checkpoint.id), checkpoint.remaining_ttl) {
             store(txn, &lease);
         }
     }

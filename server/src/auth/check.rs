@@ -4,6 +4,7 @@
 //!
 //! etcd: server/etcdserver/apply/auth.go, isOpPermitted in server/auth/store.go.
 
+use ballast_api::LeaseId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use bytes::Bytes;
@@ -41,8 +42,9 @@ pub enum Need<'a> {
     Delete(&'a pb::DeleteRangeRequest),
     /// What its compares and both of its branches need, at every depth.
     Txn(&'a pb::TxnRequest),
-    /// Access to every key of these leases.
-    Leases(Access, &'a [i64]),
+    /// Access to every key of this lease.
+    Lease(Access, LeaseId),
+    Leases(Access, &'a [LeaseId]),
     /// Read access to these keys, which ascend.
     Keys(&'a [Bytes]),
 }
@@ -54,9 +56,7 @@ impl<'a> Need<'a> {
             Kind::Put(put) => Self::Put(put),
             Kind::Txn(txn) => Self::Txn(txn),
             Kind::DeleteRange(delete) => Self::Delete(delete),
-            Kind::LeaseRevoke(revoke) => {
-                Self::Leases(Access::Write, std::slice::from_ref(&revoke.id))
-            }
+            Kind::LeaseRevoke(revoke) => Self::Lease(Access::Write, LeaseId(revoke.id)),
             Kind::Auth(AuthCommand::Authenticate(_)) => Self::FreshLogin,
             Kind::Auth(_) => Self::Admin,
             // As in etcd, these are checked only on arrival, if a client can send them at all.
@@ -81,7 +81,7 @@ impl<'a> Need<'a> {
             Self::Put(put) => loggable::put(put),
             Self::Delete(delete) => loggable::delete_range(delete),
             Self::Txn(txn) => loggable::txn(txn),
-            Self::Leases(_, [id]) => format!("lease:{id:016x}"),
+            Self::Lease(_, id) | Self::Leases(_, &[id]) => format!("lease:{id}"),
             _ => String::new(),
         }
     }
@@ -126,10 +126,11 @@ impl Checker<'_> {
             Need::Put(put) => {
                 self.write(&put.key, &[], put.prev_kv)?;
                 // Otherwise the new key would keep the lease's owner from revoking it.
-                self.lease(Access::Write, put.lease)
+                LeaseId::from_wire(put.lease).map_or(Ok(()), |id| self.lease(Access::Write, id))
             }
             Need::Delete(delete) => self.write(&delete.key, &delete.range_end, delete.prev_kv),
             Need::Txn(txn) => self.txn(txn),
+            Need::Lease(access, id) => self.check(Need::Leases(access, &[id])),
             Need::Leases(access, ids) => {
                 self.check(Need::Login)?;
                 ids.iter().try_for_each(|id| self.lease(access, *id))
@@ -166,10 +167,7 @@ impl Checker<'_> {
         self.check(Need::Range(Access::Write, key, range_end))
     }
 
-    fn lease(&self, access: Access, id: i64) -> Result<(), Error> {
-        if id == 0 {
-            return Ok(());
-        }
+    fn lease(&self, access: Access, id: LeaseId) -> Result<(), Error> {
         let checked = self
             .lessor
             .with_keys(id, |keys| self.lease_keys(access, keys.iter()));

@@ -6,6 +6,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
+use ballast_api::LeaseId;
 use ballast_api::MemberId;
 use ballast_api::ballast::v1::change::Subject;
 use ballast_api::ballast::v1::insight_client::InsightClient;
@@ -164,12 +165,12 @@ fn to_json(change: Change, with_value: bool) -> Value {
                 line["value"] = json!("");
             }
             if kv.lease != 0 {
-                line["lease"] = json!(format!("{:016x}", kv.lease));
+                line["lease"] = json!(LeaseId(kv.lease).to_string());
             }
             ("key", action)
         }
         Some(Subject::Lease(lease)) => {
-            line["lease"] = json!(format!("{:016x}", lease.id));
+            line["lease"] = json!(LeaseId(lease.id).to_string());
             if lease.ttl != 0 {
                 line["ttl"] = json!(lease.ttl);
             }

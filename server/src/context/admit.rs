@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::LeaseId;
 use ballast_storage::mvcc::View;
 use tonic::Status;
 
@@ -56,18 +57,18 @@ impl Context {
         let mut added = 0;
         write.sum(&mut |part| {
             if let Part::Put(put) = part
-                && put.lease != 0
+                && let Some(lease) = LeaseId::from_wire(put.lease)
             {
                 added += deletion_bytes(1, put.key.len());
-                let is_full = self.lessor.with_keys(put.lease, |keys| {
+                let is_full = self.lessor.with_keys(lease, |keys| {
                     deletion_bytes(keys.len(), keys.bytes()) + added > limit
                         && !keys.contains(&put.key)
                 });
-                full = full.or((is_full == Some(true)).then_some(put.lease));
+                full = full.or((is_full == Some(true)).then_some(lease));
             }
             0
         });
-        full.map_or(Ok(()), |lease| {
+        full.map_or(Ok(()), |LeaseId(lease)| {
             Err(Status::resource_exhausted(format!(
                 "ballast: revoking lease {lease:x} would take over {limit} bytes of memory on every member (--write-memory-bytes); attach further keys to another lease"
             )))

@@ -86,17 +86,17 @@ pub async fn revoke_expired(
             let raft = Arc::clone(&raft);
             let request = pb::InternalRaftRequest {
                 header: Some(ids.header()),
-                lease_revoke: Some(pb::LeaseRevokeRequest { id }),
+                lease_revoke: Some(pb::LeaseRevokeRequest { id: id.0 }),
                 ..Default::default()
             };
             tokio::spawn(async move {
                 match raft.propose_as_leader(term, request).await {
                     Ok(_) => {
                         crate::metrics::LEASE_EXPIRED.inc();
-                        tracing::debug!(lease_id = %format!("{id:016x}"), "revoked expired lease");
+                        tracing::debug!(lease_id = %id, "revoked expired lease");
                     }
                     Err(error) => {
-                        tracing::warn!(lease_id = %format!("{id:016x}"), error = %error, "failed to revoke lease");
+                        tracing::warn!(lease_id = %id, error = %error, "failed to revoke lease");
                     }
                 }
                 drop(permit);

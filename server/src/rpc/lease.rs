@@ -9,6 +9,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::LeaseId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use futures::FutureExt;
@@ -79,7 +80,7 @@ impl LeaseService {
         caller: &Caller,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, Status> {
-        let need = Need::Leases(Access::Write, &[request.id]);
+        let need = Need::Lease(Access::Write, LeaseId(request.id));
         let user = self.context.authorize(caller, need).await?;
         self.context.propose_as(caller, user, request).await
     }
@@ -97,7 +98,8 @@ impl LeaseService {
         let renew = move |pb::LeaseKeepAliveRequest { id }| {
             let (context, caller) = (Arc::clone(&context), caller.clone());
             async move {
-                let need = Need::Leases(Access::Write, &[id]);
+                let id = LeaseId(id);
+                let need = Need::Lease(Access::Write, id);
                 context.authorize(&caller, need).await?;
                 keep_alive(&context, id).await
             }
@@ -141,7 +143,7 @@ impl LeaseService {
             ),
             leases: leases
                 .into_iter()
-                .map(|id| pb::LeaseStatus { id })
+                .map(|LeaseId(id)| pb::LeaseStatus { id })
                 .collect(),
         })
     }
@@ -203,7 +205,7 @@ fn is_retryable(status: &Status) -> bool {
         || (status.code() == Code::Unavailable && !is(Error::Stopped) && !is(Error::Timeout))
 }
 
-async fn keep_alive(context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+async fn keep_alive(context: &Context, id: LeaseId) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let _span = call::child(|| spans::lease_renew(id));
     // Build the header before renewing, so that its revision is lower than that of any revocation
     // that follows the renewal.
@@ -212,7 +214,7 @@ async fn keep_alive(context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResp
         context,
         || keep_alive_as_leader(context, id),
         |mut client| async move {
-            let request = pb::LeaseKeepAliveRequest { id };
+            let request = pb::LeaseKeepAliveRequest { id: id.0 };
             Ok(client.lease_keep_alive(request).await?.into_inner())
         },
     )
@@ -223,7 +225,7 @@ async fn keep_alive(context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResp
 /// Renews one lease, on the leader.
 pub(super) async fn keep_alive_as_leader(
     context: &Context,
-    id: i64,
+    id: LeaseId,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     context.confirm_leads().await?;
     let ttl = loop {
@@ -236,7 +238,7 @@ pub(super) async fn keep_alive_as_leader(
             Renewal::Unknown => break 0,
             Renewal::Checkpointed => {
                 let checkpoint = pb::LeaseCheckpoint {
-                    id,
+                    id: id.0,
                     remaining_ttl: 0,
                 };
                 let checkpoints = vec![checkpoint];
@@ -259,7 +261,7 @@ pub(super) async fn keep_alive_as_leader(
     };
     Ok(pb::LeaseKeepAliveResponse {
         header: None,
-        id,
+        id: id.0,
         ttl,
     })
 }
@@ -284,7 +286,8 @@ pub(super) async fn time_to_live_as_leader(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     context.confirm_leads().await?;
-    Ok(match context.lessor.describe(request.id, request.keys) {
+    let lease = context.lessor.describe(LeaseId(request.id), request.keys);
+    Ok(match lease {
         Some(lease) => pb::LeaseTimeToLiveResponse {
             header: None,
             id: request.id,

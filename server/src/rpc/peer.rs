@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use ballast_api::error::Error;
-use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
+use ballast_api::{LeaseId, MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{Request as HttpRequest, Response as HttpResponse};
@@ -230,7 +230,7 @@ impl Peer for PeerService {
         request: Request<pb::LeaseKeepAliveRequest>,
     ) -> Result<Response<pb::LeaseKeepAliveResponse>, Status> {
         let request = self.admit(request)?;
-        let answer = lease::keep_alive_as_leader(&self.context, request.id).await?;
+        let answer = lease::keep_alive_as_leader(&self.context, LeaseId(request.id)).await?;
         Ok(Response::new(answer))
     }
 

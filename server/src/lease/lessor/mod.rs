@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::time::{Duration, Instant};
 
-use ballast_api::{etcdserverpb as pb, leasepb};
+use ballast_api::{LeaseId, etcdserverpb as pb, leasepb};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -75,11 +75,11 @@ impl Lease {
     }
 }
 
-type Timers = BinaryHeap<Reverse<(Instant, i64)>>;
+type Timers = BinaryHeap<Reverse<(Instant, LeaseId)>>;
 
 #[derive(Debug, Default)]
 struct Leases {
-    by_id: HashMap<i64, Lease>,
+    by_id: HashMap<LeaseId, Lease>,
     /// When to check each lease for expiry: no later than its deadline.
     expiries: Timers,
     /// When the next checkpoint of each long lease is due.
@@ -90,7 +90,7 @@ struct Leases {
 
 impl Leases {
     /// Schedules the next checkpoint of a lease that has more than `interval` left.
-    fn schedule_checkpoint(&mut self, id: i64, now: Instant, interval: Option<Duration>) {
+    fn schedule_checkpoint(&mut self, id: LeaseId, now: Instant, interval: Option<Duration>) {
         let (Some(interval), Some(lease)) = (interval, self.by_id.get_mut(&id)) else {
             return;
         };
@@ -170,10 +170,15 @@ impl Lessor {
         leases.checkpoints.clear();
         leases.by_id = stored
             .into_iter()
-            .map(|lease| (lease.id, Lease::new(lease.ttl, lease.remaining_ttl)))
+            .map(|lease| {
+                (
+                    LeaseId(lease.id),
+                    Lease::new(lease.ttl, lease.remaining_ttl),
+                )
+            })
             .collect();
         for (key, id) in keys {
-            if let Some(lease) = leases.by_id.get_mut(&id) {
+            if let Some(lease) = leases.by_id.get_mut(&LeaseId(id)) {
                 lease.keys.insert(key);
             }
         }
@@ -182,13 +187,13 @@ impl Lessor {
         }
     }
 
-    pub fn exists(&self, id: i64) -> bool {
+    pub fn exists(&self, id: LeaseId) -> bool {
         self.leases.lock().by_id.contains_key(&id)
     }
 
     /// Registers a lease; the caller writes its record in the same batch.
-    pub fn grant(&self, id: i64, ttl_secs: i64) -> Result<leasepb::Lease, GrantError> {
-        if id == 0 {
+    pub fn grant(&self, id: LeaseId, ttl_secs: i64) -> Result<leasepb::Lease, GrantError> {
+        if id == LeaseId(0) {
             return Err(GrantError::ZeroId);
         }
         if ttl_secs > LEASE_TTL_SECS_MAX {
@@ -210,7 +215,7 @@ impl Lessor {
             leases.by_id.insert(id, lease);
         }
         Ok(leasepb::Lease {
-            id,
+            id: id.0,
             ttl: ttl_secs,
             remaining_ttl: 0,
         })
@@ -218,16 +223,16 @@ impl Lessor {
 
     /// Returns the lease's keys in ascending order, in which every replica deletes them, or `None`
     /// for an unknown lease.
-    pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
+    pub fn keys(&self, id: LeaseId) -> Option<Vec<Bytes>> {
         self.with_keys(id, |keys| keys.iter().cloned().collect())
     }
 
     /// Calls `read` with a lease's keys, under the lock. `None` if the lease does not exist.
-    pub fn with_keys<T>(&self, id: i64, read: impl FnOnce(&LeaseKeys) -> T) -> Option<T> {
+    pub fn with_keys<T>(&self, id: LeaseId, read: impl FnOnce(&LeaseKeys) -> T) -> Option<T> {
         Some(read(&self.leases.lock().by_id.get(&id)?.keys))
     }
 
-    pub fn remove(&self, id: i64) {
+    pub fn remove(&self, id: LeaseId) {
         let mut leases = self.leases.lock();
         leases.by_id.remove(&id);
         leases.drop_stale_timers();
@@ -235,29 +240,29 @@ impl Lessor {
         self.changed.notify_waiters();
     }
 
-    /// Detaches `key` from one lease and attaches it to another. 0 means no lease.
-    pub fn move_key(&self, key: &Bytes, from: i64, to: i64) {
+    /// Detaches `key` from one lease and attaches it to another.
+    pub fn move_key(&self, key: &Bytes, from: Option<LeaseId>, to: Option<LeaseId>) {
         if from == to {
             return;
         }
         let mut leases = self.leases.lock();
-        if let Some(lease) = leases.by_id.get_mut(&from) {
+        if let Some(lease) = from.and_then(|id| leases.by_id.get_mut(&id)) {
             lease.keys.remove(key);
         }
-        if let Some(lease) = leases.by_id.get_mut(&to) {
+        if let Some(lease) = to.and_then(|id| leases.by_id.get_mut(&id)) {
             lease.keys.insert(key.clone());
         }
     }
 
     /// Applies a checkpoint. Returns the record to write, or `None` for an unknown lease.
-    pub fn checkpoint(&self, id: i64, remaining_secs: i64) -> Option<leasepb::Lease> {
+    pub fn checkpoint(&self, id: LeaseId, remaining_secs: i64) -> Option<leasepb::Lease> {
         let mut leases = self.leases.lock();
         let lease = leases.by_id.get_mut(&id)?;
         lease.remaining_secs = remaining_secs;
         // A checkpoint of 0 comes from a renewal, and may have overtaken the one in flight.
         lease.checkpoint_in_flight &= remaining_secs == 0;
         let record = leasepb::Lease {
-            id,
+            id: id.0,
             ttl: lease.ttl_secs,
             remaining_ttl: remaining_secs,
         };
@@ -295,7 +300,10 @@ impl Lessor {
             // A lease that was just renewed needs no checkpoint.
             if remaining_ttl < lease.ttl_secs {
                 lease.checkpoint_in_flight = true;
-                due.push(pb::LeaseCheckpoint { id, remaining_ttl });
+                due.push(pb::LeaseCheckpoint {
+                    id: id.0,
+                    remaining_ttl,
+                });
             }
         }
         // A lost proposal is not retried: the next checkpoint supersedes it.
@@ -310,7 +318,7 @@ impl Lessor {
     pub fn checkpoints_lost(&self, lost: &[pb::LeaseCheckpoint]) {
         let mut leases = self.leases.lock();
         for checkpoint in lost {
-            if let Some(lease) = leases.by_id.get_mut(&checkpoint.id) {
+            if let Some(lease) = leases.by_id.get_mut(&LeaseId(checkpoint.id)) {
                 lease.checkpoint_in_flight = false;
             }
         }
@@ -341,7 +349,7 @@ impl Lessor {
         self.changed.notify_waiters();
     }
 
-    pub fn renew(&self, id: i64) -> Renewal {
+    pub fn renew(&self, id: LeaseId) -> Renewal {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
         if leases.leader_term.is_none() {
@@ -365,7 +373,7 @@ impl Lessor {
         self.changed.notified()
     }
 
-    pub fn describe(&self, id: i64, with_keys: bool) -> Option<LeaseInfo> {
+    pub fn describe(&self, id: LeaseId, with_keys: bool) -> Option<LeaseInfo> {
         let now = self.clock.now();
         let leases = self.leases.lock();
         let lease = leases.by_id.get(&id)?;
@@ -388,7 +396,7 @@ impl Lessor {
     }
 
     /// Returns the ids of all leases, earliest deadline first.
-    pub fn ids(&self) -> Vec<i64> {
+    pub fn ids(&self) -> Vec<LeaseId> {
         let leases = self.leases.lock();
         let mut ids: Vec<_> = leases
             .by_id
@@ -402,7 +410,7 @@ impl Lessor {
 
     /// Returns at most `count_max` expired leases. Each is returned again every
     /// [`REVOKE_RETRY_INTERVAL`] until it is removed.
-    pub fn expired(&self, count_max: usize) -> Vec<i64> {
+    pub fn expired(&self, count_max: usize) -> Vec<LeaseId> {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
         let mut expired = Vec::new();
@@ -431,7 +439,7 @@ impl Lessor {
 
     /// Returns true if the lease is still expired and this member leads in `term`. The caller must
     /// then propose the revocation in that term, during which the lease cannot be renewed.
-    pub fn begin_revoke(&self, id: i64, term: u64) -> bool {
+    pub fn begin_revoke(&self, id: LeaseId, term: u64) -> bool {
         let now = self.clock.now();
         let mut leases = self.leases.lock();
         if leases.leader_term != Some(term) {
@@ -452,7 +460,7 @@ impl Lessor {
         let now = self.clock.now();
         leases.expiries.clear();
         leases.checkpoints.clear();
-        let mut order: Vec<(Duration, i64)> = leases
+        let mut order: Vec<(Duration, LeaseId)> = leases
             .by_id
             .iter()
             .map(|(id, lease)| (lease.effective_ttl() + extend, *id))

@@ -9,75 +9,75 @@ fn lessor() -> Lessor {
 #[test]
 fn a_key_belongs_to_the_lease_that_was_put_last() {
     let lessor = lessor();
-    lessor.grant(1, 10).unwrap();
-    lessor.grant(2, 10).unwrap();
+    lessor.grant(LeaseId(1), 10).unwrap();
+    lessor.grant(LeaseId(2), 10).unwrap();
     let key = Bytes::from_static(b"k");
-    lessor.move_key(&key, 0, 1);
-    lessor.move_key(&key, 1, 2);
-    assert_eq!(lessor.keys(1), Some(vec![]));
-    assert_eq!(lessor.keys(2), Some(vec![key.clone()]));
-    lessor.move_key(&key, 2, 0);
-    assert_eq!(lessor.keys(2), Some(vec![]));
-    assert_eq!(lessor.keys(3), None);
+    lessor.move_key(&key, None, Some(LeaseId(1)));
+    lessor.move_key(&key, Some(LeaseId(1)), Some(LeaseId(2)));
+    assert_eq!(lessor.keys(LeaseId(1)), Some(vec![]));
+    assert_eq!(lessor.keys(LeaseId(2)), Some(vec![key.clone()]));
+    lessor.move_key(&key, Some(LeaseId(2)), None);
+    assert_eq!(lessor.keys(LeaseId(2)), Some(vec![]));
+    assert_eq!(lessor.keys(LeaseId(3)), None);
 }
 
 #[test]
 fn grant_rejects_a_zero_id_a_huge_ttl_and_a_duplicate() {
     let lessor = lessor();
-    assert_eq!(lessor.grant(0, 1), Err(GrantError::ZeroId));
+    assert_eq!(lessor.grant(LeaseId(0), 1), Err(GrantError::ZeroId));
     assert_eq!(
-        lessor.grant(1, LEASE_TTL_SECS_MAX + 1),
+        lessor.grant(LeaseId(1), LEASE_TTL_SECS_MAX + 1),
         Err(GrantError::TtlTooLarge)
     );
-    assert!(lessor.grant(1, LEASE_TTL_SECS_MAX).is_ok());
-    assert_eq!(lessor.grant(1, 5), Err(GrantError::Exists));
+    assert!(lessor.grant(LeaseId(1), LEASE_TTL_SECS_MAX).is_ok());
+    assert_eq!(lessor.grant(LeaseId(1), 5), Err(GrantError::Exists));
 }
 
 #[test]
 fn only_a_leader_renews_and_expires() {
     let lessor = lessor();
-    lessor.grant(1, 0).unwrap();
-    assert_eq!(lessor.renew(1), Renewal::NotLeading);
+    lessor.grant(LeaseId(1), 0).unwrap();
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::NotLeading);
     assert!(lessor.expired(10).is_empty());
     lessor.promote(1, Duration::ZERO);
-    assert_eq!(lessor.renew(1), Renewal::Expired);
-    assert_eq!(lessor.renew(2), Renewal::Unknown);
-    assert_eq!(lessor.expired(10), vec![1]);
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::Expired);
+    assert_eq!(lessor.renew(LeaseId(2)), Renewal::Unknown);
+    assert_eq!(lessor.expired(10), [LeaseId(1)]);
     assert!(lessor.expired(10).is_empty(), "not proposed twice at once");
     lessor.demote();
-    assert_eq!(lessor.renew(1), Renewal::NotLeading);
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::NotLeading);
     assert!(lessor.expired(10).is_empty());
 }
 
 #[test]
 fn a_leader_that_regains_quorum_keeps_only_the_revocations_it_proposed() {
     let lessor = lessor();
-    lessor.grant(1, 0).unwrap();
-    lessor.grant(2, 0).unwrap();
+    lessor.grant(LeaseId(1), 0).unwrap();
+    lessor.grant(LeaseId(2), 0).unwrap();
     lessor.promote(1, Duration::ZERO);
-    assert_eq!(lessor.expired(10), vec![1, 2]);
-    assert!(lessor.begin_revoke(1, 1));
+    assert_eq!(lessor.expired(10), [LeaseId(1), LeaseId(2)]);
+    assert!(lessor.begin_revoke(LeaseId(1), 1));
     lessor.demote();
-    let while_demoted = lessor.begin_revoke(2, 1);
+    let while_demoted = lessor.begin_revoke(LeaseId(2), 1);
     lessor.promote(1, Duration::from_secs(60));
     // Lease 1's revocation may commit at any moment. Lease 2's was never proposed, so it gets a
     // new deadline.
-    assert!(!while_demoted && !lessor.begin_revoke(2, 1));
-    assert_eq!(lessor.renew(1), Renewal::Expired);
-    assert_eq!(lessor.renew(2), Renewal::Renewed(0));
+    assert!(!while_demoted && !lessor.begin_revoke(LeaseId(2), 1));
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::Expired);
+    assert_eq!(lessor.renew(LeaseId(2)), Renewal::Renewed(0));
     lessor.demote();
     // In a later term, the earlier proposal has been either applied or dropped from the log.
     lessor.promote(3, Duration::from_secs(60));
-    assert_eq!(lessor.renew(1), Renewal::Renewed(0));
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::Renewed(0));
 }
 
 #[test]
 fn a_renewed_lease_is_not_expired_by_its_old_deadline() {
     let lessor = lessor();
     lessor.promote(1, Duration::ZERO);
-    lessor.grant(1, 100).unwrap();
-    assert_eq!(lessor.renew(1), Renewal::Renewed(100));
-    let info = lessor.describe(1, true).unwrap();
+    lessor.grant(LeaseId(1), 100).unwrap();
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::Renewed(100));
+    let info = lessor.describe(LeaseId(1), true).unwrap();
     assert!(
         (98..=100).contains(&info.remaining_secs.unwrap()),
         "{info:?}"
@@ -89,7 +89,7 @@ fn a_renewed_lease_is_not_expired_by_its_old_deadline() {
 fn promotion_spreads_leases_that_would_expire_together() {
     let lessor = lessor();
     for id in 1..=3000 {
-        lessor.grant(id, 1).unwrap();
+        lessor.grant(LeaseId(id), 1).unwrap();
     }
     lessor.promote(1, Duration::ZERO);
     let leases = lessor.leases.lock();
@@ -114,10 +114,10 @@ fn load_restores_the_remaining_ttl() {
         }],
         vec![(Bytes::from_static(b"a"), 7), (Bytes::from_static(b"b"), 8)],
     );
-    let before_it_leads = lessor.describe(7, false).unwrap();
+    let before_it_leads = lessor.describe(LeaseId(7), false).unwrap();
     assert_eq!(before_it_leads.remaining_secs, None);
     lessor.promote(1, Duration::ZERO);
-    let info = lessor.describe(7, true).unwrap();
+    let info = lessor.describe(LeaseId(7), true).unwrap();
     assert!(info.remaining_secs.unwrap() <= 20);
     assert_eq!(info.granted_secs, 600);
     assert_eq!(info.keys, vec![Bytes::from_static(b"a")]);
@@ -133,7 +133,7 @@ fn eager() -> Lessor {
 #[test]
 fn a_checkpoint_records_the_remaining_ttl_and_a_renewal_clears_it() {
     let lessor = eager();
-    lessor.grant(1, 600).unwrap();
+    lessor.grant(LeaseId(1), 600).unwrap();
     // A quarter of the TTL has elapsed.
     lessor.load(
         vec![leasepb::Lease {
@@ -147,14 +147,18 @@ fn a_checkpoint_records_the_remaining_ttl_and_a_renewal_clears_it() {
     assert_eq!(due.len(), 1);
     let remaining = due[0].remaining_ttl;
     assert!((449..=450).contains(&remaining), "{remaining}");
-    let record = lessor.checkpoint(1, remaining).unwrap();
+    let record = lessor.checkpoint(LeaseId(1), remaining).unwrap();
     assert_eq!((record.ttl, record.remaining_ttl), (600, remaining));
 
-    assert_eq!(lessor.renew(1), Renewal::Checkpointed);
-    let record = lessor.checkpoint(1, 0).unwrap();
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::Checkpointed);
+    let record = lessor.checkpoint(LeaseId(1), 0).unwrap();
     assert_eq!((record.ttl, record.remaining_ttl), (600, 0));
-    assert_eq!(lessor.renew(1), Renewal::Renewed(600));
-    let left = lessor.describe(1, false).unwrap().remaining_secs.unwrap();
+    assert_eq!(lessor.renew(LeaseId(1)), Renewal::Renewed(600));
+    let left = lessor
+        .describe(LeaseId(1), false)
+        .unwrap()
+        .remaining_secs
+        .unwrap();
     assert!((599..=600).contains(&left), "{left}");
 }
 
@@ -172,17 +176,19 @@ fn a_renewal_waits_for_an_in_flight_checkpoint() {
         lessor.load(vec![lease], vec![]);
         let due = lessor.due_checkpoints(10);
         assert_eq!(due.len(), 1);
-        lessor.checkpoint(id, 0).unwrap();
-        assert_eq!(lessor.renew(id), Renewal::Checkpointed);
+        lessor.checkpoint(LeaseId(id), 0).unwrap();
+        assert_eq!(lessor.renew(LeaseId(id)), Renewal::Checkpointed);
         if is_lost {
             lessor.checkpoints_lost(&due);
         } else {
-            lessor.checkpoint(id, due[0].remaining_ttl).unwrap();
-            assert_eq!(lessor.renew(id), Renewal::Checkpointed);
-            lessor.checkpoint(id, 0).unwrap();
+            lessor
+                .checkpoint(LeaseId(id), due[0].remaining_ttl)
+                .unwrap();
+            assert_eq!(lessor.renew(LeaseId(id)), Renewal::Checkpointed);
+            lessor.checkpoint(LeaseId(id), 0).unwrap();
         }
-        assert_eq!(lessor.renew(id), Renewal::Renewed(600));
-        lessor.remove(id);
+        assert_eq!(lessor.renew(LeaseId(id)), Renewal::Renewed(600));
+        lessor.remove(LeaseId(id));
     }
 }
 
@@ -191,8 +197,8 @@ fn checkpoints_need_a_long_lease_a_leader_and_an_interval() {
     for interval in [None, Some(Duration::from_secs(300))] {
         let lessor = Lessor::new(Clock::default(), interval);
         lessor.promote(1, Duration::ZERO);
-        lessor.grant(1, 300).unwrap();
-        lessor.grant(2, 600).unwrap();
+        lessor.grant(LeaseId(1), 300).unwrap();
+        lessor.grant(LeaseId(2), 600).unwrap();
         let planned = lessor.leases.lock().checkpoints.len();
         assert_eq!(planned, usize::from(interval.is_some()));
         lessor.demote();
@@ -205,9 +211,9 @@ fn checkpoints_need_a_long_lease_a_leader_and_an_interval() {
 fn timers_of_removed_leases_do_not_accumulate() {
     let lessor = eager();
     for id in 1..=20_000 {
-        lessor.grant(id, LEASE_TTL_SECS_MAX).unwrap();
-        lessor.checkpoint(id, 0);
-        lessor.remove(id);
+        lessor.grant(LeaseId(id), LEASE_TTL_SECS_MAX).unwrap();
+        lessor.checkpoint(LeaseId(id), 0);
+        lessor.remove(LeaseId(id));
     }
     let leases = lessor.leases.lock();
     assert!(leases.expiries.len() <= 2 * STALE_TIMERS_MAX);

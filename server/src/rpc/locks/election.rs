@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::LeaseId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::request_op::Request as Op;
 use ballast_api::etcdserverpb::{Compare, PutRequest};
@@ -42,7 +43,8 @@ impl Election for ElectionService {
         // The name keeps the buffer of the whole request alive.
         let _charge = caller.account.charge(request.value.len());
         let queue = Queue::new(&self.context, caller, &request.name);
-        let mut contender = queue.join(request.lease, request.value).await?;
+        let lease = LeaseId::from_wire(request.lease);
+        let mut contender = queue.join(lease, request.value).await?;
         if contender.reach_front().await?.is_none() {
             return Err(Status::unknown("election: session is expired"));
         }
@@ -52,7 +54,7 @@ impl Election for ElectionService {
                 name: request.name,
                 key: contender.key.clone(),
                 rev: contender.create_revision,
-                lease: contender.lease,
+                lease: contender.lease.0,
             }),
         }))
     }
@@ -64,10 +66,11 @@ impl Election for ElectionService {
         let (caller, request) = Caller::split(request)?;
         let leader = request.leader.ok_or_else(missing_leader)?;
         let queue = Queue::new(&self.context, caller, &leader.name);
+        let lease = LeaseId::from_wire(leader.lease);
         let put = Op::RequestPut(PutRequest {
             key: leader.key.clone(),
             value: request.value,
-            lease: queue.lease_or_default(leader.lease).await?,
+            lease: queue.lease_or_default(lease).await?.0,
             ..Default::default()
         });
         let written = queue.txn(conditional(still_leads(leader), put)).await?;

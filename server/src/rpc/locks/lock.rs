@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::LeaseId;
 use ballast_api::v3lockpb as pb;
 use bytes::Bytes;
 use pb::lock_server::Lock;
@@ -28,7 +29,8 @@ impl Lock for LockService {
     ) -> Result<Response<pb::LockResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         let queue = Queue::new(&self.context, caller, &request.name);
-        let mut contender = queue.join(request.lease, Bytes::new()).await?;
+        let lease = LeaseId::from_wire(request.lease);
+        let mut contender = queue.join(lease, Bytes::new()).await?;
         let header = contender.reach_front().await?;
         if header.is_none() {
             return Err(Status::unknown("mutex: session is expired"));

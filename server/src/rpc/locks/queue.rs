@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::LeaseId;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_api::mvccpb::KeyValue;
@@ -46,7 +47,7 @@ pub(super) struct Queue {
 #[derive(Debug)]
 pub(super) struct Contender {
     pub(super) key: Bytes,
-    pub(super) lease: i64,
+    pub(super) lease: LeaseId,
     pub(super) create_revision: i64,
     /// The header of the write that queued the contender.
     pub(super) joined: pb::ResponseHeader,
@@ -68,23 +69,27 @@ impl Queue {
     }
 
     /// Adds a contender. A lease that is already queued keeps its position.
-    pub(super) async fn join(self, lease: i64, value: Bytes) -> Result<Contender, Status> {
+    pub(super) async fn join(
+        self,
+        lease: Option<LeaseId>,
+        value: Bytes,
+    ) -> Result<Contender, Status> {
         // A proposal outlives a cancelled call. The task then drops the contender that it created.
         let joined = tokio::spawn(self.write_key(lease, value)).await;
         joined.map_err(|_| Error::Stopped)?
     }
 
-    async fn write_key(self, lease: i64, value: Bytes) -> Result<Contender, Status> {
+    async fn write_key(self, lease: Option<LeaseId>, value: Bytes) -> Result<Contender, Status> {
         let lease = self.lease_or_default(lease).await?;
-        let sign = if lease < 0 { "-" } else { "" };
-        let suffix = format!("{sign}{:x}", lease.unsigned_abs());
+        let sign = if lease.0 < 0 { "-" } else { "" };
+        let suffix = format!("{sign}{:x}", lease.0.unsigned_abs());
         let key = Bytes::from([&self.keys.key, suffix.as_bytes()].concat());
         // The put is unconditional: its new mod revision protects the key from the cleanup of an
         // earlier, cancelled call with the same lease.
         let put = pb::PutRequest {
             key: key.clone(),
             value,
-            lease,
+            lease: lease.0,
             prev_kv: true,
             ..Default::default()
         };
@@ -120,9 +125,9 @@ impl Queue {
         })
     }
 
-    /// Returns `lease`, or grants one for 0.
-    pub(super) async fn lease_or_default(&self, lease: i64) -> Result<i64, Status> {
-        if lease != 0 {
+    /// Returns `lease`, or grants one.
+    pub(super) async fn lease_or_default(&self, lease: Option<LeaseId>) -> Result<LeaseId, Status> {
+        if let Some(lease) = lease {
             return Ok(lease);
         }
         let request = pb::LeaseGrantRequest {
@@ -131,7 +136,7 @@ impl Queue {
         };
         let context = Arc::clone(&self.context);
         let granted = LeaseService { context }.grant(&self.caller, request).await;
-        Ok(granted.map_err(etcd_code)?.id)
+        Ok(LeaseId(granted.map_err(etcd_code)?.id))
     }
 
     /// The key at the front at `revision`, or now for 0.
@@ -246,7 +251,7 @@ impl Drop for Contender {
         runtime.spawn(async move {
             if let Err(status) = context.propose(txn).await {
                 tracing::warn!(
-                    lease = format!("{lease:x}"),
+                    lease = format!("{:x}", lease.0),
                     error = status.message(),
                     "failed to remove the key of an abandoned lock or campaign"
                 );
