@@ -15,7 +15,7 @@ use serde::Serialize;
 use tonic::Status;
 
 use crate::caller::Caller;
-use crate::clock::Clock;
+use crate::clock;
 use crate::logging::output::LogFile;
 use crate::logging::{Limit, Rotation, escape_controls};
 
@@ -99,7 +99,7 @@ impl StreamedAction {
     pub fn begin(action: Action) -> Self {
         Self {
             action,
-            began: Clock::default().now(),
+            began: clock::now(),
             outcome: Status::cancelled(""),
         }
     }
@@ -112,7 +112,7 @@ impl StreamedAction {
 
 impl Drop for StreamedAction {
     fn drop(&mut self) {
-        let took = Clock::default().now() - self.began;
+        let took = clock::now() - self.began;
         self.action.finish(&self.outcome, took);
     }
 }
@@ -138,13 +138,13 @@ impl AuditLog {
 
     /// `event` is called only if the line is written.
     pub fn denied(&self, refusal: &Status, event: impl FnOnce() -> Event) {
-        if let Some(suppressed) = self.denials.pass(Clock::default().now()) {
+        if let Some(suppressed) = self.denials.pass(clock::now()) {
             self.write(Kind::Denied { suppressed }, &event(), refusal);
         }
     }
 
     fn write(&self, kind: Kind, event: &Event, outcome: &Status) {
-        let now = jiff::Timestamp::try_from(Clock::default().wall()).unwrap_or_default();
+        let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or_default();
         let line = Line {
             ts: format!("{now:.6}"),
             kind,

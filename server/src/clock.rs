@@ -15,33 +15,27 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 /// Readings of two clocks are comparable only if they were taken within this time.
 const READ_GAP_MAX: Duration = Duration::from_millis(1);
 
-/// A source of time.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Clock {}
+/// Monotonic time from the tokio runtime, so that a simulation can control it.
+pub fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
 
-impl Clock {
-    /// Monotonic time from the tokio runtime, so that a simulation can control it.
-    pub fn now(self) -> Instant {
-        tokio::time::Instant::now().into_std()
-    }
+/// The total time that the machine has been suspended, during which `now` stands still. `None`
+/// if this thread was preempted while it read the clocks.
+pub fn slept() -> Option<Duration> {
+    let read = |clock| duration(clock_gettime(clock));
+    let before = read(ClockId::Monotonic);
+    let with_sleep = read(ClockId::Boottime);
+    let after = read(ClockId::Monotonic);
+    (after.saturating_sub(before) <= READ_GAP_MAX).then(|| with_sleep.saturating_sub(before))
+}
 
-    /// The total time that the machine has been suspended, during which `now` stands still. `None`
-    /// if this thread was preempted while it read the clocks.
-    pub fn slept(self) -> Option<Duration> {
-        let read = |clock| duration(clock_gettime(clock));
-        let before = read(ClockId::Monotonic);
-        let with_sleep = read(ClockId::Boottime);
-        let after = read(ClockId::Monotonic);
-        (after.saturating_sub(before) <= READ_GAP_MAX).then(|| with_sleep.saturating_sub(before))
-    }
+/// The largest error of [`slept`].
+pub const SLEPT_PRECISION: Duration = READ_GAP_MAX;
 
-    /// The largest error of [`Self::slept`].
-    pub const SLEPT_PRECISION: Duration = READ_GAP_MAX;
-
-    /// Wall-clock time. Never used for timeouts or leases.
-    pub fn wall(self) -> SystemTime {
-        SystemTime::now()
-    }
+/// Wall-clock time. Never used for timeouts or leases.
+pub fn wall() -> SystemTime {
+    SystemTime::now()
 }
 
 /// Converts a time since boot, which is never negative.

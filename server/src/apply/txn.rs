@@ -355,7 +355,6 @@ mod tests {
 
     use super::*;
     use crate::apply::waiters::Waiters;
-    use crate::clock::Clock;
 
     fn compare(target: CompareTarget, result: CompareResult, operand: TargetUnion) -> pb::Compare {
         pb::Compare {
@@ -410,7 +409,7 @@ mod tests {
         let answer = Read::new(&view, &request);
         assert!(matches!(answer, Err(Failure::Fatal(_))), "{answer:?}");
 
-        let (lessor, waiters) = (Lessor::new(Clock::default(), None), Waiters::default());
+        let (lessor, waiters) = (Lessor::new(None), Waiters::default());
         let mut txn = store.begin(LogPosition { term: 1, index: 2 });
         let reads = &mut Reads::of(&waiters, &pb::InternalRaftRequest::default());
         // An entry that only reads is not evaluated, and so does not meet the damage.

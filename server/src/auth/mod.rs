@@ -29,7 +29,7 @@ use ballast_storage::mvcc::WriteTxn;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::command::{AuthCommand, Kind};
 use crate::lease::Lessor;
 use crate::metrics::AUTH_REVISION;
@@ -60,7 +60,6 @@ pub struct AuthStore {
     tokens: Mutex<SimpleTokens>,
     epoch: AtomicU64,
     changes: watch::Sender<()>,
-    clock: Clock,
 }
 
 impl AuthStore {
@@ -70,7 +69,6 @@ impl AuthStore {
             tokens: Mutex::default(),
             epoch: AtomicU64::default(),
             changes: watch::Sender::default(),
-            clock: Clock::default(),
         };
         store.publish(&store.accounts());
         store
@@ -120,9 +118,9 @@ impl AuthStore {
         match command {
             AuthCommand::Authenticate(login) => {
                 // If the members' clocks differ by more than the TTL, this one asks the issuer.
-                let millis = tokens::unix_millis(self.clock.wall());
+                let millis = tokens::unix_millis(clock::wall());
                 let age = Duration::from_millis(millis.saturating_sub(login.issued_unix_millis));
-                tokens.insert_aged(&login.simple_token, &login.name, self.clock.now(), age);
+                tokens.insert_aged(&login.simple_token, &login.name, clock::now(), age);
             }
             AuthCommand::Disable => tokens.clear(),
             AuthCommand::UserDelete(request) => tokens.remove_user(&request.name),
@@ -141,7 +139,7 @@ impl AuthStore {
     pub fn use_token(&self, digest: &str) -> Option<TokenUser> {
         let accounts = self.accounts();
         Some(TokenUser {
-            name: self.tokens.lock().touch(digest, self.clock.now())?,
+            name: self.tokens.lock().touch(digest, clock::now())?,
             revision: accounts.revision(),
         })
     }
@@ -152,9 +150,7 @@ impl AuthStore {
         let accounts = self.accounts();
         let is_current = user.revision >= accounts.revision();
         if is_current {
-            self.tokens
-                .lock()
-                .insert(digest, &user.name, self.clock.now());
+            self.tokens.lock().insert(digest, &user.name, clock::now());
         }
         is_current
     }

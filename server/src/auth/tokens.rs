@@ -105,11 +105,11 @@ impl SimpleTokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Clock;
+    use crate::clock;
 
     #[test]
     fn a_token_expires_once_it_has_been_unused_for_its_ttl() {
-        let start = Clock::default().now();
+        let start = clock::now();
         let at = |secs| start + Duration::from_secs(secs);
         let mut tokens = SimpleTokens {
             ttl: Duration::from_secs(10),
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn endless_logins_stay_bounded_and_do_not_evict_a_token_in_use() {
-        let mut now = Clock::default().now();
+        let mut now = clock::now();
         let mut tokens = SimpleTokens::default();
         tokens.insert("busy", "ann", now);
         for login in 0..2 * TOKENS_MAX {

@@ -21,7 +21,7 @@ use crate::auth::jwt::Jwt;
 use crate::auth::password::Passwords;
 use crate::auth::{Need, Principal, TokenUser, tokens};
 use crate::caller::{Caller, Scope, StreamUser};
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::auth::{AuthOptions, Tokens};
 use crate::peer::Purpose;
 
@@ -198,7 +198,7 @@ impl Context {
         let user = match &settings.tokens {
             Tokens::None => None,
             Tokens::Simple(_) => self.auth.use_token(&tokens::digest(token)),
-            Tokens::Jwt(jwt) => jwt.verify(token, Clock::default().wall()),
+            Tokens::Jwt(jwt) => jwt.verify(token, clock::wall()),
         };
         Ok(Some(Principal::Token(user.ok_or(Error::InvalidAuthToken)?)))
     }

@@ -24,7 +24,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::apply::waiters::Room;
-use crate::clock::Clock;
+use crate::clock;
 
 /// A response up to this size takes no permit.
 pub const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
@@ -180,7 +180,7 @@ impl HeldBody {
             data: Bytes::new(),
             trailers: None,
             share: Some(share),
-            last_read: Clock::default().now(),
+            last_read: clock::now(),
             stalled: false,
         }));
         tokio::spawn(drop_when_stalled(Arc::downgrade(&held), stall_max));
@@ -196,7 +196,7 @@ async fn drop_when_stalled(held: std::sync::Weak<Mutex<Held>>, stall_max: Durati
             return;
         };
         let mut held = held.lock();
-        let now = Clock::default().now();
+        let now = clock::now();
         if now.saturating_duration_since(held.last_read) >= stall_max {
             tracing::warn!(
                 left_bytes = held.data.len(),
@@ -226,7 +226,7 @@ impl http_body::Body for HeldBody {
                     "ballast: the client did not read the response in time",
                 ))));
             }
-            held.last_read = Clock::default().now();
+            held.last_read = clock::now();
             if !held.data.is_empty() {
                 let length = held.data.len().min(CHUNK_BYTES);
                 // A slice queued for a stalled client would keep the whole response alive.

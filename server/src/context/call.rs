@@ -18,7 +18,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::audit::Action;
-use crate::clock::Clock;
+use crate::clock;
 use crate::context::budget::{HeldBody, Share};
 use crate::logging::Limit;
 use crate::metrics::grpc::{CountedBody, Kind, Method, code_in};
@@ -76,7 +76,7 @@ impl Call {
         Self {
             method,
             remote,
-            started: Clock::default().now(),
+            started: clock::now(),
             slow_after,
             stats: None,
             action: None,
@@ -112,13 +112,13 @@ impl Call {
 
     fn finish_action(&mut self, outcome: impl FnOnce() -> Status) {
         if let Some(action) = self.action.take() {
-            action.finish(&outcome(), Clock::default().now() - self.started);
+            action.finish(&outcome(), clock::now() - self.started);
         }
     }
 
     fn handled(&mut self, code: Code) {
         self.finish_action(|| Status::new(code, ""));
-        let now = Clock::default().now();
+        let now = clock::now();
         let took = now.saturating_duration_since(self.started);
         self.method.handled(code, took);
         if let Some(span) = self.span.take() {
@@ -266,7 +266,7 @@ mod tests {
     async fn a_handler_reaches_its_own_call_and_nobody_elses() {
         assert!(with(|_| ()).is_none());
         let inner: Inner = Box::pin(async {
-            let later = Clock::default().now() + Duration::from_secs(1);
+            let later = clock::now() + Duration::from_secs(1);
             let noted = with(|call| {
                 call.note(later, || Stats {
                     content: "mine".to_owned(),

@@ -8,7 +8,6 @@ use ballast_api::error::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::Status;
 
-use crate::clock::Clock;
 use crate::config::client_share::ClientShare;
 
 /// Concurrent scans of the whole database. Each occupies a thread of the shared blocking pool.
@@ -45,7 +44,6 @@ pub struct MemberRules {
     pub strict: bool,
     /// `--max-learners`.
     pub learners_max: usize,
-    pub clock: Clock,
 }
 
 /// Limits concurrent scans of the whole database. A cancelled request leaves the queue.

@@ -22,7 +22,6 @@ use tonic::Status;
 use crate::apply::Alarms;
 use crate::apply::waiters::Waiters;
 use crate::auth::AuthStore;
-use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::config::auth::Tokens;
 use crate::config::options::WatchConfig;
@@ -94,8 +93,7 @@ impl Context {
         if let Tokens::Simple(ttl) = auth_settings.tokens {
             auth.set_token_ttl(ttl);
         }
-        let defragmenter =
-            Defragmenter::new(Arc::clone(&store), Clock::default(), limits.quota_bytes);
+        let defragmenter = Defragmenter::new(Arc::clone(&store), limits.quota_bytes);
         Arc::new(Self {
             headers: Headers::new(&raft, &cluster),
             ids: Arc::new(RequestIds::new(cluster.member_id)),

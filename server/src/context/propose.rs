@@ -16,7 +16,6 @@ use crate::apply::waiters::Wanted;
 use crate::apply::{Answer, Applied, ApplyError};
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
-use crate::clock::Clock;
 use crate::command::Kind;
 use crate::context::call::{self, Stats};
 use crate::context::fair_share::{Admission, Work};
@@ -24,7 +23,7 @@ use crate::context::read::Answered;
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
-use crate::{loggable, spans};
+use crate::{clock, loggable, spans};
 
 /// A client request that goes through the log.
 pub trait Proposal {
@@ -199,7 +198,7 @@ impl Context {
                 let share = reservation.and_then(|it| it.share());
                 return Ok((self.respond::<P>(applied)?, share));
             }
-            let now = Clock::default().now();
+            let now = clock::now();
             if now - *first_refused.get_or_insert(now) > self.limits.request_timeout {
                 return Ok((self.respond::<P>(applied)?, None));
             }
@@ -242,8 +241,7 @@ impl Context {
         request: &Arc<pb::InternalRaftRequest>,
         admission: Option<Admission>,
     ) -> Result<Applied, Status> {
-        let clock = Clock::default();
-        let started = clock.now();
+        let started = clock::now();
         let _span = call::child(|| spans::proposal(request));
         let pending = PendingProposal::count();
         let outcome = if let Some(admission) = admission {
@@ -258,7 +256,7 @@ impl Context {
             self.raft.propose(Arc::clone(request)).await
         };
         drop(pending);
-        let now = clock.now();
+        let now = clock::now();
         metrics::timed::requested(Kind::of(request).op(), outcome.is_ok(), now - started);
         call::with(|call| {
             call.note(now, || proposal_stats(request, &outcome));

@@ -12,13 +12,12 @@ use tonic::Status;
 use crate::apply;
 use crate::apply::demand::{Part, Reach};
 use crate::apply::txn::Read;
-use crate::clock::Clock;
 use crate::command::Op;
 use crate::context::budget::{SMALL_RESPONSE_BYTES, Share};
 use crate::context::call::{self, Stats};
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, RANGES, timed};
-use crate::{loggable, spans};
+use crate::{clock, loggable, spans};
 
 /// A range that may return more keys counts as large, and runs as blocking work.
 const INLINE_KEYS_MAX: i64 = 256;
@@ -29,7 +28,7 @@ pub type Answered<T> = Result<(T, Option<Share>), Status>;
 impl Context {
     /// Serves a range, behind the read barrier unless it is serializable.
     pub async fn range(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
-        let started = Clock::default().now();
+        let started = clock::now();
         let _span = call::child(|| spans::range(request));
         let answered = self.range_after_barrier(request).await;
         self.record_read(Op::Range, started, answered.is_ok(), || {
@@ -56,10 +55,10 @@ impl Context {
                 .map_err(status::from_propose)?;
         }
         let read = |bytes_max| {
-            let started = Clock::default().now();
+            let started = clock::now();
             let answer = apply::range::range_within(&*self.store.view(), request, bytes_max);
             if !matches!(answer, Err(ReadError::TooLarge { .. })) {
-                timed::ranged(answer.is_ok(), Clock::default().now() - started);
+                timed::ranged(answer.is_ok(), clock::now() - started);
             }
             answer
         };
@@ -89,7 +88,7 @@ impl Context {
     }
 
     pub async fn read_txn(&self, request: &pb::TxnRequest) -> Answered<pb::TxnResponse> {
-        let started = Clock::default().now();
+        let started = clock::now();
         let _span = call::child(|| spans::txn(request, true));
         let answered = self.read_txn_after_barrier(request).await;
         self.record_read(Op::ReadonlyTxn, started, answered.is_ok(), || {
@@ -168,7 +167,7 @@ impl Context {
         success: bool,
         describe: impl FnOnce() -> (Stats, &'static str),
     ) {
-        let now = Clock::default().now();
+        let now = clock::now();
         let took = now - started;
         metrics::timed::requested(op, success, took);
         let slow_apply = took > self.limits.slow_apply;

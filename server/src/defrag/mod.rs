@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::AutoDefrag;
 use crate::metrics;
 use rule::Backoff;
@@ -91,7 +91,6 @@ pub struct Finished {
 #[derive(Debug)]
 pub struct Defragmenter {
     store: Arc<Store>,
-    clock: Clock,
     quota_bytes: Option<u64>,
     /// Held by the task that defragments.
     run_lock: Arc<tokio::sync::Mutex<()>>,
@@ -122,10 +121,9 @@ impl LastRun {
 }
 
 impl Defragmenter {
-    pub fn new(store: Arc<Store>, clock: Clock, quota_bytes: Option<u64>) -> Self {
+    pub fn new(store: Arc<Store>, quota_bytes: Option<u64>) -> Self {
         Self {
             store,
-            clock,
             quota_bytes,
             run_lock: Arc::default(),
             started: AtomicU64::new(0),
@@ -171,7 +169,7 @@ impl Defragmenter {
     }
 
     fn run_now(&self, cause: Cause) -> Outcome {
-        *self.running.lock() = Some((cause, self.clock.now()));
+        *self.running.lock() = Some((cause, clock::now()));
         let before = self.store.sizes();
         tracing::info!(
             cause = cause.name(),
@@ -205,7 +203,7 @@ impl Defragmenter {
         }
         last.finished = Some(Finished {
             cause,
-            at: self.clock.now(),
+            at: clock::now(),
             outcome: outcome.clone(),
         });
         *self.running.lock() = None;
@@ -300,7 +298,7 @@ pub async fn run_automatically(
         if defragmenter.is_running() || defragmenter.store.is_compacting() {
             continue;
         }
-        let now = defragmenter.clock.now();
+        let now = clock::now();
         let sizes = defragmenter.store.sizes();
         let expected = defragmenter.expected_bytes(sizes);
         let by_rule = rule.is_some_and(|rule| rule::holds(rule, sizes.allocated, expected));
@@ -318,7 +316,7 @@ pub async fn run_automatically(
             () = stop.cancelled() => return,
             _ = defragmenter.run(cause) => {}
         }
-        let end = defragmenter.clock.now();
+        let end = clock::now();
         match cause {
             Cause::Quota => quota_backoff.begin(now, end),
             _ => backoff.begin(now, end),

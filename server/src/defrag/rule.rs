@@ -52,7 +52,7 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Clock;
+    use crate::clock;
 
     const MIB: u64 = 1 << 20;
 
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn a_store_that_grows_back_at_once_is_left_alone_longer_and_longer() {
-        let start = Clock::default().now();
+        let start = clock::now();
         let at = |minutes: u64| start + Duration::from_secs(60 * minutes);
         let mut backoff = Backoff::new(Duration::from_secs(600));
         assert!(backoff.is_over(at(0)));

@@ -10,7 +10,7 @@ use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Http, Reply, not_found, text};
-use crate::clock::Clock;
+use crate::clock;
 use crate::metrics;
 
 /// The checks of /livez and /readyz, in the order in which they are reported.
@@ -134,7 +134,7 @@ impl Http {
             serializable,
             ..Default::default()
         };
-        let deadline = Instant::from_std(Clock::default().now()) + self.request_timeout;
+        let deadline = Instant::from_std(clock::now()) + self.request_timeout;
         let read = timeout_at(deadline, self.context.range(&request)).await;
         read.map_err(|_| "etcdserver: request timed out")?
             .map_err(|status| status.message().to_owned())?;

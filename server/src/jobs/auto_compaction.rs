@@ -16,7 +16,7 @@ use ballast_api::etcdserverpb as pb;
 use tokio_util::sync::CancellationToken;
 
 use crate::apply::ApplyError;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::AutoCompaction;
 use crate::context::Context;
 
@@ -29,8 +29,7 @@ const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
 
 /// Compacts by `rule` until `stop` is cancelled.
 pub async fn run(context: Arc<Context>, rule: AutoCompaction, stop: CancellationToken) {
-    let clock = Clock::default();
-    let Some(mut schedule) = Schedule::new(rule, clock.now()) else {
+    let Some(mut schedule) = Schedule::new(rule, clock::now()) else {
         return;
     };
     loop {
@@ -43,15 +42,15 @@ pub async fn run(context: Arc<Context>, rule: AutoCompaction, stop: Cancellation
         if !context.raft.is_leader() {
             continue;
         }
-        let Some(revision) = schedule.due(clock.now(), context.store.view().revision()) else {
+        let Some(revision) = schedule.due(clock::now(), context.store.view().revision()) else {
             continue;
         };
         let kind = schedule.kind();
         tracing::info!(revision, "starting auto {kind} compaction");
-        let started = clock.now();
+        let started = clock::now();
         match compact(&context, revision).await {
             Ok(()) => {
-                let now = clock.now();
+                let now = clock::now();
                 tracing::info!(revision, took = ?(now - started), "completed auto {kind} compaction");
                 schedule.done(now, revision);
             }
@@ -192,7 +191,7 @@ mod tests {
         steps: i64,
         mut succeeds: impl FnMut(i64) -> bool,
     ) -> Vec<(i64, i64)> {
-        let start = Clock::default().now();
+        let start = clock::now();
         let mut schedule = Schedule::new(rule, start).unwrap();
         let mut now = start;
         let mut seen = Vec::new();
@@ -223,10 +222,7 @@ mod tests {
             (2 * HOUR, HOUR / 10, vec![(20, 1), (30, 10)]),
         ] {
             let rule = AutoCompaction::Periodic(period);
-            assert_eq!(
-                Schedule::new(rule, Clock::default().now()).unwrap().step(),
-                step
-            );
+            assert_eq!(Schedule::new(rule, clock::now()).unwrap().step(), step);
             assert_eq!(run(rule, 30, |_| true), expected, "{period:?}");
         }
     }
@@ -240,7 +236,7 @@ mod tests {
 
     #[test]
     fn nothing_is_compacted_twice_to_the_same_revision() {
-        let start = Clock::default().now();
+        let start = clock::now();
         let mut schedule = Schedule::new(AutoCompaction::Periodic(HOUR), start).unwrap();
         let mut compactions = 0;
         for step in 1..=40 {
@@ -256,10 +252,9 @@ mod tests {
 
     #[test]
     fn the_revision_rule_keeps_its_count() {
-        let mut schedule =
-            Schedule::new(AutoCompaction::Revision(100), Clock::default().now()).unwrap();
+        let mut schedule = Schedule::new(AutoCompaction::Revision(100), clock::now()).unwrap();
         assert_eq!(schedule.step(), Duration::from_secs(300));
-        let now = Clock::default().now();
+        let now = clock::now();
         for (revision, expected) in [
             (50, None),
             (100, None),

@@ -23,7 +23,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry, reload};
 
-use crate::clock::Clock;
+use crate::clock;
 pub use output::{Outputs, Rotation, Target};
 
 /// `--log-format`.
@@ -264,7 +264,7 @@ fn caller(file: Option<&str>, line: Option<u32>) -> String {
 
 /// Microseconds and a numeric zone, as etcd writes them; the zone is UTC.
 fn timestamp() -> String {
-    let now = jiff::Timestamp::try_from(Clock::default().wall()).unwrap_or_default();
+    let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or_default();
     format!("{}", now.strftime("%Y-%m-%dT%H:%M:%S%.6f+0000"))
 }
 
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn lines_over_the_limit_are_suppressed_and_counted() {
         let limit = Limit::<3>::new();
-        let now = Clock::default().now();
+        let now = clock::now();
         let passed: Vec<_> = (0..10).filter_map(|_| limit.pass(now)).collect();
         assert_eq!(passed, [0, 0, 0]);
         let later = now + Duration::from_secs(1);

@@ -24,7 +24,7 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::journal::{self, Journal};
-use crate::clock::Clock;
+use crate::clock;
 
 const MEGABYTE: u64 = 1024 * 1024;
 /// The server's log leaves its permissions to the umask.
@@ -225,7 +225,7 @@ impl LogFile {
     }
 
     fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
-        let now = Clock::default().wall();
+        let now = clock::wall();
         // If the file was deleted or moved away, there is nothing to keep: just start a new one.
         if let Err(error) = fs::rename(&self.path, backup_name(&self.path, now, rotation.localtime))
             && error.kind() != io::ErrorKind::NotFound
@@ -262,7 +262,7 @@ fn clean_up(log: &Path, rotation: Rotation) -> io::Result<()> {
     let is_compressed = |path: &Path| {
         path.extension() != log.extension() && path.extension() == Some(GZIP.as_ref())
     };
-    let now = Clock::default().wall();
+    let now = clock::wall();
     let age_max = Duration::from_secs(rotation.max_days.saturating_mul(24 * 3600));
     let mut backups = backups(log)?;
     // Newest first: the names sort by time.

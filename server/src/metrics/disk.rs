@@ -9,7 +9,7 @@ use ballast_storage::observer::StoreObserver;
 use ballast_storage::wal::WalObserver;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, exponential_buckets};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::logging::Limit;
 
 /// A slower sync is logged (etcd's warnSyncDuration).
@@ -87,15 +87,14 @@ fn milliseconds(took: Duration, histogram: &Histogram) {
 /// Times the WAL's writes and syncs, and logs slow syncs.
 #[derive(Debug, Default)]
 pub struct WalMetrics {
-    clock: Clock,
     slow: Limit<SLOW_SYNC_LINES_PER_SECOND_MAX>,
 }
 
 impl WalObserver for WalMetrics {
     fn around_sync(&self, sync: &mut dyn FnMut()) {
-        let before = self.clock.now();
+        let before = clock::now();
         sync();
-        let now = self.clock.now();
+        let now = clock::now();
         let took = now - before;
         seconds(took, &WAL_FSYNC);
         if took > SLOW_SYNC
@@ -106,9 +105,9 @@ impl WalObserver for WalMetrics {
     }
 
     fn around_write(&self, write: &mut dyn FnMut()) {
-        let before = self.clock.now();
+        let before = clock::now();
         write();
-        seconds(self.clock.now() - before, &WAL_WRITE);
+        seconds(clock::now() - before, &WAL_WRITE);
     }
 
     fn wrote(&self, _entries: usize, bytes: usize) {
@@ -117,10 +116,8 @@ impl WalObserver for WalMetrics {
 }
 
 /// Records the timings that the store's threads report.
-#[derive(Debug, Default)]
-pub struct StoreMetrics {
-    clock: Clock,
-}
+#[derive(Debug)]
+pub struct StoreMetrics;
 
 impl StoreObserver for StoreMetrics {
     fn committed(&self, took: Duration) {
@@ -138,7 +135,7 @@ impl StoreObserver for StoreMetrics {
     fn compacted(&self, took: Duration, records: usize) {
         milliseconds(took, &COMPACTION);
         COMPACTED_RECORDS.inc_by(records as u64);
-        let since = self.clock.wall().duration_since(UNIX_EPOCH);
+        let since = clock::wall().duration_since(UNIX_EPOCH);
         COMPACTION_LAST.set(since.map_or(0, |since| since.as_secs() as i64));
     }
 

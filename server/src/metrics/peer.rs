@@ -11,7 +11,7 @@ use prometheus::{
     exponential_buckets,
 };
 
-use crate::clock::Clock;
+use crate::clock;
 
 static PROMOTIONS_FAILED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     counters_of(
@@ -173,14 +173,14 @@ impl SnapshotTimer {
         Self {
             counted,
             peer,
-            began: Clock::default().now(),
+            began: clock::now(),
             done: false,
         }
     }
 
     pub fn done(mut self) {
         self.done = true;
-        let took = Clock::default().now() - self.began;
+        let took = clock::now() - self.began;
         let peer = self.peer.as_str();
         self.counted.done.with_label_values(&[peer]).inc();
         let histogram = self.counted.took.with_label_values(&[peer]);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::logging::Limit;
 
 /// Descriptors for the database, the WAL, snapshots and peers (etcd: reservedInternalFDNum).
@@ -73,7 +73,7 @@ impl ConnectionLimit {
         static REFUSALS: Limit<1> = Limit::new();
         let permit = Arc::clone(&self.free).try_acquire_owned().ok();
         if permit.is_none()
-            && let Some(suppressed) = REFUSALS.pass(Clock::default().now())
+            && let Some(suppressed) = REFUSALS.pass(clock::now())
         {
             tracing::warn!(
                 limit = self.max,

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::net::http2_frames::{
     DATA, FRAME_HEADER_BYTES, Frame, GOAWAY, HEADERS, PING, PREFACE, RST_STREAM, frame,
 };
@@ -40,7 +40,6 @@ const IDLE_MIN_TIME: Duration = Duration::from_hours(2);
 #[derive(Debug)]
 pub struct PingLimiter<S> {
     io: S,
-    clock: Clock,
     min_time: Option<Duration>,
     /// How much of the preface was seen; None when frames are not followed: there is no limit, or
     /// the client speaks HTTP/1.
@@ -104,10 +103,9 @@ impl Frames {
 }
 
 impl<S> PingLimiter<S> {
-    pub fn new(io: S, clock: Clock, min_time: Option<Duration>) -> Self {
+    pub fn new(io: S, min_time: Option<Duration>) -> Self {
         Self {
             io,
-            clock,
             min_time,
             preface: min_time.map(|_| 0),
             inbound: Frames::default(),
@@ -153,7 +151,7 @@ impl<S> PingLimiter<S> {
         let Some(min_time) = self.min_time else {
             return;
         };
-        let now = self.clock.now();
+        let now = clock::now();
         let last = self.last_ping.replace(now);
         if std::mem::take(&mut self.sent) {
             self.strikes = 0;
@@ -317,7 +315,7 @@ mod tests {
     /// Sends `sent` through a limiter. Returns the bytes that the server and the client read.
     async fn exchange(min_time: Duration, sent: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let (mut client, server) = tokio::io::duplex(1 << 16);
-        let mut server = PingLimiter::new(server, Clock::default(), Some(min_time));
+        let mut server = PingLimiter::new(server, Some(min_time));
         let mut read = Vec::new();
         client.write_all(PREFACE).await.unwrap();
         client.write_all(sent).await.unwrap();
@@ -392,7 +390,7 @@ mod tests {
         let (read, got) = exchange(Duration::from_secs(60), &acks).await;
         assert_eq!((read.len(), got.len()), (PREFACE.len() + acks.len(), 0));
         let (mut client, server) = tokio::io::duplex(1 << 16);
-        let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
+        let mut server = PingLimiter::new(server, Some(Duration::from_secs(60)));
         let text = [b"GET / HTTP/1.1\r\n\r\n".to_vec(), ping().repeat(9)].concat();
         client.write_all(&text).await.unwrap();
         drop(client);
@@ -404,7 +402,7 @@ mod tests {
     #[tokio::test]
     async fn sending_data_resets_the_strikes() {
         let (mut client, server) = tokio::io::duplex(1 << 16);
-        let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
+        let mut server = PingLimiter::new(server, Some(Duration::from_secs(60)));
         client.write_all(PREFACE).await.unwrap();
         client.write_all(&frame(HEADERS, 4, 1, b"x")).await.unwrap();
         let mut seen = vec![0; PREFACE.len() + FRAME_HEADER_BYTES + 1];
@@ -426,7 +424,7 @@ mod tests {
         let mut cx = Context::from_waker(waker);
         // The pipe is so small that the response frame is half written when the pings arrive.
         let (mut client, server) = tokio::io::duplex(128);
-        let mut server = PingLimiter::new(server, Clock::default(), Some(Duration::from_secs(60)));
+        let mut server = PingLimiter::new(server, Some(Duration::from_secs(60)));
         let answer = frame(DATA, 0, 1, &[9; 200]);
         let opened = [PREFACE.to_vec(), frame(HEADERS, 4, 1, b"x")].concat();
         let mut space = [0; 256];

@@ -14,7 +14,6 @@ use ballast_api::API_VERSION;
 use ballast_storage::StorageError;
 
 use crate::bootstrap::{self, BootstrapError};
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::config::gates::GATES;
 use crate::context::{AuthSettings, Context, Limits, MemberRules};
@@ -101,8 +100,7 @@ impl Node {
         if config.snap_db_placeholder {
             data_dir.create_snap_db_placeholder()?;
         }
-        let clock = Clock::default();
-        let lessor = Lessor::new(clock, config.lease_checkpoint_interval());
+        let lessor = Lessor::new(config.lease_checkpoint_interval());
         let replica = Replica::load(&identity, Arc::clone(&store), lessor)?;
         metrics::start(
             identity.member_id,
@@ -127,7 +125,6 @@ impl Node {
         let rules = MemberRules {
             strict: config.strict_reconfig_check,
             learners_max: config.learners_max,
-            clock,
         };
         let tls = Some(Arc::clone(&security.client));
         let context = Context::new(

@@ -38,7 +38,7 @@ pub(crate) async fn open_store(
     })
     .await
     .map_err(|error| StartError::Stopped(error.to_string()))??;
-    store.set_observer(Arc::new(metrics::disk::StoreMetrics::default()));
+    store.set_observer(Arc::new(metrics::disk::StoreMetrics));
     Ok(store)
 }
 

@@ -7,7 +7,6 @@ use ballast_api::etcdserverpb as pb;
 
 use super::StartError;
 use crate::bootstrap::Identity;
-use crate::clock::Clock;
 use crate::config::{Config, gates};
 use crate::data_dir::DataDir;
 use crate::jobs::corruption_check;
@@ -33,7 +32,7 @@ pub(super) async fn start_raft(
     };
     let dial =
         Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
-    let peers = Arc::new(Peers::new(local, dial, Clock::default()));
+    let peers = Arc::new(Peers::new(local, dial));
     for member in identity.known.iter().chain(&replica.cluster.members()) {
         peers.set(MemberId(member.id), &member.peer_ur_ls);
     }

@@ -28,7 +28,6 @@ use ballast_storage::{LogPosition, StorageError};
 use prost::Message as _;
 use tonic::{Status, Streaming};
 
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::data_dir::{DataDir, DataDirError};
 use crate::jobs::corruption_check;
@@ -100,7 +99,7 @@ async fn replace(
     let mut others = Vec::new();
     let dial =
         Dial::new(Some(Arc::clone(tls)), config.election).bound_to(config.peer_local_address);
-    let peers = Peers::new(identity, dial, Clock::default());
+    let peers = Peers::new(identity, dial);
     for (_, stored) in store.table(Table::Member)? {
         let Ok(member) = Member::decode(stored) else {
             continue;

@@ -12,7 +12,6 @@ use ballast_storage::mvcc::Store;
 
 use crate::apply::{Applier, Apply as _};
 use crate::bootstrap::Identity;
-use crate::clock::Clock;
 use crate::command::Kind;
 use crate::lease::Lessor;
 use crate::replica::Replica;
@@ -29,7 +28,7 @@ impl Replay {
             founds: false,
             known: Vec::new(),
         };
-        let lessor = Lessor::new(Clock::default(), None);
+        let lessor = Lessor::new(None);
         Ok(Self(
             Replica::load(&no_member, Arc::clone(store), lessor)?.applier(),
         ))

@@ -27,7 +27,7 @@ use parking_lot::RwLock;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::metrics::peer::PeerMetrics;
 use crate::net::url::Url;
 use crate::tls::Tls;
@@ -111,7 +111,6 @@ const PREVIOUS_URLS_MAX: usize = 4;
 pub struct Peers {
     pub identity: MemberIdentity,
     dial: Dial,
-    clock: Clock,
     known: RwLock<HashMap<MemberId, PeerState>>,
     requests_received: AtomicU64,
 }
@@ -132,11 +131,10 @@ struct PeerState {
 }
 
 impl Peers {
-    pub fn new(identity: MemberIdentity, dial: Dial, clock: Clock) -> Self {
+    pub fn new(identity: MemberIdentity, dial: Dial) -> Self {
         Self {
             identity,
             dial,
-            clock,
             known: RwLock::default(),
             requests_received: AtomicU64::default(),
         }
@@ -273,7 +271,7 @@ impl Peers {
         if let Some(peer) = self.known.write().get_mut(&id)
             && becomes_active(peer)
         {
-            peer.active_since = Some(self.clock.now());
+            peer.active_since = Some(clock::now());
             peer.unanswered = false;
             peer.metrics.became_active();
             tracing::info!(peer_id = %id, "peer became active");
@@ -357,7 +355,7 @@ mod tests {
             member_id: MemberId(2),
         };
         let dial = Dial::new(None, Duration::from_secs(1));
-        let peers = Peers::new(identity, dial, Clock::default());
+        let peers = Peers::new(identity, dial);
         peers.set(MemberId(3), &["http://127.0.0.1:1".to_owned()]);
         peers.record_request(MemberId(3));
         assert_eq!(peers.active(), 1);

@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 
 use super::identity::is_removed_member;
 use super::{Client, Peers, Purpose};
-use crate::clock::Clock;
+use crate::clock;
 use crate::logging::Limit;
 
 /// The delay between two probes of the same member.
@@ -96,10 +96,9 @@ async fn probe(peers: &Peers, id: MemberId, slow_after: Duration) -> bool {
     let Some(mut client) = peers.client(id, Purpose::Control) else {
         return false;
     };
-    let clock = Clock::default();
-    let began = clock.now();
+    let began = clock::now();
     let answer = ping(&mut client, PING_TIMEOUT).await;
-    let now = clock.now();
+    let now = clock::now();
     let took = now - began;
     match answer {
         Ok(reply) => {

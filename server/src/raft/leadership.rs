@@ -20,7 +20,7 @@ use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::raft::entry::{Stored, TypeConfig, position};
 use crate::raft::members::pending_voters;
 use crate::raft::node::RaftNode;
@@ -87,7 +87,6 @@ impl Leadership {
 /// When the last message from the leader arrived.
 #[derive(Debug)]
 struct LeaderContact {
-    clock: Clock,
     began: Instant,
     /// Milliseconds since `began`, plus one. 0 means never.
     at: AtomicU64,
@@ -95,10 +94,8 @@ struct LeaderContact {
 
 impl Default for LeaderContact {
     fn default() -> Self {
-        let clock = Clock::default();
         Self {
-            clock,
-            began: clock.now(),
+            began: clock::now(),
             at: AtomicU64::default(),
         }
     }
@@ -106,7 +103,7 @@ impl Default for LeaderContact {
 
 impl LeaderContact {
     fn now(&self) -> u64 {
-        (self.clock.now() - self.began).as_millis() as u64 + 1
+        (clock::now() - self.began).as_millis() as u64 + 1
     }
 
     /// Records a contact. Returns true if it is the first within `window`, in which case requests
@@ -275,7 +272,7 @@ impl RaftNode {
             ..self.status()
         };
         if view.leader.is_some() && view.leader != leadership.status().leader {
-            *leadership.elected_at.lock() = Some(Clock::default().now());
+            *leadership.elected_at.lock() = Some(clock::now());
         }
         leadership.published.send_if_modified(|current| {
             let changed = led != view.leads

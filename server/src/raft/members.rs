@@ -28,7 +28,7 @@ use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload, Membership};
 use tokio::time::timeout;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::raft::ProposeError;
 use crate::raft::entry::{Nodes, PeerNode, Stored, TypeConfig, position};
 use crate::raft::node::RaftNode;
@@ -290,9 +290,8 @@ impl RaftNode {
 
     /// Promotes pending voters that have caught up, while this member is the leader.
     pub(super) async fn promote_pending_voters(self: Arc<Self>) {
-        let clock = Clock::default();
         let mut stopping = self.stopping();
-        let mut round = CatchUpRound::new(clock.now(), &self);
+        let mut round = CatchUpRound::new(clock::now(), &self);
         let mut checks = 0;
         loop {
             tokio::select! {
@@ -304,7 +303,7 @@ impl RaftNode {
                 checks = 0;
                 continue;
             }
-            let now = clock.now();
+            let now = clock::now();
             if now.saturating_duration_since(round.began) >= self.timeouts.election {
                 round = CatchUpRound::new(now, &self);
             }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::apply::{Applied, Apply};
-use crate::clock::Clock;
+use crate::clock;
 use crate::peer::Peers;
 use crate::raft::entry::{Command, Nodes, TypeConfig, committed_leader};
 use crate::raft::failure::{Failure, raft_error};
@@ -162,7 +162,7 @@ impl RaftNode {
             peers: options.peers,
             forwarded: parts.forwarded,
             barrier: Barrier::default(),
-            lease_reads: LeaseReads::new(lease, Clock::default(), heartbeat_acks),
+            lease_reads: LeaseReads::new(lease, heartbeat_acks),
             vote_delay: VoteDelay::new(had_leader, shortest_election),
             leadership: Leadership::default(),
             member_changes: Changes::default(),
@@ -205,7 +205,7 @@ impl RaftNode {
 
     async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_apply_gap()?;
-        let started = Clock::default().now();
+        let started = clock::now();
         let mut leaderless = false;
         let answer = timeout(self.timeouts.request, async {
             // Fast path: this member is the leader.

@@ -7,7 +7,7 @@ use ballast_storage::MvccError;
 use ballast_storage::wal::Unobserved;
 
 use crate::apply::{Applied, ApplyError};
-use crate::clock::Clock;
+use crate::clock;
 use crate::command::Kind;
 use crate::loggable;
 use crate::metrics::{slow_apply, timed};
@@ -28,25 +28,21 @@ impl ApplyObserver for Unobserved {}
 /// Records the duration and success of each apply, and logs the slow ones.
 #[derive(Debug)]
 pub struct ApplyMetrics {
-    clock: Clock,
     /// `--warning-apply-duration`.
     slow_after: Duration,
 }
 
 impl ApplyMetrics {
     pub fn new(slow_after: Duration) -> Self {
-        Self {
-            clock: Clock::default(),
-            slow_after,
-        }
+        Self { slow_after }
     }
 }
 
 impl ApplyObserver for ApplyMetrics {
     fn around(&self, request: &InternalRaftRequest, apply: &mut dyn FnMut() -> Applied) -> Applied {
-        let started = self.clock.now();
+        let started = clock::now();
         let applied = apply();
-        let now = self.clock.now();
+        let now = clock::now();
         let took = now - started;
         // As in etcd, a request for a compacted revision does not count as a failure.
         let success = matches!(

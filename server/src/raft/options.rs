@@ -10,7 +10,6 @@ use ballast_storage::runner::{Runner, Threads};
 use ballast_storage::wal::{Identity, SEGMENT_BYTES, Unobserved, WalObserver, WalOptions};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
-use crate::clock::Clock;
 use crate::peer::identity::MemberIdentity;
 use crate::peer::{Dial, Peers};
 use crate::raft::entry::PeerNode;
@@ -77,7 +76,7 @@ impl RaftOptions {
             cluster_id,
             snapshot_path: wal_dir.with_file_name("snapshot.received"),
             founders: Some(BTreeMap::from([(member_id, PeerNode::default())])),
-            peers: Arc::new(Peers::new(identity, dial, Clock::default())),
+            peers: Arc::new(Peers::new(identity, dial)),
             force_alone: false,
             wal_dir,
             wal_segment_bytes: SEGMENT_BYTES,

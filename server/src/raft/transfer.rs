@@ -12,7 +12,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::raft::node::RaftNode;
 
 /// The target may lag by this many entries. It receives them before it campaigns.
@@ -23,7 +23,7 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl RaftNode {
     /// Makes `target` the leader. Returns false if that takes more than three election timeouts.
     pub async fn transfer_leadership(&self, target: MemberId) -> bool {
-        let started = Clock::default().now();
+        let started = clock::now();
         tracing::info!(
             current_leader_member_id = %self.member_id(),
             transferee_member_id = %target,
@@ -51,7 +51,7 @@ impl RaftNode {
         let moved = timeout(self.timeouts.election * 3, moved)
             .await
             .unwrap_or_default();
-        let took = Clock::default().now() - started;
+        let took = clock::now() - started;
         if moved {
             tracing::info!(new_leader_member_id = %target, ?took, "leadership transfer finished");
         } else {

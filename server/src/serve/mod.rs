@@ -21,7 +21,6 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::net::coalesce::{self, CoalescingWriter};
 use crate::net::connection_limit::ConnectionLimit;
@@ -203,7 +202,7 @@ async fn connection(
         answer.map_ok(|response| response.map(|body| ChargedBody { body, call }))
     });
     let mut stream = CoalescingWriter::new(stream);
-    let ping_limited = PingLimiter::new(stream.clone(), Clock::default(), ping_min_time);
+    let ping_limited = PingLimiter::new(stream.clone(), ping_min_time);
     let io = TokioIo::new(AnyAuthority::new(ping_limited, !is_peer, &account));
     let connection = builder.serve_connection_with_upgrades(io, service);
     let serving = coalesce::drive(stream.clone(), async {

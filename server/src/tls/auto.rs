@@ -16,7 +16,7 @@ use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 
-use crate::clock::Clock;
+use crate::clock;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Allows for clock skew between members.
@@ -66,7 +66,7 @@ fn generate(hosts: &[String], years: u64) -> Result<(String, String), rcgen::Err
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    let since = Clock::default().wall().duration_since(UNIX_EPOCH);
+    let since = clock::wall().duration_since(UNIX_EPOCH);
     let since = since.unwrap_or_default();
     let epoch = date_time_ymd(1970, 1, 1);
     let years = u32::try_from(years).unwrap_or(u32::MAX).min(1000);

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::mailbox::Mailbox;
 use super::watcher_set::WatcherId;
-use crate::clock::Clock;
+use crate::clock;
 
 /// The minimum time between two notifications of a group.
 const INTERVAL: Duration = Duration::from_millis(1);
@@ -108,7 +108,7 @@ impl Group {
         if state.scheduled {
             return;
         }
-        let now = Clock::default().now();
+        let now = clock::now();
         let interval = INTERVAL + INTERVAL_PER_WATCHER * state.watchers.len() as u32;
         let wait = state.notified_at.map_or(Duration::ZERO, |notified_at| {
             (notified_at + interval).saturating_duration_since(now)
@@ -123,7 +123,7 @@ impl Group {
             tokio::time::sleep(wait).await;
             let mut state = self.0.lock();
             state.scheduled = false;
-            state.notify(Clock::default().now());
+            state.notify(clock::now());
         });
     }
 }

@@ -11,7 +11,6 @@ use ballast_api::etcdserverpb::{InternalRaftRequest, Member};
 use ballast_api::{ClusterId, MemberId};
 use ballast_server::apply::{Applied, Applier, Apply, GroupMember};
 use ballast_server::bootstrap::{self, Identity};
-use ballast_server::clock::Clock;
 use ballast_server::config::auth::AuthOptions;
 use ballast_server::config::options::WatchConfig;
 use ballast_server::context::{AuthSettings, Context, Limits, MemberRules};
@@ -152,7 +151,7 @@ impl Machine {
         );
         tokio::spawn(Arc::clone(&disk).run());
         let store = Store::open_on(options(&self.dir), &*disk)?;
-        let lessor = Lessor::new(Clock::default(), None);
+        let lessor = Lessor::new(None);
         let replica = Replica::load(&self.identity, Arc::clone(&store), lessor)?;
         let _process = Process {
             store,
@@ -201,7 +200,7 @@ impl Machine {
             cluster_id: CLUSTER_ID,
             member_id: self.id,
         };
-        let peers = Arc::new(Peers::new(whose, net::dial(), Clock::default()));
+        let peers = Arc::new(Peers::new(whose, net::dial()));
         let members = replica.cluster.members();
         for member in self.identity.known.iter().chain(&members) {
             peers.set(MemberId(member.id), &member.peer_ur_ls);
@@ -313,7 +312,6 @@ fn context(raft: &Arc<RaftNode>, replica: Replica) -> Arc<Context> {
     let rules = MemberRules {
         strict: false,
         learners_max: 1,
-        clock: Clock::default(),
     };
     let watch = WatchConfig {
         progress_interval: 600 * second,

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{GrantError, LeaseKeys};
-use crate::clock::Clock;
+use crate::clock;
 
 /// etcd's limit, about 285 years.
 pub const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
@@ -147,17 +147,15 @@ pub struct LeaseInfo {
 #[derive(Debug)]
 pub struct Lessor {
     leases: Mutex<Leases>,
-    clock: Clock,
     /// `None` disables checkpoints.
     checkpoint_interval: Option<Duration>,
     changed: Notify,
 }
 
 impl Lessor {
-    pub fn new(clock: Clock, checkpoint_interval: Option<Duration>) -> Self {
+    pub fn new(checkpoint_interval: Option<Duration>) -> Self {
         Self {
             leases: Mutex::default(),
-            clock,
             checkpoint_interval,
             changed: Notify::new(),
         }
@@ -205,7 +203,7 @@ impl Lessor {
         }
         let mut lease = Lease::new(ttl_secs, 0);
         if leases.leader_term.is_some() {
-            let now = self.clock.now();
+            let now = clock::now();
             let deadline = now + lease.effective_ttl();
             lease.deadline = Some(deadline);
             leases.by_id.insert(id, lease);
@@ -266,14 +264,14 @@ impl Lessor {
             ttl: lease.ttl_secs,
             remaining_ttl: remaining_secs,
         };
-        leases.schedule_checkpoint(id, self.clock.now(), self.checkpoint_interval);
+        leases.schedule_checkpoint(id, clock::now(), self.checkpoint_interval);
         leases.drop_stale_timers();
         Some(record)
     }
 
     /// Returns at most `count_max` checkpoints to propose, and schedules each lease's next one.
     pub fn due_checkpoints(&self, count_max: usize) -> Vec<pb::LeaseCheckpoint> {
-        let now = self.clock.now();
+        let now = clock::now();
         let mut leases = self.leases.lock();
         let mut due = Vec::new();
         let mut reschedule = Vec::new();
@@ -350,7 +348,7 @@ impl Lessor {
     }
 
     pub fn renew(&self, id: LeaseId) -> Renewal {
-        let now = self.clock.now();
+        let now = clock::now();
         let mut leases = self.leases.lock();
         if leases.leader_term.is_none() {
             return Renewal::NotLeading;
@@ -374,7 +372,7 @@ impl Lessor {
     }
 
     pub fn describe(&self, id: LeaseId, with_keys: bool) -> Option<LeaseInfo> {
-        let now = self.clock.now();
+        let now = clock::now();
         let leases = self.leases.lock();
         let lease = leases.by_id.get(&id)?;
         let remaining_secs = lease.deadline.map(|deadline| {
@@ -411,7 +409,7 @@ impl Lessor {
     /// Returns at most `count_max` expired leases. Each is returned again every
     /// [`REVOKE_RETRY_INTERVAL`] until it is removed.
     pub fn expired(&self, count_max: usize) -> Vec<LeaseId> {
-        let now = self.clock.now();
+        let now = clock::now();
         let mut leases = self.leases.lock();
         let mut expired = Vec::new();
         while expired.len() < count_max {
@@ -440,7 +438,7 @@ impl Lessor {
     /// Returns true if the lease is still expired and this member leads in `term`. The caller must
     /// then propose the revocation in that term, during which the lease cannot be renewed.
     pub fn begin_revoke(&self, id: LeaseId, term: u64) -> bool {
-        let now = self.clock.now();
+        let now = clock::now();
         let mut leases = self.leases.lock();
         if leases.leader_term != Some(term) {
             return false;
@@ -457,7 +455,7 @@ impl Lessor {
 
     /// Gives every lease a deadline and rebuilds the heaps.
     fn schedule_all(&self, leases: &mut Leases, extend: Duration) {
-        let now = self.clock.now();
+        let now = clock::now();
         leases.expiries.clear();
         leases.checkpoints.clear();
         let mut order: Vec<(Duration, LeaseId)> = leases

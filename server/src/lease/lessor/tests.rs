@@ -3,7 +3,7 @@
 use super::*;
 
 fn lessor() -> Lessor {
-    Lessor::new(Clock::default(), Some(Duration::from_secs(300)))
+    Lessor::new(Some(Duration::from_secs(300)))
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn load_restores_the_remaining_ttl() {
 
 /// A leader's lessor whose checkpoints are always due.
 fn eager() -> Lessor {
-    let lessor = Lessor::new(Clock::default(), Some(Duration::ZERO));
+    let lessor = Lessor::new(Some(Duration::ZERO));
     lessor.promote(1, Duration::ZERO);
     lessor
 }
@@ -195,7 +195,7 @@ fn a_renewal_waits_for_an_in_flight_checkpoint() {
 #[test]
 fn checkpoints_need_a_long_lease_a_leader_and_an_interval() {
     for interval in [None, Some(Duration::from_secs(300))] {
-        let lessor = Lessor::new(Clock::default(), interval);
+        let lessor = Lessor::new(interval);
         lessor.promote(1, Duration::ZERO);
         lessor.grant(LeaseId(1), 300).unwrap();
         lessor.grant(LeaseId(2), 600).unwrap();

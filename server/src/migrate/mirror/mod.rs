@@ -22,7 +22,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::time::{sleep, timeout};
 
 use crate::client::{ClientError, Connection};
-use crate::clock::Clock;
+use crate::clock;
 use crate::data_dir::MIRRORING;
 use crate::offline::database;
 use crate::offline::target::Target;
@@ -108,7 +108,7 @@ pub(crate) async fn cut_over(
 
     signals::survive_hangup()?;
     let stop = signals::stop_signal()?;
-    let fenced_at = Clock::default().now();
+    let fenced_at = clock::now();
     // Never cancelled: a request in flight could raise the alarm after its withdrawal.
     let raised = fence.raise().await;
     let finish = async {
@@ -138,7 +138,7 @@ pub(crate) async fn cut_over(
     Ok(format!(
         "cut over at {summary}\n\
          etcd has refused writes for {:.1?}: stop it, and start ballast on {}\n",
-        Clock::default().now() - fenced_at,
+        clock::now() - fenced_at,
         target.data_dir.display()
     ))
 }

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_storage::dirs;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::data_dir::MIRRORING;
 use crate::offline::staging;
 
@@ -53,7 +53,7 @@ pub(super) struct Check {
 }
 
 pub(super) fn now() -> String {
-    let now = jiff::Timestamp::try_from(Clock::default().wall());
+    let now = jiff::Timestamp::try_from(clock::wall());
     format!("{:.0}", now.unwrap_or_default())
 }
 

@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{is_removed_member, is_unknown_member};
 use crate::peer::{Client, Peers, Purpose, probe};
@@ -286,7 +286,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let log_hold = self.snapshots.hold_log();
         let receiver_guard = self.snapshots.mark_receiver(self.target);
         tracing::info!(to = %self.target, "sending merged snapshot");
-        let started = Clock::default().now();
+        let started = clock::now();
         let timed = SnapshotTimer::sending(self.target);
         let store = Arc::clone(&self.store);
         let parts = snapshot::parts(store, wire::vote_to_pb(&vote), answer.snapshot_format);
@@ -307,7 +307,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         log_hold.release_after_delay();
         self.record_reply();
         timed.done();
-        let took = Clock::default().now() - started;
+        let took = clock::now() - started;
         tracing::info!(to = %self.target, ?took, "sent merged snapshot");
         let vote = wire::vote_from_pb(reply.vote)
             .map_err(|error| StreamingError::Network(NetworkError::from_string(error)))?;
@@ -341,7 +341,7 @@ impl Peer {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let client = self.client(Purpose::Control)?;
-        let (term, sent) = (request.vote.leader_id.term, Clock::default().now());
+        let (term, sent) = (request.vote.leader_id.term, clock::now());
         let request = wire::append_to_pb(&request);
         self.peers.sent(self.target, request.encoded_len());
         // Take the stream, so that cancelling this call drops it. Otherwise a late reply would be

@@ -36,7 +36,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::raft::node::RaftNode;
 
 /// How long the lease lasts, from the send time of a heartbeat that a quorum acknowledged.
@@ -86,7 +86,6 @@ impl HeartbeatAcks {
 pub(crate) struct LeaseReads {
     /// None when lease reads are off.
     lease: Option<Duration>,
-    clock: Clock,
     heartbeat_acks: HeartbeatAcks,
     awake: Mutex<SuspendTracker>,
 }
@@ -99,18 +98,13 @@ struct SuspendTracker {
 }
 
 impl LeaseReads {
-    pub(crate) fn new(
-        lease: Option<Duration>,
-        clock: Clock,
-        heartbeat_acks: HeartbeatAcks,
-    ) -> Self {
+    pub(crate) fn new(lease: Option<Duration>, heartbeat_acks: HeartbeatAcks) -> Self {
         let awake = SuspendTracker {
-            slept: clock.slept().unwrap_or_default(),
-            since: clock.now(),
+            slept: clock::slept().unwrap_or_default(),
+            since: clock::now(),
         };
         Self {
             lease,
-            clock,
             heartbeat_acks,
             awake: Mutex::new(awake),
         }
@@ -118,15 +112,15 @@ impl LeaseReads {
 
     /// The time since which the machine has not been suspended. None if it cannot be measured now.
     fn awake_since(&self) -> Option<Instant> {
-        let slept = self.clock.slept()?;
-        Some(self.awake.lock().update(slept, self.clock.now()))
+        let slept = clock::slept()?;
+        Some(self.awake.lock().update(slept, clock::now()))
     }
 }
 
 impl SuspendTracker {
     /// Takes the current total time in suspend, and returns when the last suspend was detected.
     fn update(&mut self, slept: Duration, now: Instant) -> Instant {
-        if slept > self.slept + 2 * Clock::SLEPT_PRECISION {
+        if slept > self.slept + 2 * clock::SLEPT_PRECISION {
             *self = Self { slept, since: now };
         }
         self.since
@@ -142,9 +136,7 @@ impl RaftNode {
         let option = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
         let linearizer = self.raft().get_read_linearizer(option).await.ok()?;
         // If the lease is valid now, no other leader existed when the index was read.
-        let since = reads
-            .awake_since()?
-            .max(reads.clock.now().checked_sub(lease)?);
+        let since = reads.awake_since()?.max(clock::now().checked_sub(lease)?);
         let metrics = self.raft().server_metrics();
         let server = metrics.borrow_watched();
         let voters = server.membership_config.membership().get_joint_config();
@@ -181,7 +173,7 @@ mod tests {
     #[test]
     fn the_lease_needs_recent_acks_from_a_majority_of_each_voter_set() {
         let heartbeat_acks = HeartbeatAcks::default();
-        let now = Clock::default().now();
+        let now = clock::now();
         let at = |millis| now + Duration::from_millis(millis);
         let sets = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 4])];
         let holds =
@@ -198,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_suspend_is_detected_once_and_clock_jitter_is_ignored() {
-        let now = Clock::default().now();
+        let now = clock::now();
         let at = |millis| now + Duration::from_millis(millis);
         let millis = Duration::from_millis;
         let mut awake = SuspendTracker {
@@ -216,13 +208,12 @@ mod tests {
 
     #[test]
     fn the_clock_reports_a_stable_suspend_time() {
-        let clock = Clock::default();
-        let samples = (0..1_000).filter_map(|_| clock.slept());
+        let samples = (0..1_000).filter_map(|_| clock::slept());
         let samples: Vec<Duration> = samples.collect();
         assert!(!samples.is_empty());
         let (least, most) = (samples.iter().min().unwrap(), samples.iter().max().unwrap());
         assert!(
-            most.saturating_sub(*least) <= 2 * Clock::SLEPT_PRECISION,
+            most.saturating_sub(*least) <= 2 * clock::SLEPT_PRECISION,
             "{samples:?}"
         );
     }

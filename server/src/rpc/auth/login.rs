@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::auth::{FIRST_REVISION, Principal, TokenUser, tokens};
 use crate::caller::Caller;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::auth::Tokens;
 use crate::context::{Context, status};
 use crate::peer::probe;
@@ -42,7 +42,7 @@ pub(super) async fn authenticate(
     // A token is issued for a revision at which the user had the hash that was verified.
     let mut verified = None;
     let mut deadline = None;
-    while deadline.is_none_or(|deadline| Clock::default().now() < deadline) {
+    while deadline.is_none_or(|deadline| clock::now() < deadline) {
         let (hash, revision) = {
             let accounts = context.auth.accounts();
             (accounts.password_hash(&login.name), accounts.revision())
@@ -67,7 +67,7 @@ pub(super) async fn authenticate(
         let name = login.name.clone();
         match issue(context, TokenUser { name, revision }).await {
             Err(status) if Error::AuthOldRevision.is(&status) => {
-                deadline.get_or_insert(Clock::default().now() + context.limits.request_timeout);
+                deadline.get_or_insert(clock::now() + context.limits.request_timeout);
             }
             token => return token,
         }
@@ -78,7 +78,7 @@ pub(super) async fn authenticate(
 async fn issue(context: &Context, user: TokenUser) -> Result<String, Status> {
     match &context.auth_settings.tokens {
         Tokens::None => Err(Error::AuthFailed.into()),
-        Tokens::Jwt(jwt) => jwt.issue(&user, Clock::default().wall()),
+        Tokens::Jwt(jwt) => jwt.issue(&user, clock::wall()),
         Tokens::Simple(_) => {
             let token = tokens::generate();
             let digest = tokens::digest(token.as_bytes());
@@ -92,7 +92,7 @@ async fn issue(context: &Context, user: TokenUser) -> Result<String, Status> {
                 name: user.name.clone(),
                 password: String::new(),
                 simple_token: digest,
-                issued_unix_millis: tokens::unix_millis(Clock::default().wall()),
+                issued_unix_millis: tokens::unix_millis(clock::wall()),
             };
             context
                 .propose_once(Principal::Token(user), request)

@@ -15,13 +15,12 @@ use ballast_api::{MemberId, ballastpeerpb as peerpb, etcdserverpb as pb};
 use peerpb::change_members_request::Change as ChangeRequest;
 use tonic::Status;
 
-use crate::clock::Clock;
 use crate::context::{Context, status};
 use crate::net::url::Url;
 use crate::peer::Purpose;
 use crate::raft::ProposeError;
 use crate::raft::members::Change;
-use crate::{cluster, metrics};
+use crate::{clock, cluster, metrics};
 
 /// How long a member must have been reachable to count as healthy (etcd: HealthInterval).
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
@@ -180,7 +179,7 @@ fn validate(context: &Context, requested: ChangeRequest) -> Result<Change, Error
         ChangeRequest::Add(add) => {
             let urls = peer_urls(&add.peer_ur_ls)?;
             may_add(context, &members, add.is_learner)?;
-            let id = new_id(&urls, context.rules.clock);
+            let id = new_id(&urls);
             if context.cluster.is_removed(id) {
                 return Err(Error::MemberNotFound);
             }
@@ -237,8 +236,8 @@ pub(super) fn peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
 }
 
 /// Derives an added member's id from its URLs and the current time in seconds.
-fn new_id(urls: &[String], clock: Clock) -> MemberId {
-    let since = clock.wall().duration_since(UNIX_EPOCH);
+fn new_id(urls: &[String]) -> MemberId {
+    let since = clock::wall().duration_since(UNIX_EPOCH);
     let second = since.map_or(0, |since| since.as_secs());
     cluster::member_id(urls, &second.to_string())
 }
@@ -325,7 +324,7 @@ fn may_remove(context: &Context, members: &[pb::Member], id: MemberId) -> Result
 
 /// Counts the voters that have been reachable for [`HEALTH_INTERVAL`], including this member.
 fn healthy_voters(context: &Context, members: &[pb::Member]) -> usize {
-    let now = context.rules.clock.now();
+    let now = clock::now();
     let reachable = |id: MemberId| {
         let since = context.raft.peers().active_since(id);
         since.is_some_and(|since| now.saturating_duration_since(since) > HEALTH_INTERVAL)

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::wire::require_leader;
 use crate::caller::Caller;
-use crate::clock::Clock;
+use crate::clock;
 use crate::context::{Context, call};
 use crate::insight::Writer;
 use crate::insight::meter::{METERS_MAX, Meters, Tally, Writes};
@@ -106,7 +106,7 @@ impl Insight for InsightService {
             defragmenter,
             ..
         } = &*self.context;
-        let since = |moment| Clock::default().now().duration_since(moment).as_secs_f64();
+        let since = |moment| clock::now().duration_since(moment).as_secs_f64();
         let running = defragmenter.running().zip(store.defrag_progress());
         let running = running.map(|((cause, started), progress)| v1::RunningDefragment {
             cause: cause.name().to_owned(),
@@ -177,14 +177,13 @@ async fn measure<Rule, Name: Default>(
             "ballast: {METERS_MAX} measurements are already running"
         ))
     })?;
-    let clock = Clock::default();
-    let started = clock.now();
+    let started = clock::now();
     let window = Duration::from_millis(window_ms.into());
     call::with(|call| call.expect_wait(window));
     let window = tokio::time::sleep(window);
     let waited = context.insight.stopping.run_until_cancelled(window).await;
     waited.ok_or(Error::Stopped)?;
-    Ok((meter.finish(), (clock.now() - started).as_secs_f64()))
+    Ok((meter.finish(), (clock::now() - started).as_secs_f64()))
 }
 
 fn row_limit(limit: u32) -> Result<usize, Status> {

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use crate::auth::Need;
 use crate::caller::Caller;
-use crate::clock::Clock;
+use crate::clock;
 use crate::context::{Context, status};
 use crate::defrag::Cause;
 use crate::jobs::cluster_version;
@@ -138,13 +138,13 @@ impl Maintenance for MaintenanceService {
         self.context.administer(&Caller::of(&request)?, "").await?;
         let store = Arc::clone(&self.context.store);
         let permit = self.context.full_scans.acquire().await?;
-        let started = Clock::default().now();
+        let started = clock::now();
         let (hash, revision) = super::blocking(move || {
             let _permit = permit;
             store.hash()
         })
         .await?;
-        metrics::HASH.observe((Clock::default().now() - started).as_secs_f64());
+        metrics::HASH.observe((clock::now() - started).as_secs_f64());
         Ok(Response::new(pb::HashResponse {
             header: Some(self.context.headers.at(revision)),
             hash,
@@ -280,7 +280,7 @@ pub(super) async fn hash_kv(
 ) -> Result<pb::HashKvResponse, Status> {
     let store = Arc::clone(&context.store);
     let permit = context.full_scans.acquire().await?;
-    let started = Clock::default().now();
+    let started = clock::now();
     let hashed = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         store.hash_kv(revision)
@@ -289,7 +289,7 @@ pub(super) async fn hash_kv(
         .await
         .map_err(|_| Error::Stopped)?
         .map_err(status::from_read)?;
-    metrics::HASH_REV.observe((Clock::default().now() - started).as_secs_f64());
+    metrics::HASH_REV.observe((clock::now() - started).as_secs_f64());
     Ok(pb::HashKvResponse {
         header: Some(context.headers.at(hash.current_revision)),
         hash: hash.hash,

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::spool::{self, RelayError};
 
 /// Many database pages per message, to keep the number of messages low.
@@ -80,7 +80,7 @@ fn send_snapshot(
         crate::fatal::stop_on_storage_error(&error);
         Status::unknown(error.to_string())
     };
-    let started = Clock::default().now();
+    let started = clock::now();
     let Some(mut snapshot) = store.snapshot(&|| !chunks.is_closed()).map_err(failed)? else {
         return Ok(());
     };
@@ -103,7 +103,7 @@ fn send_snapshot(
             return Ok(());
         }
     }
-    crate::metrics::disk::SNAPSHOT.observe((Clock::default().now() - started).as_secs_f64());
+    crate::metrics::disk::SNAPSHOT.observe((clock::now() - started).as_secs_f64());
     tracing::info!(
         total_bytes = total,
         "successfully sent database snapshot to client"

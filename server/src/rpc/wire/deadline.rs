@@ -15,7 +15,7 @@ use tonic::body::Body;
 
 use super::ResponseFuture;
 use super::messages::status_frame;
-use crate::clock::Clock;
+use crate::clock;
 
 pub static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -40,7 +40,7 @@ pub(in crate::rpc) fn limit(
     timeout: Duration,
     streams: bool,
 ) -> ResponseFuture {
-    let end = Instant::from_std(Clock::default().now()) + timeout;
+    let end = Instant::from_std(clock::now()) + timeout;
     Box::pin(async move {
         Ok(match tokio::time::timeout_at(end, handler).await {
             Ok(Ok(response)) if streams && !response.body().is_end_stream() => {

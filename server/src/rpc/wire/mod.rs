@@ -65,7 +65,7 @@ mod tests {
         for (sends, waited) in [(true, Duration::ZERO), (false, FIRST_DATA_WAIT)] {
             let (mut client, frames) = mpsc::channel::<Result<Frame<Bytes>, Status>>(1);
             let request = Request::post("/etcdserverpb.KV/Nothing").body(StreamBody::new(frames));
-            let started = Instant::from_std(crate::clock::Clock::default().now());
+            let started = Instant::from_std(crate::clock::now());
             let mut refusal = unknown_method(request.unwrap());
             assert!(poll!(&mut refusal).is_pending());
             if sends {

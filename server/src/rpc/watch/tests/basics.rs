@@ -7,7 +7,7 @@ use ballast_api::etcdserverpb as pb;
 use tonic::Code;
 
 use super::harness::{Server, TICKS_NEVER, TIMEOUT, events_of, watch_range};
-use crate::clock::Clock;
+use crate::clock;
 use crate::raft::RaftStatus;
 use crate::watch::StreamHandle;
 
@@ -341,7 +341,7 @@ async fn progress_notify_ticks_when_nothing_happens() {
     server.put("elsewhere", b"v");
     // A tick may precede the dispatch of the put, but the revision never decreases.
     let mut revisions = Vec::new();
-    let started = Clock::default().now();
+    let started = clock::now();
     while !revisions.ends_with(&[2, 2]) {
         let tick = client.next().await;
         assert_eq!((tick.watch_id, tick.events.len()), (0, 0));
@@ -409,7 +409,7 @@ async fn progress_after_reads_is_rate_limited_for_many_watchers() {
             .await;
     }
     let mut last = 0;
-    let started = Clock::default().now();
+    let started = clock::now();
     for _ in 0..100 {
         last = server.put("elsewhere", b"v");
         server.hub.key_was_read(b"k", last);

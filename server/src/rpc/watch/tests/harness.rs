@@ -22,7 +22,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::caller::Caller;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::options::WatchConfig;
 use crate::raft::RaftStatus;
 use crate::rpc::watch::WatchService;
@@ -166,7 +166,7 @@ impl Server {
 
     /// Waits until the hub's threads have made the condition true.
     pub(super) fn wait_until(&self, reached: impl Fn() -> bool) {
-        let started = Clock::default().now();
+        let started = clock::now();
         while !reached() {
             assert!(started.elapsed() < TIMEOUT, "{:?}", self.metrics);
             std::thread::yield_now();
