@@ -12,7 +12,7 @@ use ballast_api::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 
-use crate::command::Kind;
+use crate::command::Command;
 
 /// A longer description is cut and ends in "...".
 pub const DESCRIPTION_BYTES_MAX: usize = 4096;
@@ -75,35 +75,37 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
         if let Some(header) = &request.header {
             out.add(format_args!("header:<ID:{} > ", header.id));
         }
-        let kind = Kind::of(request);
-        match kind {
-            Kind::Put(put) => nest(out, "put", |out| add_put(out, put)),
-            Kind::Txn(txn) => nest(out, "txn", |out| add_txn(out, txn)),
-            Kind::DeleteRange(delete) => nest(out, "delete_range", |out| add_delete(out, delete)),
-            Kind::Compaction(compaction) => nest(out, "compaction", |out| {
+        let command = Command::of(request);
+        match command {
+            Command::Put(put) => nest(out, "put", |out| add_put(out, put)),
+            Command::Txn(txn) => nest(out, "txn", |out| add_txn(out, txn)),
+            Command::DeleteRange(delete) => {
+                nest(out, "delete_range", |out| add_delete(out, delete))
+            }
+            Command::Compaction(compaction) => nest(out, "compaction", |out| {
                 out.field("revision", compaction.revision);
                 out.flag("physical", compaction.physical);
             }),
-            Kind::LeaseGrant(grant) => out.add(format_args!(
+            Command::LeaseGrant(grant) => out.add(format_args!(
                 "lease_grant:<ttl:{}-second id:{}>",
                 grant.ttl,
                 LeaseId(grant.id)
             )),
-            Kind::LeaseRevoke(revoke) => {
+            Command::LeaseRevoke(revoke) => {
                 out.add(format_args!("lease_revoke:<id:{}>", LeaseId(revoke.id)));
             }
-            Kind::LeaseCheckpoint(batch) => out.add(format_args!(
+            Command::LeaseCheckpoint(batch) => out.add(format_args!(
                 "lease_checkpoint:<count:{}>",
                 batch.checkpoints.len()
             )),
-            Kind::Auth(command) => out.add(format_args!("{}:<{command}>", kind.op().name())),
+            Command::Auth(auth) => out.add(format_args!("{}:<{auth}>", command.op().name())),
             // These name no keys.
-            Kind::Alarm(_)
-            | Kind::MemberAttributes(_)
-            | Kind::ClusterVersion(_)
-            | Kind::Downgrade(_)
-            | Kind::DowngradeVersionTest
-            | Kind::Unknown => out.add(format_args!("{}:<>", kind.op().name())),
+            Command::Alarm(_)
+            | Command::MemberAttributes(_)
+            | Command::ClusterVersion(_)
+            | Command::Downgrade(_)
+            | Command::DowngradeVersionTest
+            | Command::Unknown => out.add(format_args!("{}:<>", command.op().name())),
         }
     })
 }

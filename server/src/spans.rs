@@ -22,7 +22,7 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
 use pb::request_op::Request;
 
-use crate::command::Kind;
+use crate::command::Command;
 
 /// The sampling rate at which every call is traced: rates are per million.
 pub const SAMPLING_RATE_MAX: i64 = 1_000_000;
@@ -214,39 +214,39 @@ pub fn lease_renew(id: LeaseId) -> Description {
 }
 
 pub fn proposal(request: &pb::InternalRaftRequest) -> Description {
-    let kind = Kind::of(request);
-    match kind {
-        Kind::Put(put) => ("put", vec![bytes("key", &put.key)]),
-        Kind::DeleteRange(delete) => {
+    let command = Command::of(request);
+    match command {
+        Command::Put(put) => ("put", vec![bytes("key", &put.key)]),
+        Command::DeleteRange(delete) => {
             let attributes = vec![
                 bytes("range_begin", &delete.key),
                 bytes("range_end", &delete.range_end),
             ];
             ("delete_range", attributes)
         }
-        Kind::Txn(request) => txn(request, false),
-        Kind::Compaction(compaction) => {
+        Command::Txn(request) => txn(request, false),
+        Command::Compaction(compaction) => {
             let attributes = vec![
                 KeyValue::new("is_physical", compaction.physical),
                 KeyValue::new("rev", compaction.revision),
             ];
             ("compact", attributes)
         }
-        Kind::LeaseGrant(grant) => {
+        Command::LeaseGrant(grant) => {
             let attributes = vec![
                 KeyValue::new("id", grant.id),
                 KeyValue::new("ttl", grant.ttl),
             ];
             ("lease_grant", attributes)
         }
-        Kind::LeaseRevoke(revoke) => ("lease_revoke", vec![KeyValue::new("id", revoke.id)]),
-        Kind::LeaseCheckpoint(_)
-        | Kind::Alarm(_)
-        | Kind::MemberAttributes(_)
-        | Kind::ClusterVersion(_)
-        | Kind::Downgrade(_)
-        | Kind::DowngradeVersionTest
-        | Kind::Auth(_)
-        | Kind::Unknown => (kind.op().name(), Vec::new()),
+        Command::LeaseRevoke(revoke) => ("lease_revoke", vec![KeyValue::new("id", revoke.id)]),
+        Command::LeaseCheckpoint(_)
+        | Command::Alarm(_)
+        | Command::MemberAttributes(_)
+        | Command::ClusterVersion(_)
+        | Command::Downgrade(_)
+        | Command::DowngradeVersionTest
+        | Command::Auth(_)
+        | Command::Unknown => (command.op().name(), Vec::new()),
     }
 }

@@ -15,7 +15,7 @@ use pb::compare::CompareTarget;
 use pb::request_op::Request;
 
 use super::range;
-use crate::command::Kind;
+use crate::command::Command;
 
 /// What a deleted key holds until it is in the database: its tombstone, event and index entry.
 const DELETED_KEY_BYTES: u64 = 700;
@@ -46,11 +46,11 @@ pub enum Reach {
 
 impl<'a> Part<'a> {
     /// None for a command that names no keys.
-    pub fn of(command: Kind<'a>) -> Option<Self> {
+    pub fn of(command: Command<'a>) -> Option<Self> {
         match command {
-            Kind::Put(put) => Some(Self::Put(put)),
-            Kind::DeleteRange(delete) => Some(Self::Delete(delete)),
-            Kind::Txn(txn) => Some(Self::Txn(txn)),
+            Command::Put(put) => Some(Self::Put(put)),
+            Command::DeleteRange(delete) => Some(Self::Delete(delete)),
+            Command::Txn(txn) => Some(Self::Txn(txn)),
             _ => None,
         }
     }

@@ -29,7 +29,7 @@ use bytes::Bytes;
 
 use crate::auth::AuthStore;
 use crate::cluster::Cluster;
-use crate::command::Kind;
+use crate::command::Command;
 use crate::insight::Insight;
 use crate::lease::{GrantError, Lessor};
 use crate::watch::Hub;
@@ -235,58 +235,60 @@ impl Applier {
         txn: &mut WriteTxn<'_>,
         request: &pb::InternalRaftRequest,
     ) -> Result<Answer, Failure> {
-        let kind = Kind::of(request);
-        quota::check_alarms(&self.alarms, kind)?;
+        let command = Command::of(request);
+        quota::check_alarms(&self.alarms, command)?;
         let allowed = self
             .auth
-            .check_entry(request.header.as_ref(), kind, &self.lessor);
+            .check_entry(request.header.as_ref(), command, &self.lessor);
         allowed.map_err(ApplyError::Denied)?;
         let reads = &mut Reads::of(&self.waiters, request);
-        Ok(match kind {
-            Kind::Put(put) => {
+        Ok(match command {
+            Command::Put(put) => {
                 if put.lease != 0 || put.ignore_value || put.ignore_lease {
                     kv::check_put(&self.store.view(), &self.lessor, put)?;
                 }
                 Answer::Put(kv::put(txn, &self.lessor, put, reads)?)
             }
-            Kind::Txn(request) => {
+            Command::Txn(request) => {
                 let view = self.store.view();
                 Answer::Txn(txn::apply(&view, txn, &self.lessor, request, reads)?)
             }
-            Kind::DeleteRange(delete) => {
+            Command::DeleteRange(delete) => {
                 Answer::DeleteRange(kv::delete_range(txn, &self.lessor, delete, reads)?)
             }
-            Kind::Compaction(request) => {
+            Command::Compaction(request) => {
                 Answer::Compaction(txn.compact(request.revision).map_err(ApplyError::from)?)
             }
-            Kind::LeaseGrant(grant) => Answer::LeaseGrant(lease::grant(txn, &self.lessor, grant)?),
-            Kind::LeaseRevoke(revoke) => {
+            Command::LeaseGrant(grant) => {
+                Answer::LeaseGrant(lease::grant(txn, &self.lessor, grant)?)
+            }
+            Command::LeaseRevoke(revoke) => {
                 Answer::LeaseRevoke(lease::revoke(txn, &self.lessor, *revoke)?)
             }
-            Kind::LeaseCheckpoint(checkpoint) => {
+            Command::LeaseCheckpoint(checkpoint) => {
                 lease::checkpoint(txn, &self.lessor, checkpoint);
                 Answer::LeaseCheckpoint(pb::LeaseCheckpointResponse::default())
             }
-            Kind::Alarm(alarm) => Answer::Alarm(self.alarms.apply(txn, alarm)),
-            Kind::MemberAttributes(attributes) => {
+            Command::Alarm(alarm) => Answer::Alarm(self.alarms.apply(txn, alarm)),
+            Command::MemberAttributes(attributes) => {
                 cluster::set_attributes(txn, &self.cluster, attributes);
                 Answer::Nothing
             }
-            Kind::ClusterVersion(version) => {
+            Command::ClusterVersion(version) => {
                 cluster::stop_if_too_old(version);
                 cluster::set_version(txn, &self.cluster, version);
                 Answer::Nothing
             }
-            Kind::Downgrade(downgrade) => {
+            Command::Downgrade(downgrade) => {
                 cluster::set_downgrade(txn, &self.cluster, downgrade);
                 Answer::Nothing
             }
-            Kind::DowngradeVersionTest => Answer::Nothing,
-            Kind::Auth(command) => {
+            Command::DowngradeVersionTest => Answer::Nothing,
+            Command::Auth(command) => {
                 self.auth.apply(txn, command).map_err(ApplyError::Auth)?;
                 Answer::Auth
             }
-            Kind::Unknown => unreachable!("the decoder refuses it, and no service proposes it"),
+            Command::Unknown => unreachable!("the decoder refuses it, and no service proposes it"),
         })
     }
 }

@@ -9,7 +9,7 @@ use ballast_api::etcdserverpb as pb;
 use pb::request_op::Request;
 
 use super::{Alarms, ApplyError};
-use crate::command::Kind;
+use crate::command::Command;
 
 /// etcd's estimate for a key's metadata.
 const KEY_OVERHEAD_BYTES: u64 = 256;
@@ -36,21 +36,21 @@ fn ops_cost(ops: &[pb::RequestOp]) -> u64 {
 }
 
 /// Refuses a command that an active alarm forbids.
-pub fn check_alarms(alarms: &Alarms, kind: Kind<'_>) -> Result<(), ApplyError> {
-    let out_of_space = match kind {
-        Kind::Put(_) | Kind::LeaseGrant(_) => alarms.no_space(),
-        Kind::Txn(txn) => alarms.no_space() && txn_cost(txn) > 0,
+pub fn check_alarms(alarms: &Alarms, command: Command<'_>) -> Result<(), ApplyError> {
+    let out_of_space = match command {
+        Command::Put(_) | Command::LeaseGrant(_) => alarms.no_space(),
+        Command::Txn(txn) => alarms.no_space() && txn_cost(txn) > 0,
         // These free space, so only CORRUPT stops them.
-        Kind::DeleteRange(_) | Kind::Compaction(_) | Kind::LeaseRevoke(_) => false,
+        Command::DeleteRange(_) | Command::Compaction(_) | Command::LeaseRevoke(_) => false,
         // These touch no keys, and an alarm must not prevent its own removal.
-        Kind::LeaseCheckpoint(_)
-        | Kind::Alarm(_)
-        | Kind::MemberAttributes(_)
-        | Kind::ClusterVersion(_)
-        | Kind::Downgrade(_)
-        | Kind::DowngradeVersionTest
-        | Kind::Auth(_)
-        | Kind::Unknown => return Ok(()),
+        Command::LeaseCheckpoint(_)
+        | Command::Alarm(_)
+        | Command::MemberAttributes(_)
+        | Command::ClusterVersion(_)
+        | Command::Downgrade(_)
+        | Command::DowngradeVersionTest
+        | Command::Auth(_)
+        | Command::Unknown => return Ok(()),
     };
     if alarms.corrupt() {
         Err(ApplyError::Corrupt)

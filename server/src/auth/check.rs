@@ -13,7 +13,7 @@ use pb::request_op::Request;
 use super::Principal;
 use super::accounts::{Accounts, ROOT};
 use super::key_set::KeySet;
-use crate::command::{AuthCommand, Kind};
+use crate::command::{AuthCommand, Command};
 use crate::lease::Lessor;
 use crate::loggable;
 
@@ -51,24 +51,24 @@ pub enum Need<'a> {
 
 impl<'a> Need<'a> {
     /// What apply checks for a command.
-    pub fn of(kind: Kind<'a>) -> Self {
-        match kind {
-            Kind::Put(put) => Self::Put(put),
-            Kind::Txn(txn) => Self::Txn(txn),
-            Kind::DeleteRange(delete) => Self::Delete(delete),
-            Kind::LeaseRevoke(revoke) => Self::Lease(Access::Write, LeaseId(revoke.id)),
-            Kind::Auth(AuthCommand::Authenticate(_)) => Self::FreshLogin,
-            Kind::Auth(_) => Self::Admin,
+    pub fn of(command: Command<'a>) -> Self {
+        match command {
+            Command::Put(put) => Self::Put(put),
+            Command::Txn(txn) => Self::Txn(txn),
+            Command::DeleteRange(delete) => Self::Delete(delete),
+            Command::LeaseRevoke(revoke) => Self::Lease(Access::Write, LeaseId(revoke.id)),
+            Command::Auth(AuthCommand::Authenticate(_)) => Self::FreshLogin,
+            Command::Auth(_) => Self::Admin,
             // As in etcd, these are checked only on arrival, if a client can send them at all.
-            Kind::Compaction(_)
-            | Kind::LeaseGrant(_)
-            | Kind::LeaseCheckpoint(_)
-            | Kind::Alarm(_)
-            | Kind::MemberAttributes(_)
-            | Kind::ClusterVersion(_)
-            | Kind::Downgrade(_)
-            | Kind::DowngradeVersionTest
-            | Kind::Unknown => Self::Nothing,
+            Command::Compaction(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseCheckpoint(_)
+            | Command::Alarm(_)
+            | Command::MemberAttributes(_)
+            | Command::ClusterVersion(_)
+            | Command::Downgrade(_)
+            | Command::DowngradeVersionTest
+            | Command::Unknown => Self::Nothing,
         }
     }
 

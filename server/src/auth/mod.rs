@@ -30,7 +30,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::command::{AuthCommand, Kind};
+use crate::command::{AuthCommand, Command};
 use crate::lease::Lessor;
 use crate::metrics::AUTH_REVISION;
 pub use accounts::{Accounts, FIRST_REVISION};
@@ -100,14 +100,14 @@ impl AuthStore {
     pub fn check_entry(
         &self,
         header: Option<&pb::RequestHeader>,
-        kind: Kind<'_>,
+        command: Command<'_>,
         lessor: &Lessor,
     ) -> Result<(), Error> {
         if !self.epoch().is_enabled() {
             return Ok(());
         }
         let user = Principal::from_header(header);
-        self.accounts().check(&user, Need::of(kind), lessor)
+        self.accounts().check(&user, Need::of(command), lessor)
     }
 
     /// Applies a command that passed [`Self::check_entry`].

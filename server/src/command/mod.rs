@@ -1,8 +1,8 @@
-//! The one list of replicated commands: `Kind`, and the label that each has in metrics.
+//! The one list of replicated commands: `Command`, and the label that each has in metrics.
 //!
-//! Apply, the alarms, metrics, logs and spans all match on `Kind` without a wildcard. A new field
-//! of `InternalRaftRequest` does not compile until it is listed here, and a new variant does not
-//! compile until each of them handles it. The log's decoder refuses `Unknown`.
+//! Apply, the alarms, metrics, logs and spans all match on `Command` without a wildcard. A new
+//! field of `InternalRaftRequest` does not compile until it is listed here, and a new variant does
+//! not compile until each of them handles it. The log's decoder refuses `Unknown`.
 
 mod auth;
 
@@ -12,7 +12,7 @@ pub use auth::AuthCommand;
 
 /// A command of the log.
 #[derive(Clone, Copy, Debug)]
-pub enum Kind<'a> {
+pub enum Command<'a> {
     Put(&'a pb::PutRequest),
     Txn(&'a pb::TxnRequest),
     DeleteRange(&'a pb::DeleteRangeRequest),
@@ -31,7 +31,7 @@ pub enum Kind<'a> {
     Unknown,
 }
 
-impl<'a> Kind<'a> {
+impl<'a> Command<'a> {
     pub fn of(request: &'a pb::InternalRaftRequest) -> Self {
         let pb::InternalRaftRequest {
             header: _,
@@ -206,6 +206,6 @@ mod tests {
             downgrade_info_set: Some(membershippb::DowngradeInfoSetRequest::default()),
             ..Default::default()
         };
-        assert_eq!(Kind::of(&request).op().name(), "DowngradeInfoSet");
+        assert_eq!(Command::of(&request).op().name(), "DowngradeInfoSet");
     }
 }

@@ -16,7 +16,7 @@ use crate::apply::waiters::Wanted;
 use crate::apply::{Answer, Applied, ApplyError};
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
-use crate::command::Kind;
+use crate::command::Command;
 use crate::context::call::{self, Stats};
 use crate::context::fair_share::{Admission, Work};
 use crate::context::read::Answered;
@@ -170,12 +170,12 @@ impl Context {
             let name = command.header.as_ref().map_or("", |it| &it.username);
             let mut admission = None;
             if self.fair_shares.is_some()
-                && let Some(work) = Work::of(Kind::of(&command))
+                && let Some(work) = Work::of(Command::of(&command))
             {
                 admission = self.wait_for_share(caller, name, work).await?;
             }
             let (mut wanted, mut reservation) = (None, None);
-            if let Some(write) = Part::of(Kind::of(&command)) {
+            if let Some(write) = Part::of(Command::of(&command)) {
                 self.check_leases(write)?;
                 match write.reach() {
                     Reach::NoValue => {}
@@ -202,7 +202,9 @@ impl Context {
             if now - *first_refused.get_or_insert(now) > self.limits.request_timeout {
                 return Ok((self.respond::<P>(applied)?, None));
             }
-            let user = self.authorize(caller, Need::of(Kind::of(&command))).await?;
+            let user = self
+                .authorize(caller, Need::of(Command::of(&command)))
+                .await?;
             command = self.command(user, (*command).clone())?;
         }
     }
@@ -257,7 +259,7 @@ impl Context {
         };
         drop(pending);
         let now = clock::now();
-        metrics::timed::requested(Kind::of(request).op(), outcome.is_ok(), now - started);
+        metrics::timed::requested(Command::of(request).op(), outcome.is_ok(), now - started);
         call::with(|call| {
             call.note(now, || proposal_stats(request, &outcome));
         });

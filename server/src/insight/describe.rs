@@ -9,7 +9,7 @@ use ballast_api::ballast::v1::{
 };
 use ballast_api::etcdserverpb as pb;
 
-use crate::command::{AuthCommand, Kind};
+use crate::command::{AuthCommand, Command};
 
 /// What a successful command changed, apart from keys and members.
 pub(super) fn command(request: &pb::InternalRaftRequest) -> Option<Subject> {
@@ -18,21 +18,21 @@ pub(super) fn command(request: &pb::InternalRaftRequest) -> Option<Subject> {
         let action = action.into();
         Some(Subject::Lease(LeaseChange { action, id, ttl }))
     };
-    match Kind::of(request) {
-        Kind::LeaseGrant(grant) => lease(Action::Grant, grant.id, grant.ttl),
-        Kind::LeaseRevoke(revoke) => lease(Action::Revoke, revoke.id, 0),
-        Kind::Auth(command) => auth(command).map(Subject::Auth),
-        Kind::Put(_)
-        | Kind::Txn(_)
-        | Kind::DeleteRange(_)
-        | Kind::Compaction(_)
-        | Kind::LeaseCheckpoint(_)
-        | Kind::Alarm(_)
-        | Kind::MemberAttributes(_)
-        | Kind::ClusterVersion(_)
-        | Kind::Downgrade(_)
-        | Kind::DowngradeVersionTest
-        | Kind::Unknown => None,
+    match Command::of(request) {
+        Command::LeaseGrant(grant) => lease(Action::Grant, grant.id, grant.ttl),
+        Command::LeaseRevoke(revoke) => lease(Action::Revoke, revoke.id, 0),
+        Command::Auth(command) => auth(command).map(Subject::Auth),
+        Command::Put(_)
+        | Command::Txn(_)
+        | Command::DeleteRange(_)
+        | Command::Compaction(_)
+        | Command::LeaseCheckpoint(_)
+        | Command::Alarm(_)
+        | Command::MemberAttributes(_)
+        | Command::ClusterVersion(_)
+        | Command::Downgrade(_)
+        | Command::DowngradeVersionTest
+        | Command::Unknown => None,
     }
 }
 

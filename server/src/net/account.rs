@@ -28,7 +28,7 @@ const UNIT_BYTES: usize = 32 * 1024;
 
 /// The accounts of all client connections.
 #[derive(Debug)]
-pub struct Accounts {
+pub struct MemoryAccounts {
     bytes_max: usize,
     receive_timeout: Duration,
     units: AtomicUsize,
@@ -42,7 +42,7 @@ pub struct Account(Option<Arc<State>>);
 
 #[derive(Debug)]
 struct State {
-    all: Arc<Accounts>,
+    all: Arc<MemoryAccounts>,
     id: usize,
     bytes: AtomicUsize,
     /// The part of `bytes` that was read from the socket and has not reached a handler.
@@ -59,7 +59,7 @@ pub struct Charge {
     bytes: usize,
 }
 
-impl Accounts {
+impl MemoryAccounts {
     pub fn new(bytes_max: usize, receive_timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn only_the_largest_holder_is_refused_and_then_evicted() {
-        let all = Accounts::new(10 * UNIT_BYTES, Duration::MAX);
+        let all = MemoryAccounts::new(10 * UNIT_BYTES, Duration::MAX);
         let (large, small) = (all.open(), all.open());
         let (held, mut growing) = (large.charge(7 * UNIT_BYTES), small.charge(3 * UNIT_BYTES));
         assert!(large.admit().is_err() && small.admit().is_ok());

@@ -12,7 +12,7 @@ use ballast_storage::mvcc::Store;
 
 use crate::apply::{Applier, Apply as _};
 use crate::bootstrap::Identity;
-use crate::command::Kind;
+use crate::command::Command;
 use crate::lease::Lessor;
 use crate::replica::Replica;
 
@@ -36,9 +36,9 @@ impl Replay {
 
     /// Applies a command. One that its cluster refused is refused here too.
     pub(crate) fn apply(&self, request: &InternalRaftRequest) {
-        match Kind::of(request) {
+        match Command::of(request) {
             // These describe the old cluster.
-            Kind::MemberAttributes(_) | Kind::ClusterVersion(_) | Kind::Downgrade(_) => {}
+            Command::MemberAttributes(_) | Command::ClusterVersion(_) | Command::Downgrade(_) => {}
             _ => drop(self.0.apply(self.0.store.applied(), request)),
         }
     }

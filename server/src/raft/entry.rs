@@ -37,12 +37,12 @@ use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::apply::Applied;
-use crate::command::Kind;
+use crate::command::Command;
 
 openraft::declare_raft_types!(
     /// The types that openraft is instantiated with.
     pub TypeConfig:
-        D = Command,
+        D = SharedCommand,
         R = Reply,
         NodeId = u64,
         Node = PeerNode,
@@ -57,18 +57,18 @@ pub(crate) type Stored = alias::StoredMembershipOf<TypeConfig>;
 
 /// A replicated request. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Command(pub Arc<InternalRaftRequest>);
+pub struct SharedCommand(pub Arc<InternalRaftRequest>);
 
-impl Command {
+impl SharedCommand {
     fn entry_kind(&self) -> u8 {
-        match Kind::of(&self.0) {
-            Kind::Auth(_) => KIND_AUTH,
+        match Command::of(&self.0) {
+            Command::Auth(_) => KIND_AUTH,
             _ => KIND_REQUEST,
         }
     }
 }
 
-impl fmt::Display for Command {
+impl fmt::Display for SharedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let id = self.0.header.as_ref().map_or(self.0.id, |header| header.id);
         write!(f, "request {id:x}")
@@ -121,7 +121,7 @@ macro_rules! never_serialised {
     )*};
 }
 
-never_serialised!(Command, Reply, PeerNode);
+never_serialised!(SharedCommand, Reply, PeerNode);
 
 /// The bit offset of the format version in a kind.
 const FORMAT_SHIFT: u32 = 4;
@@ -220,7 +220,7 @@ pub(crate) fn decode_entry(entry: &WalEntry) -> Result<Entry, DecodeError> {
 }
 
 /// The command that a member applies for this entry, if any.
-pub(crate) fn command_of(entry: &WalEntry) -> Result<Option<Command>, DecodeError> {
+pub(crate) fn command_of(entry: &WalEntry) -> Result<Option<SharedCommand>, DecodeError> {
     Ok(match decode_entry(entry)?.payload {
         EntryPayload::Normal(command) => Some(command),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
@@ -230,7 +230,7 @@ pub(crate) fn command_of(entry: &WalEntry) -> Result<Option<Command>, DecodeErro
 fn decode_payload(
     kind: u8,
     bytes: Bytes,
-) -> Result<EntryPayload<Command, u64, PeerNode>, DecodeError> {
+) -> Result<EntryPayload<SharedCommand, u64, PeerNode>, DecodeError> {
     match kind {
         KIND_BLANK if bytes.is_empty() => Ok(EntryPayload::Blank),
         KIND_BLANK => Err(DecodeError::Field),
@@ -250,14 +250,14 @@ fn decode_payload(
 }
 
 /// Decodes the command of an entry or of a forwarded proposal, if it is fully understood.
-pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, DecodeError> {
+pub(crate) fn decode_command(bytes: Bytes) -> Result<SharedCommand, DecodeError> {
     let request = match decode_strict(bytes.clone()) {
         Err(error @ DecodeError::Decode(_)) => decode_deep_txn(bytes).map_err(|_| error)?,
         decoded => decoded?,
     };
-    match Kind::of(&request) {
-        Kind::Unknown => Err(DecodeError::Command),
-        _ => Ok(Command(Arc::new(request))),
+    match Command::of(&request) {
+        Command::Unknown => Err(DecodeError::Command),
+        _ => Ok(SharedCommand(Arc::new(request))),
     }
 }
 
@@ -385,7 +385,7 @@ mod tests {
 
     use super::*;
 
-    fn entry(payload: EntryPayload<Command, u64, PeerNode>) -> Entry {
+    fn entry(payload: EntryPayload<SharedCommand, u64, PeerNode>) -> Entry {
         Entry {
             log_id: log_id(LogPosition { term: 3, index: 7 }).unwrap(),
             payload,
@@ -469,7 +469,9 @@ mod tests {
             }),
             ..InternalRaftRequest::default()
         };
-        let bytes = encode_entry(&entry(EntryPayload::Normal(Command(Arc::new(request)))));
+        let bytes = encode_entry(&entry(EntryPayload::Normal(SharedCommand(Arc::new(
+            request,
+        )))));
         assert_eq!(bytes.position, LogPosition { term: 3, index: 7 });
         // Field 4 of the request, then key and value.
         assert_eq!(&bytes.payload[..], b"\x22\x06\x0a\x01k\x12\x01v");

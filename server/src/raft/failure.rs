@@ -64,11 +64,11 @@ pub enum End {
     RestartRequired,
 }
 
-/// The first error after which this member must stop. Set once.
+/// Signals that this member must stop. Only the first reason is kept.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure(watch::Sender<Option<End>>);
+pub(crate) struct StopSignal(watch::Sender<Option<End>>);
 
-impl Failure {
+impl StopSignal {
     pub(crate) fn new() -> Self {
         Self(watch::channel(None).0)
     }

@@ -25,8 +25,8 @@ use tokio::time::timeout;
 use crate::apply::{Applied, Apply};
 use crate::clock;
 use crate::peer::Peers;
-use crate::raft::entry::{Command, Nodes, TypeConfig, committed_leader};
-use crate::raft::failure::{Failure, raft_error};
+use crate::raft::entry::{Nodes, SharedCommand, TypeConfig, committed_leader};
+use crate::raft::failure::{StopSignal, raft_error};
 use crate::raft::guards::disk::DiskWatch;
 use crate::raft::guards::diverged::HistoryGuard;
 use crate::raft::guards::empty_log::EmptyLogGuard;
@@ -79,8 +79,10 @@ pub struct RaftNode {
     pub(super) snapshots: OutgoingSnapshots,
     pub(super) log_cutoff: LogCutoff,
 
+    /// Asks the owner of this node to stop it.
+    pub(super) stop: StopSignal,
+    /// The node is being stopped.
     stopping: watch::Sender<bool>,
-    pub(super) failure: Failure,
 }
 
 impl std::fmt::Debug for RaftNode {
@@ -129,7 +131,7 @@ impl RaftNode {
             snapshots: snapshots.clone(),
             log_cutoff: log_cutoff.clone(),
             heartbeat_acks: heartbeat_acks.clone(),
-            failure: parts.failure.clone(),
+            stop: parts.stop.clone(),
         };
         let raft = Raft::new(
             options.member_id.0,
@@ -172,7 +174,7 @@ impl RaftNode {
             snapshots,
             log_cutoff,
             stopping: watch::channel(false).0,
-            failure: parts.failure,
+            stop: parts.stop,
             timeouts,
         });
         node.spawn_tasks(store, options.snapshot_count, options.catchup_entries);
@@ -199,11 +201,11 @@ impl RaftNode {
         &self,
         request: impl Into<Arc<InternalRaftRequest>>,
     ) -> impl Future<Output = Result<Applied, ProposeError>> + Send {
-        let command = Command(request.into());
+        let command = SharedCommand(request.into());
         self.propose_command(command)
     }
 
-    async fn propose_command(&self, command: Command) -> Result<Applied, ProposeError> {
+    async fn propose_command(&self, command: SharedCommand) -> Result<Applied, ProposeError> {
         self.check_apply_gap()?;
         let started = clock::now();
         let mut leaderless = false;
@@ -230,7 +232,7 @@ impl RaftNode {
     /// `leaderless` is true while this function waits for a leader.
     async fn propose_to_leader(
         &self,
-        command: Command,
+        command: SharedCommand,
         leaderless: &mut bool,
     ) -> Result<Applied, ProposeError> {
         loop {
@@ -252,7 +254,7 @@ impl RaftNode {
     }
 
     /// Proposes the command as the leader.
-    async fn write(&self, command: Command) -> Result<Applied, NotApplied> {
+    async fn write(&self, command: SharedCommand) -> Result<Applied, NotApplied> {
         match self.check_log_writable() {
             Ok(()) => {}
             Err(ProposeError::NoLeader) => return Err(NotApplied::Refused),
@@ -284,7 +286,7 @@ impl RaftNode {
             }
             Err(RaftError::Fatal(error)) => {
                 if !*self.stopping.borrow() {
-                    self.failure.set(&error);
+                    self.stop.set(&error);
                 }
                 Err(NotApplied::Error(ProposeError::Stopping))
             }
@@ -328,7 +330,7 @@ impl RaftNode {
         request: impl Into<Arc<InternalRaftRequest>>,
     ) -> Result<Applied, ProposeError> {
         self.check_can_propose()?;
-        let command = Command(request.into());
+        let command = SharedCommand(request.into());
         let (responder, outcome) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
         let proposed = self
@@ -439,8 +441,8 @@ impl RaftNode {
 
     /// Waits until this member must stop, and returns the reason.
     pub async fn failed(&self) -> End {
-        let mut failure = self.failure.subscribe();
-        let held = failure.wait_for(Option::is_some).await;
+        let mut stop = self.stop.subscribe();
+        let held = stop.wait_for(Option::is_some).await;
         match held.as_deref() {
             Ok(Some(end)) => end.clone(),
             // Unreachable: `self` holds the sender.
@@ -450,12 +452,12 @@ impl RaftNode {
 
     /// Stops this member because it was removed from the cluster.
     pub fn removed(&self) {
-        self.failure.set_removed();
+        self.stop.set_removed();
     }
 
     /// A removed member gets no more entries, so the requests that wait for one can only fail.
     pub fn fail_requests_if_removed(&self) {
-        if matches!(*self.failure.subscribe().borrow(), Some(End::Removed)) {
+        if matches!(*self.stop.subscribe().borrow(), Some(End::Removed)) {
             self.stopping.send_replace(true);
         }
     }

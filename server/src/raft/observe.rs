@@ -8,7 +8,7 @@ use ballast_storage::wal::Unobserved;
 
 use crate::apply::{Applied, ApplyError};
 use crate::clock;
-use crate::command::Kind;
+use crate::command::Command;
 use crate::loggable;
 use crate::metrics::{slow_apply, timed};
 
@@ -49,7 +49,7 @@ impl ApplyObserver for ApplyMetrics {
             applied.result,
             Ok(_) | Err(ApplyError::Mvcc(MvccError::Compacted { .. }))
         );
-        timed::applied(Kind::of(request).op(), success, took);
+        timed::applied(Command::of(request).op(), success, took);
         if took > self.slow_after {
             let content = loggable::proposal(request);
             let response = applied

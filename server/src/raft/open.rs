@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::apply::Apply;
 use crate::raft::entry::{KIND_MEMBERSHIP, PeerNode, single_voter_payload};
-use crate::raft::failure::{Failure, raft_error};
+use crate::raft::failure::{StopSignal, raft_error};
 use crate::raft::log::LogStore;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::raft::state_machine::StateMachine;
@@ -37,7 +37,7 @@ pub(crate) struct Parts {
     pub(crate) log: LogStore,
     pub(crate) machine: StateMachine,
     pub(crate) forwarded: Arc<ForwardedProposals>,
-    pub(crate) failure: Failure,
+    pub(crate) stop: StopSignal,
 }
 
 pub(crate) async fn open_parts(
@@ -55,12 +55,12 @@ pub(crate) async fn open_parts(
     if options.force_alone && wal.last() != LogPosition::default() {
         force_alone(&wal, store, options).await?;
     }
-    let failure = Failure::new();
-    let on_failure = failure.clone();
+    let stop = StopSignal::new();
+    let on_failure = stop.clone();
     store.on_failure(Box::new(move |error| on_failure.set_storage(&error)));
-    let on_failure = failure.clone();
+    let on_failure = stop.clone();
     wal.on_failure(Box::new(move |error| on_failure.set_storage(&error)));
-    let log = LogStore::new(Arc::clone(&wal), Arc::clone(store), failure.clone());
+    let log = LogStore::new(Arc::clone(&wal), Arc::clone(store), stop.clone());
     let observer = Arc::clone(&options.apply_observer);
     let forwarded = Arc::default();
     let machine = StateMachine::new(
@@ -68,14 +68,14 @@ pub(crate) async fn open_parts(
         apply,
         observer,
         Arc::clone(&forwarded),
-        failure.clone(),
+        stop.clone(),
     )?;
     Ok(Parts {
         wal,
         log,
         machine,
         forwarded,
-        failure,
+        stop,
     })
 }
 

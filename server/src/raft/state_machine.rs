@@ -30,7 +30,7 @@ use crate::raft::entry::{
     DecodeError, LogId, PeerNode, Reply, Stored, TypeConfig, decode_stored, encode_stored, log_id,
     position,
 };
-use crate::raft::failure::Failure;
+use crate::raft::failure::StopSignal;
 use crate::raft::observe::ApplyObserver;
 use crate::raft::peer::forward::ForwardedProposals;
 use crate::tasks::blocking;
@@ -71,7 +71,7 @@ pub struct StateMachine {
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
     /// Publishes the applied index.
     applied: watch::Sender<u64>,
-    failure: Failure,
+    stop: StopSignal,
     /// A snapshot was installed, so the state in memory is obsolete.
     superseded: bool,
 }
@@ -82,7 +82,7 @@ impl StateMachine {
         apply: Arc<dyn Apply>,
         observer: Arc<dyn ApplyObserver>,
         forwarded: Arc<ForwardedProposals>,
-        failure: Failure,
+        stop: StopSignal,
     ) -> Result<Self, StateError> {
         let membership = store
             .table(Table::Meta)?
@@ -100,7 +100,7 @@ impl StateMachine {
             membership,
             current: Arc::default(),
             applied,
-            failure,
+            stop,
             superseded: false,
         })
     }
@@ -224,7 +224,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             self.applied.send_replace(last);
         }
         if let Some(error) = self.store.failure() {
-            self.failure.set_storage(&error);
+            self.stop.set_storage(&error);
             return Err(io::Error::other(error));
         }
         Ok(())
@@ -238,7 +238,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 last_membership: self.membership.clone(),
             },
             current: Arc::clone(&self.current),
-            failure: self.failure.clone(),
+            stop: self.stop.clone(),
         }
     }
 
@@ -268,16 +268,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         installed?.map_err(|error| {
             match error.cause() {
                 // The damage may be in the received file, and not in this member's data.
-                Cause::Damage => self.failure.set(&error),
-                _ => self.failure.set_storage(&error),
+                Cause::Damage => self.stop.set(&error),
+                _ => self.stop.set_storage(&error),
             }
             io::Error::other(error)
         })?;
         self.superseded = true;
-        let failure = self.failure.clone();
+        let stop = self.stop.clone();
         tokio::spawn(async move {
             tokio::time::sleep(RESTART_DELAY).await;
-            failure.end(End::RestartRequired);
+            stop.end(End::RestartRequired);
         });
         Ok(())
     }
@@ -296,7 +296,7 @@ pub struct SnapshotBuilder {
     store: Arc<Store>,
     meta: SnapshotMetaOf<TypeConfig>,
     current: Arc<Mutex<Option<SnapshotMetaOf<TypeConfig>>>>,
-    failure: Failure,
+    stop: StopSignal,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -310,7 +310,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         }));
         let flushed = flushed.await.map_err(io::Error::other)?;
         let durable = flushed.map_err(|error| {
-            self.failure.set_storage(&error);
+            self.stop.set_storage(&error);
             io::Error::other(error)
         })?;
         // The log is purged up to the marker, so the marker must not be ahead of the database.

@@ -22,7 +22,7 @@ use crate::context::call::Handling;
 use crate::gateway::{self, Gateway, websocket};
 use crate::http::{Endpoints, Http, pprof};
 use crate::metrics::grpc::{self, Kind};
-use crate::net::account::Accounts;
+use crate::net::account::MemoryAccounts;
 use crate::net::grpc_frames::is_grpc;
 use crate::net::receive::ReceivedBody;
 use crate::net::url::Url;
@@ -46,7 +46,7 @@ pub enum Served {
 pub struct Routes {
     grpc: Arc<Mux>,
     http: Arc<Http>,
-    accounts: Arc<Accounts>,
+    accounts: Arc<MemoryAccounts>,
     pprof: bool,
     /// HTTP has listeners of its own.
     split: bool,
@@ -82,7 +82,7 @@ impl Routes {
             limited: config.limited_names.clone(),
             grpc,
             http: Arc::clone(http),
-            accounts: Accounts::new(
+            accounts: MemoryAccounts::new(
                 config.client_limits.memory_bytes,
                 config.client_limits.receive_timeout,
             ),

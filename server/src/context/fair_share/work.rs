@@ -5,7 +5,7 @@ use ballast_storage::mvcc::Store;
 use pb::request_op::Request;
 use prost::Message;
 
-use crate::command::Kind;
+use crate::command::Command;
 
 /// A request that counts against a share.
 #[derive(Clone, Copy, Debug)]
@@ -20,12 +20,12 @@ pub enum Work<'a> {
 
 impl<'a> Work<'a> {
     /// None for administrative commands, which must get through during a flood.
-    pub fn of(command: Kind<'a>) -> Option<Self> {
+    pub fn of(command: Command<'a>) -> Option<Self> {
         match command {
-            Kind::Put(put) => Some(Self::Put(put)),
-            Kind::DeleteRange(delete) => Some(Self::Delete(delete)),
-            Kind::Txn(txn) => Some(Self::Txn(txn)),
-            Kind::LeaseGrant(_) | Kind::LeaseRevoke(_) => Some(Self::Lease),
+            Command::Put(put) => Some(Self::Put(put)),
+            Command::DeleteRange(delete) => Some(Self::Delete(delete)),
+            Command::Txn(txn) => Some(Self::Txn(txn)),
+            Command::LeaseGrant(_) | Command::LeaseRevoke(_) => Some(Self::Lease),
             _ => None,
         }
     }

@@ -20,7 +20,7 @@ use ballast_storage::wal::Wal;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::raft::failure::Failure;
+use crate::raft::failure::StopSignal;
 use crate::raft::log::LogStore;
 use crate::raft::open::Parts;
 
@@ -51,7 +51,7 @@ pub(crate) struct HistoryGuard {
     wal: Arc<Wal>,
     log: LogStore,
     applied: watch::Receiver<u64>,
-    failure: Failure,
+    stop: StopSignal,
 }
 
 impl HistoryGuard {
@@ -60,7 +60,7 @@ impl HistoryGuard {
             wal: Arc::clone(&parts.wal),
             log: parts.log.clone(),
             applied: parts.machine.applied(),
-            failure: parts.failure.clone(),
+            stop: parts.stop.clone(),
         }
     }
 
@@ -118,7 +118,7 @@ impl HistoryGuard {
             theirs.index,
             theirs.term
         );
-        self.failure.set(&why);
+        self.stop.set(&why);
         Err(Status::data_loss(why))
     }
 

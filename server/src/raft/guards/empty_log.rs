@@ -27,7 +27,7 @@ use crate::cluster;
 use crate::fatal::Exit;
 use crate::peer::{Peers, Purpose};
 use crate::raft::RaftOptions;
-use crate::raft::failure::Failure;
+use crate::raft::failure::StopSignal;
 use crate::raft::log::LogStore;
 use crate::raft::open::Parts;
 
@@ -46,7 +46,7 @@ pub(crate) struct EmptyLogGuard {
     log: LogStore,
     applied: watch::Receiver<u64>,
     peers: Arc<Peers>,
-    failure: Failure,
+    stop: StopSignal,
 }
 
 impl EmptyLogGuard {
@@ -58,7 +58,7 @@ impl EmptyLogGuard {
             log: parts.log.clone(),
             applied: parts.machine.applied(),
             peers: Arc::clone(&options.peers),
-            failure: parts.failure.clone(),
+            stop: parts.stop.clone(),
         }
     }
 
@@ -94,7 +94,7 @@ impl EmptyLogGuard {
              its data directory, and add it again",
             self.member_id
         );
-        self.failure.set_as(Exit::DataLost, &why);
+        self.stop.set_as(Exit::DataLost, &why);
         Err(Status::failed_precondition(why))
     }
 

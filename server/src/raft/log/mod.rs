@@ -31,7 +31,7 @@ use crate::raft::entry::{
     Entry, LogId, TypeConfig, Vote, decode_entry, decode_vote, encode_entry, encode_vote, log_id,
     position,
 };
-use crate::raft::failure::Failure;
+use crate::raft::failure::StopSignal;
 
 /// The size of the entry cache: enough for the entries between append and apply.
 const RECENT_ENTRIES_MAX: usize = 2048;
@@ -127,11 +127,11 @@ pub struct LogStore {
     recent: Arc<Mutex<EntryCache>>,
     committed: Arc<AtomicU64>,
     writes: Arc<Writes>,
-    failure: Failure,
+    stop: StopSignal,
 }
 
 impl LogStore {
-    pub(crate) fn new(wal: Arc<Wal>, store: Arc<Store>, failure: Failure) -> Self {
+    pub(crate) fn new(wal: Arc<Wal>, store: Arc<Store>, stop: StopSignal) -> Self {
         store.set_log_synced(wal.last().index);
         Self {
             committed: Arc::new(AtomicU64::new(wal.committed().index)),
@@ -139,7 +139,7 @@ impl LogStore {
             store,
             recent: Arc::default(),
             writes: Arc::default(),
-            failure,
+            stop,
         }
     }
 
@@ -165,14 +165,14 @@ impl LogStore {
             return Ok(found);
         }
         let entries = self.wal.read(first, last, bytes_max).map_err(|error| {
-            self.failure.set_storage(&error);
+            self.stop.set_storage(&error);
             io::Error::other(error)
         })?;
         entries
             .iter()
             .map(|entry| {
                 decode_entry(entry).map_err(|error| {
-                    self.failure.set(&error);
+                    self.stop.set(&error);
                     io::Error::other(error)
                 })
             })
@@ -187,12 +187,12 @@ impl LogStore {
 
     /// The callback of one write: counts it, and stops the member when it fails.
     fn done(&self, then: impl FnOnce(Result<(), Arc<StorageError>>) + Send + 'static) -> Done {
-        let (writes, failure) = (Arc::clone(&self.writes), self.failure.clone());
+        let (writes, stop) = (Arc::clone(&self.writes), self.stop.clone());
         writes.submitted.fetch_add(1, Ordering::Relaxed);
         Box::new(move |result| {
             writes.completed.fetch_add(1, Ordering::Relaxed);
             if let Err(error) = &result {
-                failure.set_storage(error);
+                stop.set_storage(error);
             }
             then(result);
         })
@@ -398,7 +398,7 @@ mod tests {
         let store = Store::open_on(options, &engine).unwrap();
         let options = WalOptions::new(dir.path().join("wal"), Identity::default());
         let wal = Wal::open_on(options, &log).unwrap();
-        let mut logs = LogStore::new(wal, Arc::clone(&store), Failure::new());
+        let mut logs = LogStore::new(wal, Arc::clone(&store), StopSignal::new());
         let apply = |term, index| drop(store.begin(LogPosition { term, index }).commit());
 
         let entries = [blank(1, 1), blank(1, 2), blank(1, 3)];

@@ -79,7 +79,7 @@ impl RaftNode {
         wire::append_from_pb(request).map_err(|error| {
             // This member can never get past that entry, and would serve ever older data.
             if matches!(&error, WireError::Entry(why) if why.is_newer()) {
-                self.failure.set(&error);
+                self.stop.set(&error);
             }
             unreadable(&error)
         })

@@ -32,7 +32,7 @@ use crate::metrics::peer::SnapshotTimer;
 use crate::peer::identity::{is_removed_member, is_unknown_member};
 use crate::peer::{Client, Peers, Purpose, probe};
 use crate::raft::entry::{PeerNode, TypeConfig, position};
-use crate::raft::failure::Failure;
+use crate::raft::failure::StopSignal;
 use crate::raft::log::LogStore;
 use crate::raft::log::cutoff::{FollowerLag, LogCutoff};
 use crate::raft::peer::coalesce_commits::coalesce_commits;
@@ -62,7 +62,7 @@ pub(crate) struct Transport {
     pub(crate) snapshots: OutgoingSnapshots,
     pub(crate) log_cutoff: LogCutoff,
     pub(crate) heartbeat_acks: HeartbeatAcks,
-    pub(crate) failure: Failure,
+    pub(crate) stop: StopSignal,
 }
 
 /// openraft's client for one member and one purpose.
@@ -74,7 +74,7 @@ pub(crate) struct Peer {
     snapshots: OutgoingSnapshots,
     log_cutoff: LogCutoff,
     heartbeat_acks: HeartbeatAcks,
-    failure: Failure,
+    stop: StopSignal,
     target: MemberId,
     purpose: Purpose,
     heartbeats: Option<HeartbeatStream>,
@@ -133,7 +133,7 @@ impl Transport {
             snapshots: self.snapshots.clone(),
             log_cutoff: self.log_cutoff.clone(),
             heartbeat_acks: self.heartbeat_acks.clone(),
-            failure: self.failure.clone(),
+            stop: self.stop.clone(),
             target,
             purpose,
             heartbeats: None,
@@ -189,7 +189,7 @@ impl Peer {
     fn unreachable(&self, status: &Status) -> Unreachable<TypeConfig> {
         self.peers.record_failure(self.target, status);
         if is_removed_member(status) {
-            self.failure.set_removed();
+            self.stop.set_removed();
         } else if is_unknown_member(status) {
             tracing::error!(
                 remote_peer_id = %self.target,

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
-use crate::command::{AuthCommand, Kind};
+use crate::command::{AuthCommand, Command};
 use crate::context::propose::Proposal;
 use crate::context::{Context, status};
 
@@ -49,8 +49,8 @@ impl AuthService {
         request: Request<P>,
     ) -> Result<(Caller, Principal, P), Status> {
         let (caller, request) = Caller::split(request)?;
-        let (description, enables) = match Kind::of(&request.clone().into_command()) {
-            Kind::Auth(command) => {
+        let (description, enables) = match Command::of(&request.clone().into_command()) {
+            Command::Auth(command) => {
                 check_new_name(command)?;
                 (command.to_string(), matches!(command, AuthCommand::Enable))
             }
