@@ -1,7 +1,7 @@
 //! The Ballast server: etcd's v3 API over openraft and the MVCC store.
 //!
 //! A put passes through `rpc -> context -> raft -> apply -> storage`, and its events reach clients
-//! through `watch`. ARCHITECTURE.md draws the layers, and `tests/tidy.rs` enforces them.
+//! through `watch`. ARCHITECTURE.md draws the layers, and `tests/tidy` enforces them.
 
 pub mod apply;
 pub mod audit;
@@ -23,7 +23,6 @@ pub mod http;
 pub mod insight;
 pub mod jobs;
 pub mod lease;
-pub mod loggable;
 pub mod logging;
 pub mod metrics;
 mod migrate;

@@ -13,9 +13,8 @@ use pb::request_op::Request;
 use super::Principal;
 use super::accounts::{Accounts, ROOT};
 use super::key_set::KeySet;
-use crate::command::{AuthCommand, Command};
+use crate::command::{AuthCommand, Command, describe};
 use crate::lease::Lessor;
-use crate::loggable;
 
 /// What a request does with keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,10 +76,10 @@ impl<'a> Need<'a> {
         match self {
             Self::AdminOrUser(name) => format!("user:{name:?}"),
             Self::AdminOrRole(name) => format!("role:{name:?}"),
-            Self::Range(_, key, range_end) => loggable::keys(key, range_end),
-            Self::Put(put) => loggable::put(put),
-            Self::Delete(delete) => loggable::delete_range(delete),
-            Self::Txn(txn) => loggable::txn(txn),
+            Self::Range(_, key, range_end) => describe::keys(key, range_end),
+            Self::Put(put) => describe::put(put),
+            Self::Delete(delete) => describe::delete_range(delete),
+            Self::Txn(txn) => describe::txn(txn),
             Self::Lease(_, id) | Self::Leases(_, &[id]) => format!("lease:{id}"),
             _ => String::new(),
         }

@@ -5,6 +5,7 @@
 //! not compile until each of them handles it. The log's decoder refuses `Unknown`.
 
 mod auth;
+pub mod describe;
 
 use ballast_api::{etcdserverpb as pb, membershippb};
 

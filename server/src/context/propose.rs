@@ -16,14 +16,14 @@ use crate::apply::waiters::Wanted;
 use crate::apply::{Answer, Applied, ApplyError};
 use crate::auth::{Need, Principal};
 use crate::caller::Caller;
-use crate::command::Command;
+use crate::command::{Command, describe};
 use crate::context::call::{self, Stats};
 use crate::context::fair_share::{Admission, Work};
 use crate::context::read::Answered;
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, PROPOSALS_PENDING};
 use crate::raft::ProposeError;
-use crate::{clock, loggable, spans};
+use crate::{clock, spans};
 
 /// A client request that goes through the log.
 pub trait Proposal {
@@ -281,7 +281,7 @@ fn proposal_stats(
         .and_then(|applied| applied.result.as_ref().ok());
     let mut stats = Stats {
         request_bytes: request.encoded_len() as i64,
-        content: loggable::proposal(request),
+        content: describe::proposal(request),
         ..Stats::default()
     };
     (

@@ -12,12 +12,12 @@ use tonic::Status;
 use crate::apply;
 use crate::apply::demand::{Part, Reach};
 use crate::apply::txn::Read;
-use crate::command::Op;
+use crate::command::{Op, describe};
 use crate::context::budget::{SMALL_RESPONSE_BYTES, Share};
 use crate::context::call::{self, Stats};
 use crate::context::{Context, admit, status};
 use crate::metrics::{self, RANGES, timed};
-use crate::{clock, loggable, spans};
+use crate::{clock, spans};
 
 /// A range that may return more keys counts as large, and runs as blocking work.
 const INLINE_KEYS_MAX: i64 = 256;
@@ -35,7 +35,7 @@ impl Context {
             let mut stats = Stats {
                 request_count: 0,
                 request_bytes: request.encoded_len() as i64,
-                content: loggable::range(request),
+                content: describe::range(request),
                 ..Stats::default()
             };
             if let Ok((response, _)) = &answered {
@@ -95,7 +95,7 @@ impl Context {
             let mut stats = Stats {
                 request_count: 0,
                 request_bytes: request.encoded_len() as i64,
-                content: loggable::txn(request),
+                content: describe::txn(request),
                 ..Stats::default()
             };
             if let Ok((response, _)) = &answered {

@@ -8,8 +8,7 @@ use ballast_storage::wal::Unobserved;
 
 use crate::apply::{Applied, ApplyError};
 use crate::clock;
-use crate::command::Command;
-use crate::loggable;
+use crate::command::{Command, describe};
 use crate::metrics::{slow_apply, timed};
 
 /// Called around each command that is applied: the place to time it, since `apply` reads no clock.
@@ -51,7 +50,7 @@ impl ApplyObserver for ApplyMetrics {
         );
         timed::applied(Command::of(request).op(), success, took);
         if took > self.slow_after {
-            let content = loggable::proposal(request);
+            let content = describe::proposal(request);
             let response = applied
                 .result
                 .as_ref()

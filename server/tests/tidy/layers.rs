@@ -21,7 +21,7 @@ const SERVER: Layers = Layers {
         apply auth watch lease cluster
         insight
         client peer defrag spool data_dir config
-        audit metrics spans loggable command
+        audit metrics spans command
         caller net tls logging
         fatal signals version text_file test_seams tasks clock",
 };

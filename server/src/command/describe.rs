@@ -12,7 +12,7 @@ use ballast_api::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 
-use crate::command::Command;
+use super::Command;
 
 /// A longer description is cut and ends in "...".
 pub const DESCRIPTION_BYTES_MAX: usize = 4096;
@@ -80,7 +80,7 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
             Command::Put(put) => nest(out, "put", |out| add_put(out, put)),
             Command::Txn(txn) => nest(out, "txn", |out| add_txn(out, txn)),
             Command::DeleteRange(delete) => {
-                nest(out, "delete_range", |out| add_delete(out, delete))
+                nest(out, "delete_range", |out| add_delete(out, delete));
             }
             Command::Compaction(compaction) => nest(out, "compaction", |out| {
                 out.field("revision", compaction.revision);
