@@ -38,7 +38,16 @@ const STORAGE: Layers = Layers {
         space dirs files error clock",
 };
 
-const ALL: [Layers; 2] = [SERVER, STORAGE];
+const HARNESS: Layers = Layers {
+    folder: "e2e/src/",
+    modules: "
+        planted suites up
+        bench kubernetes images nemesis diff upstream
+        checks servers faults
+        host markdown progress",
+};
+
+const ALL: [Layers; 3] = [SERVER, STORAGE, HARNESS];
 /// The layers that ARCHITECTURE.md draws.
 const DRAWN: [Layers; 2] = [SERVER, STORAGE];
 /// In a drawing, the modules follow a label of this width. Three spaces or more end them.
