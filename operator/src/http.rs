@@ -15,7 +15,7 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 
 use crate::clock;
-use crate::context::Context;
+use crate::controller::Context;
 
 /// Shorter than the timeout of the chart's probe.
 const API_TIMEOUT: Duration = Duration::from_secs(4);

@@ -1,9 +1,9 @@
 //! Turns StoreCluster objects into running, backed-up, defragmented stores.
 //!
 //! ```text
-//! crd/      the API                      cluster/  pipeline of a StoreCluster
-//! agent/    runs inside helper pods      backup/   pipeline of a StoreBackup
-//! plugin/   `kubectl ballast`
+//! controller/  runs the passes             plugin/  `kubectl ballast`
+//! cluster/     stages of a StoreCluster    agent/   runs inside helper pods
+//! backup/      stages of a StoreBackup     crd/     the API
 //! ```
 //!
 //! The operator decides from what it observes, never from what it remembers. A "pass" is one
@@ -14,20 +14,16 @@ pub mod agent;
 pub mod backup;
 pub mod clock;
 pub mod cluster;
-pub mod context;
+pub mod controller;
 pub mod crd;
 pub mod crdgen;
-pub mod events;
 pub mod http;
 pub mod install;
 pub mod leader;
-pub mod memory;
-pub mod metrics;
 pub mod objects;
 pub mod plugin;
 pub mod pod_state;
 pub mod quantity;
-pub mod reconcile;
 pub mod release;
 pub mod run;
 pub mod schedule;

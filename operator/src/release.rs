@@ -6,9 +6,10 @@
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 
+use crate::cluster::cleanup::retain_volume;
+use crate::controller::{backup, cluster};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Kind, Objects};
-use crate::{backup, cluster};
 
 /// Removes the finalizers in these namespaces; None means all namespaces.
 pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result<()> {
@@ -16,7 +17,7 @@ pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result
         for object in list::<StoreCluster>(client, *scope).await? {
             let namespace = &object.namespace().unwrap_or_default();
             let objects = Objects { client, namespace };
-            cluster::cleanup::retain_volume(&objects, &object).await?;
+            retain_volume(&objects, &object).await?;
             objects
                 .set_finalizer::<StoreCluster>(&object.metadata, cluster::FINALIZER, false)
                 .await?;

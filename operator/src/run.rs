@@ -19,15 +19,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::build::CLUSTER_LABEL;
-use crate::cluster::validate::Settings;
-use crate::context::Context;
+use crate::cluster::desired::Settings;
+use crate::cluster::memory::Memory;
+use crate::controller::{Context, Events, Metrics, error_policy, reconcile};
 use crate::crd::{StoreBackup, StoreCluster};
-use crate::events::Events;
 use crate::leader::Candidate;
-use crate::memory::Memory;
-use crate::metrics::Metrics;
 use crate::objects::Kind;
-use crate::reconcile::{error_policy, reconcile};
 use crate::store::GrpcStoreClient;
 use crate::{cluster, http, install};
 

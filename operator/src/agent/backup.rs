@@ -8,14 +8,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::source::SourceArgs;
 use super::{
-    AgentError, ObjectArgs, TERMINATION_LOG, call, io_error, part_path, sync_dir, verified_hash,
+    AgentError, MISSING, ObjectArgs, TERMINATION_LOG, call, io_error, part_path, sync_dir,
+    verified_hash,
 };
-use crate::backup::check::MISSING;
-use crate::backup::plan::BackupReport;
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
@@ -44,6 +43,16 @@ pub struct FindArgs {
     object: ObjectArgs,
     #[arg(long, default_value = TERMINATION_LOG)]
     report: PathBuf,
+}
+
+/// The termination message of a backup pod that succeeded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupReport {
+    pub revision: i64,
+    pub total_keys: i64,
+    pub size_bytes: i64,
+    pub sha256: String,
 }
 
 /// The output of `snapshot status -w json`, with etcd's field names.

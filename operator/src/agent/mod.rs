@@ -22,6 +22,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use backup::BackupReport;
 use clap::{Args, Subcommand};
 pub use floor::revision_floor;
 pub use s3_client::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS};
@@ -40,6 +41,8 @@ pub const S3_SECRETS_MOUNT: &str = "/etc/ballast/s3";
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// The termination message of a bucket test that passed in a bucket with versioning.
 pub const VERSIONED: &str = "versioned";
+/// The termination message of a pod that found no file. Otherwise it is the file's length.
+pub const MISSING: &str = "missing";
 /// Limit on the part of a command's stderr that an error quotes.
 const STDERR_BYTES_MAX: usize = 800;
 /// An etcd snapshot ends with the SHA-256 of its content.

@@ -5,25 +5,24 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
 use crate::cluster::build::backup_file::{BACKUP_MOUNT, BackupFile};
 use crate::cluster::build::helper::{
     AGENT_BINARY, GRACE_SECS, agent_container, empty_volume, in_operator_image, in_store_image,
 };
 use crate::cluster::build::neighbours::{keep_undisturbed, skip_in_velero};
 use crate::cluster::build::pod::{STORE_BINARY, TLS_MOUNT, mount, secret_volume};
-use crate::cluster::build::settings::PodSettings;
 use crate::cluster::build::{
     BACKUP_COMPONENT, CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash,
     set_hash,
 };
-use crate::cluster::names::Holder;
-use crate::cluster::validate::{Desired, Settings};
+use crate::cluster::desired::names::Holder;
+use crate::cluster::desired::pod_settings::PodSettings;
+use crate::cluster::desired::{Desired, Settings};
 use crate::crd::{ExtraMetadata, MemberStatus, StoreBackup};
 use crate::objects::{MANAGER, has_label};
 use crate::pod_state;
 
-/// The container that writes the file.
-pub const BACKUP_CONTAINER: &str = "backup";
 /// The container that removes the file; also the agent's subcommand.
 pub const REMOVE_CONTAINER: &str = "remove";
 /// The container that looks for the file; also the agent's subcommand.
@@ -49,11 +48,6 @@ impl Inherited {
             metadata: desired.metadata.clone(),
         }
     }
-}
-
-/// Name of the pod that writes the file, and of those that later look for it.
-pub fn run_pod_name(backup: &str) -> String {
-    format!("{backup}-run")
 }
 
 /// Names for the pod that removes the file. The second is used if another pod has the first.

@@ -12,14 +12,13 @@ use kube::ResourceExt;
 
 use super::build::{FIND_CONTAINER, build_find_pod};
 use super::plan::{BackupStep, View};
+use crate::agent::MISSING;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::cluster::validate::{Desired, Destination};
+use crate::cluster::desired::{Desired, Destination};
 use crate::crd::StoreBackupStatus;
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
-/// The termination message of a pod that found no file. Otherwise it is the file's length.
-pub const MISSING: &str = "missing";
 /// Interval for a running store's newest backup in a bucket.
 pub const NEWEST_INTERVAL_SECS: i64 = 900;
 /// Longest interval for all other backups.

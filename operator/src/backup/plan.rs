@@ -5,15 +5,16 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use serde::{Deserialize, Serialize};
 
-use super::build::{BACKUP_CONTAINER, backup_pod_hash, build_backup_pod};
+use super::build::{backup_pod_hash, build_backup_pod};
 use super::check::{self, Finding};
 use super::record;
+use crate::agent::BackupReport;
 use crate::clock::is_in_future;
 use crate::cluster::build::HASH_ANNOTATION;
+use crate::cluster::build::backup::BACKUP_CONTAINER;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::cluster::validate::{Desired, Destination};
+use crate::cluster::desired::{Desired, Destination};
 use crate::crd::conditions::{self, READY, backup_reason};
 use crate::crd::{
     BackupLocation, MemberStatus, StoreBackup, StoreBackupStatus, StoreClusterStatus, role,
@@ -28,16 +29,6 @@ const CLUSTER_WAIT_SECS: i64 = 600;
 const FALLBACK_DEADLINE_SECS: i64 = 3600;
 /// The pause before each attempt but the first. The backup fails when no attempt is left.
 const PAUSES_SECS: [i64; 2] = [15, 60];
-
-/// The termination message of a backup pod that succeeded.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupReport {
-    pub revision: i64,
-    pub total_keys: i64,
-    pub size_bytes: i64,
-    pub sha256: String,
-}
 
 /// The planner's input.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::{StoreBackup, StoreBackupStatus, StoreClusterStatus};
 
 /// Holds a `Record` as JSON.
-pub(super) const RECORD_ANNOTATION: &str = "ballast.dev/record";
+pub(crate) const RECORD_ANNOTATION: &str = "ballast.dev/record";
 /// Velero sets this label on every object that it restores.
 const VELERO_LABEL: &str = "velero.io/restore-name";
 
@@ -24,7 +24,7 @@ struct Record {
 }
 
 /// The annotation's new value, if it is missing or out of date.
-pub(super) fn update(backup: &StoreBackup) -> Option<String> {
+pub(crate) fn update(backup: &StoreBackup) -> Option<String> {
     let status = backup.status.as_ref().filter(|_| !backup.is_pending())?;
     let old = backup.annotations().get(RECORD_ANNOTATION);
     if old.is_some() && BackupFile::recorded(status).is_none() {
@@ -46,7 +46,7 @@ pub(super) fn update(backup: &StoreBackup) -> Option<String> {
 
 /// The status that the object had before it was handed back, or why that cannot be read. None for
 /// an object without a record.
-pub(super) fn read(backup: &StoreBackup) -> Option<Result<StoreBackupStatus, String>> {
+pub(crate) fn read(backup: &StoreBackup) -> Option<Result<StoreBackupStatus, String>> {
     let text = backup.annotations().get(RECORD_ANNOTATION)?;
     let why = match serde_json::from_str::<Record>(text) {
         Ok(record) if record.name == backup.name_any() => return Some(Ok(record.status)),
@@ -60,7 +60,7 @@ pub(super) fn read(backup: &StoreBackup) -> Option<Result<StoreBackupStatus, Str
 }
 
 /// What shows that a pending object is an old one, saved by a tool before it had a record.
-pub(super) fn sign_of_a_past(
+pub(crate) fn sign_of_a_past(
     backup: &StoreBackup,
     store_uid: &str,
     store: &StoreClusterStatus,
@@ -88,7 +88,7 @@ pub(super) fn sign_of_a_past(
 }
 
 /// The name of the file that this object writes. With the UID in it, no other object has it.
-pub(super) fn file_name(backup: &StoreBackup) -> String {
+pub(crate) fn file_name(backup: &StoreBackup) -> String {
     let uid = backup.uid().unwrap_or_default();
     format!("{}-{uid:.8}.db", backup.name_any())
 }
@@ -96,7 +96,7 @@ pub(super) fn file_name(backup: &StoreBackup) -> String {
 /// Whether the file is this object's own, and not that of an object whose status it has inherited.
 ///
 /// Users can edit the annotation, so a status that came from it proves nothing.
-pub(super) fn is_writer(backup: &StoreBackup, file: &BackupFile) -> bool {
+pub(crate) fn is_writer(backup: &StoreBackup, file: &BackupFile) -> bool {
     backup.status.as_ref().is_some_and(|s| !s.handed_back)
         && file.uri().ends_with(&format!("/{}", file_name(backup)))
 }

@@ -15,7 +15,7 @@ use crate::objects::{Objects, RequestError, is_owned_by};
 const PODS_TIMEOUT_SECS: i64 = 120;
 
 /// Deletes the store's pods. Returns whether the finalizer may be removed.
-pub(super) async fn cleanup(
+pub async fn cleanup(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
     now: i64,

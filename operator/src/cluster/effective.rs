@@ -8,10 +8,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::build::inputs::PodInputs;
 use super::build::pod::STORE_CONTAINER;
-use super::plan::{Reason, has_headroom};
-use super::validate::Desired;
+use super::desired::Desired;
+use super::plan::has_headroom;
 use super::version::is_first_release;
 use super::view::{Presence, Transport, View};
+use super::wait::Reason;
 use crate::crd::{CompactionMode, CompactionSpec, StoreClusterStatus};
 use crate::pod_state;
 use crate::quantity::{self, human};

@@ -5,7 +5,7 @@ use kube::{Resource, ResourceExt};
 
 use super::build::neighbours::is_as_specified;
 use super::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, MANAGED_BY_LABEL, store_labels};
-use super::validate::Desired;
+use super::desired::Desired;
 use super::view::Presence;
 use crate::objects::{MANAGER, has_label, is_owned_by, is_terminating};
 

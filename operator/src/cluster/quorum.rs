@@ -2,8 +2,8 @@
 //!
 //! A listed member that has no slot counts as an unhealthy voter.
 
-use super::plan::{Reason, StopCause, Wait};
 use super::view::{Slot, View};
+use super::wait::{Reason, Wait};
 use crate::store::Group;
 
 /// The smallest group that keeps its quorum while a member is stopped.
@@ -90,14 +90,6 @@ pub fn majority_runs_since(view: &View, time: i64) -> bool {
     let recorded = view.last_status.members.iter().filter(|m| m.id.is_some());
     let running = voters().filter(|slot| slot.started_at().is_some_and(|at| at <= time));
     running.count() >= majority(voters().count().max(recorded.count()))
-}
-
-/// Whether the pod is stopped through the Eviction API. A drain may have taken another member since
-/// this pass observed the store, and only the disruption budget knows of that.
-pub fn stops_by_eviction(view: &View, ordinal: u32, cause: StopCause) -> bool {
-    matches!(cause, StopCause::OutOfDate | StopCause::Fenced)
-        && view.voters().count() > 1
-        && view.slots.get(&ordinal).is_some_and(Slot::is_serving)
 }
 
 /// Requires `needed` voters, other than `subject`, for which `counts` holds.

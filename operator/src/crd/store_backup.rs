@@ -1,7 +1,7 @@
 //! Defines StoreBackup: one backup of one StoreCluster.
 //!
 //! The operator creates one for each scheduled time, and users create them for on-demand backups.
-//! `backup/cleanup.rs` decides whether the file goes with the object.
+//! `controller/backup/cleanup.rs` decides whether the file goes with the object.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"

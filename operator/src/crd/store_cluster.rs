@@ -1,7 +1,7 @@
 //! Defines the spec of a StoreCluster, with its defaults and CEL validation rules.
 //!
 //! The API server applies a schema default to stored objects too, so a new field has none: its
-//! description states what its absence means. `cluster/validate.rs` checks what CEL cannot.
+//! description states what its absence means. `cluster/validate/` checks what CEL cannot.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"

@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 
 use super::session::{Session, Store};
 use crate::cluster::build::secret::credentials;
-use crate::cluster::names::CLIENT_PORT;
+use crate::cluster::desired::names::CLIENT_PORT;
 use crate::crd::MemberStatus;
 use crate::store::Target;
 use crate::tls::Credentials;

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store};
-use crate::cluster::plan::Reason;
 use crate::cluster::quorum::FAULT_TOLERANT_SIZE;
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, DEGRADED, READY};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{is_terminating, request};

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::forward::{self, LOOPBACK};
 use super::output::note;
 use super::session::Session;
-use crate::cluster::names::url;
+use crate::cluster::desired::names::url;
 
 const CERTIFICATE_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ballast_api::supervision::exit;
+use ballast_operator::controller::reconcile;
 use ballast_operator::crd::{StoreCluster, requests};
-use ballast_operator::reconcile::reconcile;
 use kube::runtime::controller::Action;
 use serde_json::{Value, json};
 

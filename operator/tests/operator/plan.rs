@@ -3,11 +3,11 @@
 use crate::support::fake_store::StoreReport;
 use crate::support::{CREATED, NOW, UID, answer, backup, desired, desired_with, healthy, report};
 use ballast_operator::clock;
+use ballast_operator::cluster::desired::Desired;
+use ballast_operator::cluster::memory::StrandedVolumes;
 use ballast_operator::cluster::plan::{Attempt, DefragCause, Step, StopCause, plan};
-use ballast_operator::cluster::validate::Desired;
 use ballast_operator::cluster::view::{Presence, View, VolumeMarks};
 use ballast_operator::crd::LastDefragmentation;
-use ballast_operator::memory::StrandedVolumes;
 use ballast_operator::store::{Alarm, AlarmType};
 use serde_json::json;
 
@@ -15,7 +15,7 @@ use serde_json::json;
 fn step(desired: &Desired, change: impl FnOnce(&mut View)) -> Step {
     let mut view = healthy(desired);
     change(&mut view);
-    plan(&view).step
+    plan(&view, &[]).step
 }
 
 fn lose_pod(view: &mut View) {
@@ -26,7 +26,7 @@ fn lose_pod(view: &mut View) {
 
 #[test]
 fn a_healthy_store_is_left_alone_until_its_next_backup() {
-    let decision = plan(&healthy(&desired()));
+    let decision = plan(&healthy(&desired()), &[]);
     assert_eq!(decision.step, Step::Idle);
     assert_eq!(decision.requeue_secs, 30);
 }
@@ -60,14 +60,17 @@ fn a_backup_alone_proves_that_a_store_ran() {
 fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
     let mut view = healthy(&desired());
     view.inputs = "newer".to_owned();
-    assert_eq!(plan(&view).step, Step::DeletePod(0, StopCause::OutOfDate));
+    assert_eq!(
+        plan(&view, &[]).step,
+        Step::DeletePod(0, StopCause::OutOfDate)
+    );
     view.backups.all = vec![backup("sample-1", UID, None)];
     view.backups.running = vec!["sample-1".to_owned()];
-    assert_eq!(plan(&view).step.name(), "WaitingForBackup");
+    assert_eq!(plan(&view, &[]).step.name(), "WaitingForBackup");
     view.set_group(None);
     view.slot_mut(0).healthy = false;
     assert_eq!(
-        plan(&view).step,
+        plan(&view, &[]).step,
         Step::DeletePod(0, StopCause::OutOfDate),
         "a pod that does not serve would block its own repair"
     );
@@ -298,7 +301,7 @@ fn a_step_in_backoff_does_not_block_other_steps() {
     let larger = desired_with(json!({ "storage": { "size": "8Gi" } }));
     let mut view = healthy(&desired());
     view.desired = larger.into();
-    view.attempts = vec![Attempt {
+    let attempts = [Attempt {
         step: Step::UpdateVolume(0),
         count: 5,
         not_before: NOW + 80,
@@ -306,7 +309,7 @@ fn a_step_in_backoff_does_not_block_other_steps() {
     }];
     for (later, want) in [(0, "Idle"), (30, "CreateBackup"), (80, "UpdateVolume")] {
         view.now = NOW + later;
-        assert_eq!(plan(&view).step.name(), want);
+        assert_eq!(plan(&view, &attempts).step.name(), want);
     }
 }
 
@@ -314,7 +317,7 @@ fn a_step_in_backoff_does_not_block_other_steps() {
 fn a_wait_for_the_user_requeues_at_the_idle_interval() {
     for change in [json!({ "paused": true }), json!({ "fenced": ["x"] })] {
         let d = desired_with(change);
-        assert_eq!(plan(&healthy(&d)).requeue_secs, 30);
+        assert_eq!(plan(&healthy(&d), &[]).requeue_secs, 30);
     }
 }
 
@@ -356,10 +359,13 @@ fn a_replaced_member_gets_its_own_last_backup() {
         slot.member.as_mut().unwrap().id = id;
         let volume = slot.volume.as_mut().unwrap();
         (volume.presence, volume.marks.member_id) = (Presence::Terminating, Some(id));
-        let name = plan(&view).pending.into_iter().find_map(|step| match step {
-            Step::CreateSafetyBackup { name } => Some(name),
-            _ => None,
-        });
+        let name = plan(&view, &[])
+            .pending
+            .into_iter()
+            .find_map(|step| match step {
+                Step::CreateSafetyBackup { name } => Some(name),
+                _ => None,
+            });
         let name = name.expect("a last backup is planned");
         view.backups.all.push(backup(&name, UID, Some(true)));
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use ballast_operator::controller::reconcile;
 use ballast_operator::crd::StoreCluster;
-use ballast_operator::reconcile::reconcile;
 use kube::core::DeserializeGuard;
 use serde_json::json;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use ballast_operator::cluster::build::hash;
 use ballast_operator::cluster::build::secret::subject;
-use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::validate::validate;
+use ballast_operator::controller::{Reconcile, reconcile};
 use ballast_operator::crd::{StoreBackup, StoreCluster};
-use ballast_operator::reconcile::{Reconcile, reconcile};
 use ballast_operator::store::Member;
 use ballast_operator::tls::{self, Credentials};
 use k8s_openapi::ByteString;

@@ -1,6 +1,6 @@
 //! Injects faults, edits the spec, and deletes objects or hands them back.
 
-use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::view::{PodState, Presence};
 use ballast_operator::store::{Alarm, AlarmType};
 use rand::prelude::*;

@@ -6,11 +6,9 @@ use ballast_operator::cluster::build::backup::{
     build_backup, build_scheduled_backup, build_survivor_backup,
 };
 use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
-use ballast_operator::cluster::names::parse_volume_name;
-use ballast_operator::cluster::plan::{
-    DefragCause, Singleton, Start, Step, StopCause, secret_mark,
-};
-use ballast_operator::cluster::quorum::stops_by_eviction;
+use ballast_operator::cluster::build::pod::Start;
+use ballast_operator::cluster::desired::names::parse_volume_name;
+use ballast_operator::cluster::plan::{DefragCause, Singleton, Step, StopCause};
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
 use ballast_operator::store::{Alarm, AlarmType, Change, Member};
@@ -154,7 +152,7 @@ impl World {
             claim.facts.marks.inputs = Some(view.inputs.clone());
             self.call()?;
         }
-        if stops_by_eviction(view, ordinal, cause) && !self.budget_allows(ordinal) {
+        if cause.evicts(view, ordinal) && !self.budget_allows(ordinal) {
             return Err("the disruption budget allows no eviction");
         }
         self.delete_pod(ordinal);
@@ -209,7 +207,7 @@ impl World {
             presence: Presence::Current,
             marks: PodMarks {
                 serving: start == Start::Existing,
-                secret: secret_mark(view, ordinal),
+                secret: view.secret_mark(ordinal),
             },
             created: view.now,
             since: view.now,

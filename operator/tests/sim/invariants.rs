@@ -1,6 +1,6 @@
 //! Judges the operator by the model's true state, without the planner's idea of health or quorum.
 
-use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::plan::{Step, StopCause};
 use ballast_operator::cluster::view::{Transport, View};
 use ballast_operator::crd::WhenScaled;

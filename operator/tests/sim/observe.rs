@@ -4,8 +4,8 @@ use std::mem::take;
 use std::sync::Arc;
 
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::effective;
-use ballast_operator::cluster::names::Holder;
 use ballast_operator::cluster::plan::Singleton;
 use ballast_operator::cluster::quorum::min_available;
 use ballast_operator::cluster::view::{
@@ -45,7 +45,6 @@ impl World {
     pub(crate) fn observe(&mut self) -> View {
         let mut view = View::new(self.desired.clone(), take(&mut self.status), self.clock.now);
         view.stable_inputs = self.stable.as_ref().map(|inputs| inputs.hash.clone());
-        view.attempts.clone_from(&self.operator.attempts);
         view.defragmentation = self.defragmentation();
         view.backups.all.clone_from(&self.backups);
         view.backups.restore_pod = self.restore.as_ref().map(|pod| pod.object.clone());

@@ -4,12 +4,11 @@ use std::mem::take;
 
 use ballast_operator::clock;
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::memory::{QUICK_RETRIES, StrandedVolumes};
 use ballast_operator::cluster::plan::{Attempt, Decision, Step, is_rolled_out, plan};
 use ballast_operator::cluster::status;
 use ballast_operator::cluster::view::{Defragmentation, View};
 use ballast_operator::crd::LastDefragmentation;
-use ballast_operator::memory::QUICK_RETRIES;
-use ballast_operator::memory::StrandedVolumes;
 use rand::prelude::*;
 
 use crate::model::{Inputs, World};
@@ -67,7 +66,7 @@ impl World {
     /// Runs one pass and the time until the next. Returns whether anything is left to happen.
     pub(crate) fn pass(&mut self) -> bool {
         let view = self.observe();
-        let decision = plan(&view);
+        let decision = plan(&view, &self.operator.attempts);
         self.operator.passes += 1;
         self.operator
             .attempts

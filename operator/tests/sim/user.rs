@@ -2,7 +2,8 @@
 //!
 //! A problem that the operator does not report gets no remedy, so that the store does not converge.
 
-use ballast_operator::cluster::plan::{Reason, Step};
+use ballast_operator::cluster::plan::Step;
+use ballast_operator::cluster::wait::Reason;
 use serde_json::json;
 
 use crate::model::kubelet::{Defect, MISSING_CLASS, Node};

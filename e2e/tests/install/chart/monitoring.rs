@@ -149,7 +149,8 @@ async fn alerts_and_dashboards_select_only_series_that_are_exported() -> Result<
     ensure!(!of_operator.is_empty() && !of_members.is_empty());
 
     // The operator exports most of its series only for a store that runs in a pod.
-    let defined = fs::read_to_string(paths::repository().join("operator/src/metrics.rs"))?;
+    let defined =
+        fs::read_to_string(paths::repository().join("operator/src/controller/metrics.rs"))?;
     for selector in of_operator {
         let name = selector.split_once('{').map_or(selector, |(name, _)| name);
         let name = name.trim_end_matches("_bucket");

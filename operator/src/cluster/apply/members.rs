@@ -2,9 +2,9 @@
 
 use super::{Applied, Applier, ApplyError, required};
 use crate::clock;
+use crate::cluster::memory::{DefragmentationResult, StoreMemory};
 use crate::cluster::plan::DefragCause;
 use crate::crd::{LastDefragmentation, requests};
-use crate::memory::{DefragmentationResult, StoreMemory};
 use crate::store::{AlarmType, Change, MemberReport, StoreClient, StoreError, Target};
 
 impl Applier<'_> {

@@ -21,11 +21,11 @@ use super::build::helper::{build_bucket_pod, build_restore_pod};
 use super::build::marks::volume_annotations;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
+use super::memory::StoreMemory;
 use super::observe::Live;
 use super::plan::{Singleton, Step};
 use super::view::{Slot, View, Volume};
 use crate::crd::requests;
-use crate::memory::StoreMemory;
 use crate::objects::{Kind, Objects, RequestError};
 use crate::store::{Alarm, AlarmType, Change, StoreClient, StoreError};
 

@@ -8,10 +8,9 @@ use super::{Applied, Applier, required};
 use crate::cluster::build::helper::{Helper, build_check_pod};
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
-use crate::cluster::build::pod::build_pod;
+use crate::cluster::build::pod::{Start, build_pod};
 use crate::cluster::build::{limits, marks, store_labels};
-use crate::cluster::plan::{Start, StopCause};
-use crate::cluster::quorum::stops_by_eviction;
+use crate::cluster::plan::StopCause;
 use crate::cluster::view::PodMarks;
 use crate::objects::{Objects, RequestError};
 
@@ -97,7 +96,7 @@ impl Applier<'_> {
             )
             .await?;
         }
-        if stops_by_eviction(self.view, ordinal, cause) {
+        if cause.evicts(self.view, ordinal) {
             return Ok(self.objects.evict(pod).await?);
         }
         self.delete(Some(pod)).await

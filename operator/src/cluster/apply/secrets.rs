@@ -11,11 +11,12 @@ use crate::cluster::build::secret::{
 };
 use crate::cluster::build::{hash, owned};
 use crate::cluster::cleanup::delete_issued;
-use crate::cluster::names::Holder;
+use crate::cluster::desired::Source;
+use crate::cluster::desired::names::Holder;
 use crate::cluster::ownership::is_ours;
-use crate::cluster::plan::{Reason, clients_after_trust};
-use crate::cluster::validate::tls::Source;
+use crate::cluster::plan::clients_after_trust;
 use crate::cluster::view::{Cause, Clients};
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED};
 use crate::tls::{self, Credentials};
 

@@ -2,7 +2,7 @@
 
 use super::inputs::PodInputs;
 use super::pod::{DATA_DIR, TLS_MOUNT};
-use crate::cluster::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, url};
+use crate::cluster::desired::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, url};
 use crate::cluster::view::{Transport, View};
 use crate::tls::{BACKUP_NAME, MEMBER_NAME, OPERATOR_NAME};
 

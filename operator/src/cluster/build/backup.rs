@@ -6,9 +6,11 @@ use kube::ResourceExt;
 
 use super::{CLUSTER_LABEL, CLUSTER_UID_LABEL, owned};
 use crate::clock;
-use crate::cluster::validate::Desired;
+use crate::cluster::desired::Desired;
 use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec, requests};
 
+/// The container that writes a backup's file.
+pub const BACKUP_CONTAINER: &str = "backup";
 /// Marks a scheduled StoreBackup. Retention counts these.
 pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
 /// The time for which the backup was scheduled.
@@ -51,4 +53,9 @@ pub fn build_survivor_backup(desired: &Desired, name: &str, ordinal: u32) -> Sto
         desired.member_name(ordinal),
     );
     backup
+}
+
+/// Name of the pod that writes a backup's file, and of those that later look for it.
+pub fn run_pod_name(backup: &str) -> String {
+    format!("{backup}-run")
 }

@@ -11,7 +11,7 @@ use super::hash;
 use super::helper::empty_volume;
 use super::pod::{claim_volume, mount};
 use crate::agent::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS, S3_SECRETS_MOUNT};
-use crate::cluster::validate::Desired;
+use crate::cluster::desired::Desired;
 use crate::crd::{BackupArtifact, BackupLocation, S3Target, SecretRef, StoreBackupStatus};
 
 /// Mount point of the backup claim, or of the volume for an object's working copy.

@@ -16,10 +16,10 @@ use super::neighbours::{keep_undisturbed, skip_in_velero};
 use super::pod::{
     DATA_DIR, DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, claim_volume, container_security, mount,
 };
-use super::settings::{PodSettings, extra_resources};
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::TERMINATION_LOG;
-use crate::cluster::validate::{Desired, Settings};
+use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
+use crate::cluster::desired::{Desired, Settings};
 use crate::cluster::view::{self, View};
 use crate::crd::S3Target;
 use crate::pod_state;

@@ -12,8 +12,8 @@ use serde_json::json;
 
 use super::hash;
 use super::pod::STORE_CONTAINER;
-use super::settings::PodSettings;
-use crate::cluster::validate::Desired;
+use crate::cluster::desired::Desired;
+use crate::cluster::desired::pod_settings::PodSettings;
 use crate::crd::{CompactionSpec, StoreClusterStatus};
 use crate::objects::contains;
 use crate::{pod_state, quantity};

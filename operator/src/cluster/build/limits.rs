@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::settings::{HELPER_RESOURCES, limit, request, set_amount};
+use crate::cluster::desired::pod_settings::{HELPER_RESOURCES, limit, request, set_amount};
 use crate::quantity;
 
 type Amounts = Option<BTreeMap<String, Quantity>>;

@@ -15,7 +15,7 @@ pub mod neighbours;
 pub mod pod;
 pub mod secret;
 pub mod service;
-pub mod settings;
+
 pub mod volume;
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::validate::Desired;
+use super::desired::Desired;
 use crate::objects::MANAGER;
 
 /// The program that created an object.

@@ -18,8 +18,9 @@ use super::helper::Helper;
 use super::inputs::PodInputs;
 use super::neighbours::eviction_changes;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, marks, owned, serving_selector, store_selector};
-use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT, member_port_name};
-use crate::cluster::plan::{Start, secret_mark};
+use crate::cluster::desired::names::{
+    CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT, member_port_name,
+};
 use crate::cluster::view::{self, View};
 
 /// Path of the binary in the store's image.
@@ -30,6 +31,17 @@ pub const STORE_CONTAINER: &str = "store";
 pub const TLS_MOUNT: &str = "/etc/ballast/tls";
 pub(super) const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
+
+/// How a member's pod starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The store never ran: an empty volume becomes a new store.
+    New,
+    /// A learner, or the first member of a restored store. It gets no clients yet.
+    Joining,
+    /// A voter of a store that has run. An empty volume is an error.
+    Existing,
+}
 
 /// The pod of the member that uses `volume`.
 pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: Start) -> Pod {
@@ -80,7 +92,7 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
             marks::SIZE,
             Some(volume.capacity.unwrap_or(volume.requested).to_string()),
         ),
-        (marks::SECRET, secret_mark(view, ordinal)),
+        (marks::SECRET, view.secret_mark(ordinal)),
     ]));
     for (key, value) in eviction_changes(desired, pod.annotations()) {
         let value = value.map(str::to_owned);

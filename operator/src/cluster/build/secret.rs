@@ -12,9 +12,8 @@ use kube::{CustomResource, ResourceExt};
 use serde::{Deserialize, Serialize};
 
 use super::{hash, owned};
-use crate::cluster::names::{Holder, endpoints};
-use crate::cluster::validate::Desired;
-use crate::cluster::validate::tls::Source;
+use crate::cluster::desired::names::Holder;
+use crate::cluster::desired::{Desired, Source};
 use crate::cluster::view::View;
 use crate::crd::IssuerRef;
 use crate::tls::{BACKUP_NAME, Chain, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
@@ -166,7 +165,7 @@ pub fn holder_data(view: &View, holder: &Holder, credentials: &Credentials) -> S
         data.extend(files(HYPERSHIFT_KEYS, credentials));
         let urls = [
             ("endpoint", desired.endpoint(tls)),
-            ("endpoints", endpoints(view).join(",")),
+            ("endpoints", view.endpoints().join(",")),
         ];
         data.extend(urls.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))));
     }

@@ -10,8 +10,8 @@ use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{hash, owned, serving_selector, set_hash, store_selector};
-use crate::cluster::names::{CLIENT_PORT, PEER_PORT, member_port, member_port_name};
-use crate::cluster::validate::Desired;
+use crate::cluster::desired::Desired;
+use crate::cluster::desired::names::{CLIENT_PORT, PEER_PORT, member_port, member_port_name};
 
 /// What the client Service can select, given the pods that earlier releases created.
 #[derive(Clone, Debug, Default)]

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::marks::volume_annotations;
 use super::neighbours::keep_from_pruning;
 use super::{COMPONENT_LABEL, owned};
-use crate::cluster::validate::{Desired, DesiredBackup};
+use crate::cluster::desired::{Desired, DesiredBackup};
 use crate::cluster::view::VolumeMarks;
 use crate::crd::WhenDeleted;
 use crate::quantity;

@@ -12,9 +12,9 @@ use crate::cluster::build::helper::{RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION
 use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::volume::{capacity_bytes, is_pending, requested_bytes};
 use crate::cluster::build::{CLUSTER_UID_LABEL, MANAGED_BY_LABEL, marks};
-use crate::cluster::names::parse_volume_name;
+use crate::cluster::desired::Desired;
+use crate::cluster::desired::names::parse_volume_name;
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
-use crate::cluster::validate::Desired;
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::requests;
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, request};

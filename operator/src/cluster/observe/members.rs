@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{Live, complete};
 use crate::cluster::build::secret::credentials;
-use crate::cluster::names::{CLIENT_PORT, Holder, METRICS_PORT};
+use crate::cluster::desired::names::{CLIENT_PORT, Holder, METRICS_PORT};
 use crate::cluster::ownership::is_ours;
 use crate::cluster::view::{Response, View};
 use crate::objects::{Objects, RequestError};

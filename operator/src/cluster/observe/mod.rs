@@ -25,12 +25,12 @@ pub use secrets::Secrets;
 use super::build::CLUSTER_LABEL;
 use super::build::inputs::PodInputs;
 use super::build::service::Routes;
+use super::desired::Desired;
 use super::effective;
+use super::memory::StoreMemory;
 use super::ownership::is_ours;
-use super::validate::Desired;
 use super::view::{Defragmentation, View};
 use crate::crd::StoreCluster;
-use crate::memory::StoreMemory;
 use crate::objects::{Kind, Objects, RequestError};
 use crate::store::{StoreClient, Target};
 
@@ -58,7 +58,6 @@ pub async fn observe(
         cluster.status.clone().unwrap_or_default(),
         now,
     );
-    view.attempts.clone_from(&memory.attempts);
     // Read before querying the members, so that their sizes are at least as new as the result.
     view.defragmentation = memory.defragmentation.as_ref().map(|run| match run.get() {
         None => Defragmentation::Running,

@@ -9,10 +9,10 @@ use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::{HASH_ANNOTATION, marks};
-use crate::cluster::names::{ordinal_of, parse_volume_name};
+use crate::cluster::desired::Desired;
+use crate::cluster::desired::names::{ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::plan::is_outdated;
-use crate::cluster::validate::Desired;
 use crate::cluster::version::{image_tag, printed_release};
 use crate::cluster::view::{
     Check, CheckState, MemberPod, PodMarks, PodState, Presence, Requests, Transport, View,

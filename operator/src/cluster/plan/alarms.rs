@@ -8,8 +8,9 @@
 //! NOSPACE is disarmed only with headroom, or the next write would raise it again. The operator has
 //! to compact because kube-apiserver begins each compaction with a write, which is refused.
 
-use super::{Reason, Step, defrag};
+use super::{Step, defrag};
 use crate::cluster::view::View;
+use crate::cluster::wait::Reason;
 use crate::quantity::human;
 use crate::store::{AlarmType, MemberReport};
 

@@ -7,12 +7,13 @@
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::{Reason, Step, Wait, diagnose, is_outdated};
+use super::{Step, diagnose, is_outdated};
 use crate::clock::is_in_future;
 use crate::cluster::build::backup::SCHEDULED_LABEL;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::{CLUSTER_UID_LABEL, hash};
 use crate::cluster::view::{MemberPod, Slot, View};
+use crate::cluster::wait::{Reason, Wait};
 use crate::crd::StoreBackup;
 use crate::objects::{has_label, is_terminating};
 use crate::store::{AlarmType, MemberReport};

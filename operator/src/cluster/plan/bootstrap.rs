@@ -6,7 +6,8 @@
 //!
 //! `marks.rs` takes the last two steps.
 
-use super::{Start, Step, StopCause, blocker, certificates, marks, restore, volumes};
+use super::{Step, StopCause, blocker, certificates, marks, restore, volumes};
+use crate::cluster::build::pod::Start;
 use crate::cluster::view::{PodState, View};
 
 /// A new store is created only after it owns both of its Services.

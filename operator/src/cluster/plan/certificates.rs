@@ -10,14 +10,15 @@
 //! Many clients read `ca.crt` only at startup. They are told to restart in the first overlap, which
 //! is long if nobody asked for the rotation, but always ends before the members' certificates do.
 
-use super::{Next, Reason, Step, Wait, blocker, repair, roll, shrink, transport};
+use super::{Next, Step, blocker, repair, roll, shrink, transport};
 use crate::clock;
 use crate::cluster::build::secret::RESTART_CLIENTS;
-use crate::cluster::names::Holder;
-use crate::cluster::validate::tls::Source;
+use crate::cluster::desired::Source;
+use crate::cluster::desired::names::Holder;
 use crate::cluster::view::{
     Authority, Cause, Clients, Expiry, Leaf, Presence, Response, Slot, Supply, Transport, View,
 };
+use crate::cluster::wait::{Reason, Wait};
 use crate::store::Group;
 
 /// A certificate that expires this soon is replaced without waiting for members to trust the next.

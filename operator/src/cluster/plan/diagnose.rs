@@ -3,10 +3,11 @@
 use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
-use super::{Reason, Step, backups, blocker, grow, repair};
+use super::{Step, backups, blocker, grow, repair};
 use crate::cluster::build::marks::OTHER_CLUSTER;
-use crate::cluster::names::ordinal_of;
+use crate::cluster::desired::names::ordinal_of;
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
+use crate::cluster::wait::Reason;
 use crate::store::{AlarmType, Group};
 
 /// A problem of the store as a whole.

@@ -4,9 +4,10 @@
 //! create the claim -> add the learner -> (marks.rs, pods.rs: start it) -> (learner.rs: promote it)
 //! ```
 
-use super::{Next, Reason, Step, blocker, certificates, is_outdated, marks, volumes};
+use super::{Next, Step, blocker, certificates, is_outdated, marks, volumes};
 use crate::cluster::quorum::{self, FAULT_TOLERANT_SIZE};
 use crate::cluster::view::{Slot, View};
+use crate::cluster::wait::Reason;
 use crate::store::{Group, Member};
 
 /// The number of members that the store should have now. It exceeds `replicas` while temporary

@@ -1,7 +1,8 @@
 //! Plans transfers of leadership: before the leader is disturbed, and on request.
 
-use super::{Reason, Step, is_outdated, repair};
+use super::{Step, is_outdated, repair};
 use crate::cluster::view::{Slot, View};
+use crate::cluster::wait::Reason;
 
 /// `step`, unless its member is the leader and another can take over first. The successor is the
 /// voter that is least likely to be disturbed next.

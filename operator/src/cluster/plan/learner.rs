@@ -3,9 +3,10 @@
 //! The leader has the last word on a promotion; its refusal is retried. `grow.rs` adds a removed
 //! learner again, with a new ID and an empty volume.
 
-use super::{Next, Reason, Step, grow, repair, volumes};
+use super::{Next, Step, grow, repair, volumes};
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
+use crate::cluster::wait::Reason;
 use crate::store::Group;
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {

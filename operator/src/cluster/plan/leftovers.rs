@@ -2,8 +2,9 @@
 //!
 //! Only a quorum can confirm a removal, so nothing is deleted without one.
 
-use super::{Reason, Step, StopCause, grow, volumes};
+use super::{Step, StopCause, grow, volumes};
 use crate::cluster::view::{Presence, Slot, View};
+use crate::cluster::wait::Reason;
 use crate::crd::WhenScaled;
 
 pub(super) fn pod(view: &View, slot: &Slot) -> Option<Step> {

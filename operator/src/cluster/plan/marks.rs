@@ -7,7 +7,6 @@
 //! No client can therefore write to a store whose cluster ID was not recorded.
 
 use super::Step;
-use crate::cluster::names::Holder;
 use crate::cluster::view::{PodMarks, Presence, Slot, View, VolumeMarks};
 
 pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
@@ -65,22 +64,13 @@ pub(super) fn pod(view: &View, slot: &Slot) -> Option<Step> {
         let recorded = view.last_status.cluster_id.is_some() && slot.marked_id().is_some();
         pod.marks.serving || (recorded && slot.is_voter() && slot.healthy)
     };
-    let secret = secret_mark(view, slot.ordinal).filter(|_| pod.transport.has_tls());
+    let secret = view
+        .secret_mark(slot.ordinal)
+        .filter(|_| pod.transport.has_tls());
     let marks = PodMarks {
         serving,
         secret: secret.or_else(|| pod.marks.secret.clone()),
     };
     (marks != pod.marks || pod.presence == Presence::Differs)
         .then_some(Step::LabelPod(slot.ordinal, marks))
-}
-
-/// The value of `PodMarks::secret`, once the member's Secret is up to date.
-pub fn secret_mark(view: &View, ordinal: u32) -> Option<String> {
-    let trust = &view.certificates.authority.as_ref()?.trust;
-    let leaf = view.certificates.leaves.get(&Holder::Member(ordinal))?;
-    let certificate = leaf
-        .certificate
-        .as_ref()
-        .filter(|_| leaf.presence == Presence::Current)?;
-    Some(format!("{certificate:.8}-{trust:.8}"))
 }

@@ -26,20 +26,19 @@ mod shrink;
 mod step;
 mod transport;
 mod volumes;
-mod wait;
 
 pub use alarms::{has_headroom, has_too_much_data};
 pub use backups::{active_backup, expired_backups, next_backup};
 pub use bucket::bucket_check;
 pub use certificates::{authority_lost, clients_after_trust, expiry_message, switch_time};
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
-pub use marks::secret_mark;
+
 pub use roll::{is_outdated, is_rolled_out};
-pub use step::{DefragCause, Singleton, Start, Step, StopCause};
-pub use wait::{Ends, Reason, Wait};
+pub use step::{DefragCause, Singleton, Step, StopCause};
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};
 use super::view::{Presence, Slot, View};
+use super::wait::{Ends, Reason, Wait};
 use crate::store::Group;
 
 /// Requeue interval for a store that is up to date or needs manual intervention.
@@ -121,15 +120,15 @@ pub struct Decision {
     pub requeue_secs: i64,
 }
 
-/// Chooses the next step.
-pub fn plan(view: &View) -> Decision {
+/// Chooses the next step that `attempts` does not hold in backoff.
+pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
     let pending = pending(view);
     let due_in = |step: &Step| match step.as_wait().map(|wait| wait.reason.ends()) {
         Some(Ends::Soon) => 1,
         Some(Ends::Eventually) => WAIT_SECS,
         Some(Ends::WithSpec | Ends::ByIntervention) => IDLE_SECS,
         None => {
-            let attempt = view.attempts.iter().find(|a| a.step == *step);
+            let attempt = attempts.iter().find(|a| a.step == *step);
             attempt.map_or(0, |a| a.not_before - view.now)
         }
     };

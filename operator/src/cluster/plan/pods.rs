@@ -4,7 +4,8 @@
 
 use ballast_api::supervision::exit;
 
-use super::{Start, Step, StopCause, backups, certificates, is_outdated, repair, volumes};
+use super::{Step, StopCause, backups, certificates, is_outdated, repair, volumes};
+use crate::cluster::build::pod::Start;
 use crate::cluster::quorum;
 use crate::cluster::view::{MemberPod, PodState, Slot, View, Volume};
 

@@ -6,10 +6,11 @@
 
 use kube::ResourceExt;
 
-use super::{Next, Reason, Step, Wait, blocker, roll};
+use super::{Next, Step, blocker, roll};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
 use crate::cluster::view::{CheckState, Presence, Slot, View};
+use crate::cluster::wait::{Reason, Wait};
 use crate::objects::is_terminating;
 
 /// The next step, or None when the member may be restarted.

@@ -8,13 +8,14 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::bootstrap::may_create;
-use super::{Reason, Step, blocker};
+use super::{Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::helper::{Helper, RestoreSource, build_restore_pod};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Slot, View};
+use crate::cluster::wait::Reason;
 use crate::crd::{BackupRef, RestoreSpec, conditions};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;

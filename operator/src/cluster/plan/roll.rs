@@ -8,11 +8,12 @@
 //! and reverting the spec makes that member the outdated one.
 
 use super::{
-    Next, Reason, Step, StopCause, Wait, backups, certificates, is_defragmenting, leader,
-    preflight, step_or_wait, volumes,
+    Next, Step, StopCause, backups, certificates, is_defragmenting, leader, preflight,
+    step_or_wait, volumes,
 };
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
+use crate::cluster::wait::{Reason, Wait};
 use crate::store::Group;
 
 /// Whether the member's pod must be replaced.

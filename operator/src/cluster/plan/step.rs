@@ -1,10 +1,11 @@
 //! The planner's output. A step's name is part of the API; a number in a step is an ordinal.
 
-use super::Wait;
 use crate::cluster::build::helper::{Helper, RestoreSource};
-use crate::cluster::names::Holder;
-use crate::cluster::validate::Desired;
-use crate::cluster::view::{PodMarks, VolumeMarks};
+use crate::cluster::build::pod::Start;
+use crate::cluster::desired::Desired;
+use crate::cluster::desired::names::Holder;
+use crate::cluster::view::{PodMarks, Slot, View, VolumeMarks};
+use crate::cluster::wait::{Reason, Wait};
 
 /// An object of which a store has one, and which the operator applies as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,17 +13,6 @@ pub enum Singleton {
     PeerService,
     ClientService,
     Budget,
-}
-
-/// How a member's pod starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
-    /// The store never ran: an empty volume becomes a new store.
-    New,
-    /// A learner, or the first member of a restored store. It gets no clients yet.
-    Joining,
-    /// A voter of a store that has run. An empty volume is an error.
-    Existing,
 }
 
 /// Why a member's pod is deleted.
@@ -42,6 +32,16 @@ pub enum StopCause {
     Removed,
     /// As `Removed`, and the node does not confirm that the pod has stopped.
     Abandoned,
+}
+
+impl StopCause {
+    /// Whether the pod is stopped through the Eviction API. A drain may have taken another member
+    /// since this pass observed the store, and only the disruption budget knows of that.
+    pub fn evicts(self, view: &View, ordinal: u32) -> bool {
+        matches!(self, Self::OutOfDate | Self::Fenced)
+            && view.voters().count() > 1
+            && view.slots.get(&ordinal).is_some_and(Slot::is_serving)
+    }
 }
 
 /// Why a member is defragmented.
@@ -139,6 +139,12 @@ pub enum Step {
     DeleteBackup {
         name: String,
     },
+}
+
+impl Reason {
+    pub fn wait(self, message: impl Into<String>) -> Step {
+        Step::Wait(self.because(message))
+    }
 }
 
 impl Step {

@@ -6,8 +6,9 @@
 //!
 //! It runs after `learner.rs`, so only the URLs of voters change.
 
-use super::{Next, Reason, Step};
+use super::{Next, Step};
 use crate::cluster::view::{Slot, Transport, View};
+use crate::cluster::wait::Reason;
 use crate::store::Group;
 
 /// Corrects the URL of a first member that was restarted with the other scheme before the operator

@@ -5,11 +5,12 @@
 
 use kube::ResourceExt;
 
+use super::Step;
 use super::bootstrap::may_create;
-use super::{Reason, Step};
 use crate::cluster::build::volume::{is_pending, requested_bytes};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, Slot, View, Volume};
+use crate::cluster::wait::Reason;
 use crate::crd::WhenDeleted;
 use crate::quantity::{self, human};
 

@@ -2,8 +2,9 @@
 
 use crate::clock;
 use crate::cluster::build::secret::RESTART_CLIENTS;
-use crate::cluster::plan::{Reason, authority_lost, expiry_message, switch_time};
+use crate::cluster::plan::{authority_lost, expiry_message, switch_time};
 use crate::cluster::view::{Clients, Presence, View};
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
 
 /// The problem of a store whose clients are locked out.

@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 use super::backups::backup_ready;
 use super::certificates;
 use crate::clock;
-use crate::cluster::names::Holder;
+use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
-    Attempt, Decision, Ends, Reason, Step, active_backup, has_too_much_data, is_defragmenting,
-    is_outdated, is_rolled_out,
+    Attempt, Decision, Step, active_backup, has_too_much_data, is_defragmenting, is_outdated,
+    is_rolled_out,
 };
 use crate::cluster::view::{Presence, Transport, View};
+use crate::cluster::wait::{Ends, Reason};
 use crate::crd::StoreClusterStatus;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
 use crate::quantity::human;

@@ -1,6 +1,6 @@
 //! Computes the parts of the status that describe the group and its members.
 
-use crate::cluster::names::ordinal_of;
+use crate::cluster::desired::names::ordinal_of;
 use crate::cluster::plan::{Step, is_outdated};
 use crate::cluster::view::{Defragmentation, Presence, Slot, View};
 use crate::crd::{MemberStatus, StoreClusterStatus, StoreSizes, role};

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::build::inputs::PodInputs;
 use super::build::store_selector;
-use super::names::Holder;
+use super::desired::names::Holder;
 use super::plan::{Attempt, Decision, Step, is_rolled_out, may_retry_defragmentation};
 use super::version::image_tag;
 use super::view::{Defragmentation, View};
@@ -38,7 +38,7 @@ pub fn compute(
     let mut status = view.last_status.clone();
     status.observed_generation = desired.generation;
     status.endpoint = Some(desired.endpoint(view.clients_use_tls()));
-    status.endpoints = super::names::endpoints(view);
+    status.endpoints = view.endpoints();
     status.selector =
         Some(kube::core::Selector::from_iter(store_selector(&desired.name)).to_string());
     if is_rolled_out(view) && view.stable_inputs.as_ref() != Some(&view.inputs) {

@@ -5,22 +5,22 @@
 //! still applies, so a typo never stops the operator from managing a running store.
 
 mod pods;
-pub mod tls;
+mod tls;
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ObjectReference, ResourceRequirements};
+use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
-use self::tls::DesiredTls;
-use super::build::settings::PodSettings;
-use super::plan::{Reason, Wait};
+use super::desired::{
+    Desired, DesiredBackup, DesiredDefragmentation, DesiredRepair, DesiredUpdate, Destination,
+    Settings,
+};
+use super::wait::Reason;
 use crate::crd::{
-    BackupSpec, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,
-    ExtraMetadata, PvcTarget, RepairMode, Resources, RestoreSpec, S3Target, StorageSpec,
-    StoreCluster, StoreClusterSpec, UpdateStrategy,
+    BackupSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode,
+    Resources, StoreCluster, StoreClusterSpec, UpdateStrategy,
 };
 use crate::quantity;
 use crate::schedule::Schedule;
@@ -29,135 +29,6 @@ use crate::schedule::Schedule;
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("the object has no {0}")]
 pub struct Incomplete(&'static str);
-
-/// The operator's flags that affect the objects it builds.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// Repository of the store's image; a StoreCluster's version is the tag.
-    pub store_repository: String,
-    /// Default pull secrets, for stores that set none.
-    pub pull_secrets: Vec<String>,
-    /// The operator's image, from which helper pods copy the agent.
-    pub agent_image: String,
-    /// Pull policy of the operator's own image in those pods.
-    pub agent_pull_policy: String,
-}
-
-/// The desired state of a store: its validated spec.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Desired {
-    pub name: String,
-    pub namespace: String,
-    pub uid: String,
-    pub generation: Option<i64>,
-    /// The creation time, in seconds since the epoch.
-    pub created: i64,
-    pub owner: OwnerReference,
-    pub reference: ObjectReference,
-    pub replicas: u32,
-    pub image: String,
-    pub pull_policy: &'static str,
-    pub storage: StorageSpec,
-    pub storage_bytes: i64,
-    pub quota_bytes: i64,
-    /// The quota equals the schema's default, so a volume too small for it is not a user error.
-    pub quota_is_default: bool,
-    /// The quota in percent of the volume, if the spec gives it so.
-    pub quota_percent: Option<i64>,
-    pub pod: PodSettings,
-    pub options: BTreeMap<String, String>,
-    pub metadata: ExtraMetadata,
-    pub tls: DesiredTls,
-    pub update: DesiredUpdate,
-    pub repair: DesiredRepair,
-    /// Ordinals of the members that are kept stopped.
-    pub fenced: Vec<u32>,
-    pub compaction: Option<CompactionSpec>,
-    pub backup: Option<DesiredBackup>,
-    pub defragmentation: DesiredDefragmentation,
-    pub restore: Option<RestoreSpec>,
-    pub paused: bool,
-    pub settings: Settings,
-    /// The parts of the spec that are not applied, and why.
-    pub findings: Vec<Wait>,
-}
-
-/// The validated `spec.backup`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DesiredBackup {
-    pub schedule: Option<Schedule>,
-    /// Why the schedule in the spec is invalid.
-    pub schedule_error: Option<String>,
-    pub resources: Option<ResourceRequirements>,
-    pub suspend: bool,
-    pub keep: usize,
-    pub min_age_secs: i64,
-    pub deadline_secs: i64,
-    pub destination: Destination,
-}
-
-/// Where new backups are written.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Destination {
-    /// The claim's name, given or derived, and its spec.
-    Claim(String, PvcTarget),
-    Bucket(Box<S3Target>),
-}
-
-impl DesiredBackup {
-    /// The name and spec of the backup claim, if the operator is to create it.
-    pub fn claim_to_create(&self) -> Option<(&str, &PvcTarget)> {
-        match &self.destination {
-            Destination::Claim(name, target) if target.size.is_some() => Some((name, target)),
-            _ => None,
-        }
-    }
-}
-
-/// The validated `spec.defragmentation`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DesiredDefragmentation {
-    pub automatic: bool,
-    pub min_bytes: i64,
-    pub min_free_percent: i64,
-    pub min_interval_secs: i64,
-    /// When the window opens, and for how many seconds.
-    pub window: Option<(Schedule, i64)>,
-    pub compact_on_no_space: bool,
-}
-
-/// `spec.update` with its defaults.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DesiredUpdate {
-    pub surge: bool,
-    pub soak_secs: i64,
-    pub backup_max_age_secs: i64,
-    pub allow_any_version: bool,
-}
-
-/// `spec.repair` with its defaults.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DesiredRepair {
-    pub automatic: bool,
-    pub replacement_delay_secs: i64,
-    pub learner_deadline_secs: i64,
-}
-
-impl Desired {
-    /// The bucket that backups go to.
-    pub fn bucket(&self) -> Option<&S3Target> {
-        match &self.backup.as_ref()?.destination {
-            Destination::Bucket(s3) => Some(s3),
-            Destination::Claim(..) => None,
-        }
-    }
-
-    /// The settings of the pods that write and remove backups.
-    pub fn backup_pod(&self) -> PodSettings {
-        let resources = self.backup.as_ref().and_then(|b| b.resources.clone());
-        self.pod.for_helper(resources)
-    }
-}
 
 /// Validates a StoreCluster. Quota and compaction are checked later, in `effective.rs`, against the
 /// volume and the running pod.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::LocalObjectReference;
 
-use super::{Settings, requirements};
-use crate::cluster::build::settings::PodSettings;
-use crate::cluster::names::ordinal_of;
+use super::requirements;
+use crate::cluster::desired::Settings;
+use crate::cluster::desired::names::ordinal_of;
+use crate::cluster::desired::pod_settings::PodSettings;
 use crate::crd::{ExtraMetadata, StoreClusterSpec};
 
 /// Prefixes of the flags that the operator sets, or that would undo its work.

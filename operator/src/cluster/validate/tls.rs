@@ -1,37 +1,10 @@
 //! Validates `spec.tls` and `spec.clients`.
 
-use crate::crd::{IssuerRef, Plaintext, StoreClusterSpec, TlsMode, TlsSecrets, Trust};
+use crate::cluster::desired::{DesiredTls, Source};
+use crate::crd::{Plaintext, StoreClusterSpec, TlsMode};
 use crate::tls::RESERVED_NAMES;
 
 const DAY_SECS: i64 = 86_400;
-
-/// Where a store's certificates come from.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Source {
-    Operator,
-    CertManager(IssuerRef),
-    Secrets(TlsSecrets),
-}
-
-/// `spec.tls` and `spec.clients` with their defaults.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DesiredTls {
-    /// None leaves an existing store as it is.
-    pub enabled: Option<bool>,
-    /// None leaves an existing store as it is.
-    pub allow_plaintext: Option<bool>,
-    pub source: Source,
-    /// None leaves an existing store as it is.
-    pub trust: Option<Trust>,
-    pub authority_generation: i32,
-    pub overlap_secs: i64,
-    /// `overlap_secs` is not a default.
-    pub has_overlap: bool,
-    pub validity_secs: i64,
-    pub extra_names: Vec<String>,
-    /// The name and the common name of each further client.
-    pub clients: Vec<(String, String)>,
-}
 
 pub(super) fn validate(spec: &StoreClusterSpec, invalid: &mut Vec<String>) -> DesiredTls {
     let tls = spec.tls.clone().unwrap_or_default();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use super::Transport;
-use crate::cluster::names::Holder;
+use crate::cluster::desired::names::Holder;
 
 /// How a live object compares with the one that the operator would build.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -21,8 +21,8 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 pub use slot::{Response, Slot};
 pub use transport::Transport;
 
-use super::plan::Attempt;
-use super::validate::Desired;
+use super::desired::Desired;
+use super::desired::names::Holder;
 use crate::crd::{LastDefragmentation, RestoreSpec, StoreBackup, StoreClusterStatus};
 use crate::store::{AlarmType, Group, MemberReport};
 
@@ -66,7 +66,6 @@ pub struct View {
     pub backups: Backups,
     /// The status that the previous pass wrote.
     pub last_status: StoreClusterStatus,
-    pub attempts: Vec<Attempt>,
     pub defragmentation: Option<Defragmentation>,
 }
 
@@ -107,7 +106,6 @@ impl View {
             check: None,
             backups: Backups::default(),
             last_status,
-            attempts: Vec::new(),
             defragmentation: None,
         }
     }
@@ -323,6 +321,17 @@ impl View {
         slot.volume.as_ref().is_some_and(|Volume { marks, .. }| {
             marks.member_id.is_some() && marks.cluster_id.is_none_or(|id| self.is_our_cluster(id))
         })
+    }
+
+    /// The value of `PodMarks::secret`, once the member's Secret is up to date.
+    pub fn secret_mark(&self, ordinal: u32) -> Option<String> {
+        let trust = &self.certificates.authority.as_ref()?.trust;
+        let leaf = self.certificates.leaves.get(&Holder::Member(ordinal))?;
+        let certificate = leaf
+            .certificate
+            .as_ref()
+            .filter(|_| leaf.presence == Presence::Current)?;
+        Some(format!("{certificate:.8}-{trust:.8}"))
     }
 
     /// The size of a new claim. Claims may have been expanded beyond the spec, and a quota in

@@ -1,6 +1,7 @@
 //! Decides whether members speak TLS, plain text or, while a store is being converted, both.
 
-use super::View;
+use super::{Presence, View};
+use crate::cluster::desired::names::{member_port, url};
 use crate::cluster::version::is_first_release;
 
 /// The schemes that a member accepts on its client and peer ports.
@@ -78,6 +79,27 @@ impl View {
         } else {
             all.any(|transport| transport == Transport::Tls)
         }
+    }
+
+    /// URLs for a client that balances by itself: each member's port of the client Service.
+    ///
+    /// A member's own name also resolves while it is a learner, and etcd's client does not retry a
+    /// watch that a learner refuses. It does skip a port that refuses connections, and every member's
+    /// certificate has the Service's name. A single member is reached through the main port, which also
+    /// covers the temporary members of a surge.
+    pub fn endpoints(&self) -> Vec<String> {
+        let (desired, tls) = (&self.desired, self.clients_use_tls());
+        let published = &self.last_status.endpoints;
+        // The Service may not have the ports yet.
+        if self.client_service == Presence::Differs && !published.is_empty() {
+            return published.clone();
+        }
+        if desired.replicas <= 1 {
+            return vec![desired.endpoint(tls)];
+        }
+        (0..desired.replicas)
+            .map(|ordinal| url(tls, &desired.client_host(), member_port(ordinal)))
+            .collect()
     }
 
     fn recorded_transport(&self) -> Option<Transport> {

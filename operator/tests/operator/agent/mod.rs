@@ -11,8 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ballast_operator::agent::{AgentCommand, AgentError, run};
-use ballast_operator::backup::plan::BackupReport;
+use ballast_operator::agent::{AgentCommand, AgentError, BackupReport, run};
 use clap::Parser;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;

@@ -18,7 +18,7 @@ use crate::support::world::{BACKUPS, CLAIMS, PODS, SERVICES, World};
 use crate::support::{CREATED, NOW, UID, backup, desired, desired_with, healthy, merge, report};
 
 fn pending<T>(view: &View, pick: impl Fn(Step) -> Option<T>) -> Option<T> {
-    plan(view).pending.into_iter().find_map(pick)
+    plan(view, &[]).pending.into_iter().find_map(pick)
 }
 
 fn expired(view: &View) -> Option<String> {
@@ -296,7 +296,7 @@ fn hibernation_gives_a_new_backup_a_moment_to_start() {
     view.backups.all = vec![backup("b", UID, None)];
     for (age, want) in [(29, "WaitingForBackup"), (30, "Hibernation")] {
         view.now = CREATED + 60 + age;
-        let pending = format!("{:?}", plan(&view).pending);
+        let pending = format!("{:?}", plan(&view, &[]).pending);
         assert!(pending.contains(want), "{pending}");
     }
 }

@@ -5,8 +5,10 @@ use ballast_operator::tls::Credentials;
 use serde_json::{Value, json};
 
 use super::issuers::{Ca, DAY};
-use super::{CERTIFICATES, acknowledge, converge_undisturbed, goes_on, is_set, let_pass};
-use super::{metric, new_store, now, provide};
+use super::{
+    CERTIFICATES, acknowledge, converge_undisturbed, goes_on, is_set, let_pass, metric, new_store,
+    now, provide,
+};
 use crate::support::world::{CLUSTERS, SECRETS, World};
 
 async fn with_cert_manager(ca: &Ca, day: i64) -> World {

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use ballast_operator::clock;
-use ballast_operator::cluster::names::{PEER_PORT, url};
+use ballast_operator::cluster::desired::names::{PEER_PORT, url};
 use ballast_operator::store::{
     Alarm, AlarmType, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError,
     Target,

@@ -8,7 +8,8 @@ pub(crate) mod world;
 use std::sync::Arc;
 
 use ballast_operator::cluster::build::volume::build_backup_volume;
-use ballast_operator::cluster::validate::{Desired, Settings, validate};
+use ballast_operator::cluster::desired::{Desired, Settings};
+use ballast_operator::cluster::validate::validate;
 use ballast_operator::cluster::view::{
     MemberPod, PodMarks, PodState, Presence, Response, Transport, View, Volume, VolumeMarks,
 };

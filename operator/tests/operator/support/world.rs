@@ -6,12 +6,9 @@ use std::time::Duration;
 use crate::support::fake_kube::FakeKube;
 use crate::support::fake_store::FakeStore;
 use crate::support::{cluster_with, report, settings};
-use ballast_operator::context::Context;
+use ballast_operator::cluster::memory::Memory;
+use ballast_operator::controller::{Context, Events, Metrics, Reconcile, reconcile};
 use ballast_operator::crd::{StoreBackup, StoreCluster};
-use ballast_operator::events::Events;
-use ballast_operator::memory::Memory;
-use ballast_operator::metrics::Metrics;
-use ballast_operator::reconcile::{Reconcile, reconcile};
 use kube::core::DeserializeGuard;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use ballast_api::supervision::exit;
-use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::view::{MemberPod, PodState, Presence, Volume};
 use rand::prelude::*;
 

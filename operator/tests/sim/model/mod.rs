@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::sync::Arc;
 
-use ballast_operator::clock;
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::desired::{Desired, Settings};
 use ballast_operator::cluster::plan::{Singleton, Step};
-use ballast_operator::cluster::validate::{Desired, Settings, validate};
+use ballast_operator::cluster::validate::validate;
 use ballast_operator::crd::conditions::{self, ConditionState, Status};
 use ballast_operator::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
-use ballast_operator::quantity;
+use ballast_operator::{clock, quantity};
 use rand::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};

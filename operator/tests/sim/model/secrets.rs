@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_operator::cluster::names::Holder;
+use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::plan::clients_after_trust;
 use ballast_operator::cluster::view::{Clients, Presence, View};
 

@@ -16,10 +16,9 @@ use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::secret::{
     self, credentials, holder_data, issued_name, source_hash, subject,
 };
-use crate::cluster::names::Holder;
+use crate::cluster::desired::names::Holder;
+use crate::cluster::desired::{Desired, Source};
 use crate::cluster::ownership::{has_metadata, is_namesake, is_ours, presence};
-use crate::cluster::validate::Desired;
-use crate::cluster::validate::tls::Source;
 use crate::cluster::view::{Certificates, Leaf, Supply, View};
 use crate::crd::WhenDeleted;
 use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};

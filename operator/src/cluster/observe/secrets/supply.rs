@@ -5,10 +5,9 @@ use crate::cluster::build::secret::{
     self, Certificate, CertificateSpec, build_certificate, credentials, is_issued, issued_name,
     required_hosts, subject,
 };
-use crate::cluster::names::Holder;
+use crate::cluster::desired::names::Holder;
+use crate::cluster::desired::{Desired, Source};
 use crate::cluster::ownership::{is_ours, presence};
-use crate::cluster::validate::Desired;
-use crate::cluster::validate::tls::Source;
 use crate::cluster::view::{Expiry, Presence, Supply, View};
 use crate::crd::IssuerRef;
 use crate::objects::Objects;

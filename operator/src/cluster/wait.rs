@@ -1,7 +1,5 @@
 //! The reasons why a procedure cannot act. Their names are part of the API.
 
-use super::Step;
-
 /// How a wait ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ends {
@@ -67,9 +65,5 @@ impl Reason {
             reason: self,
             message: message.into(),
         }
-    }
-
-    pub fn wait(self, message: impl Into<String>) -> Step {
-        Step::Wait(self.because(message))
     }
 }

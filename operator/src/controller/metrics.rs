@@ -7,7 +7,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-use crate::cluster::plan::Reason;
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED, DEGRADED, READY};
 use crate::crd::{StoreClusterStatus, role};
 use crate::store::MemberReport;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use kube::api::DynamicObject;
 use kube::runtime::reflector::ObjectRef;
 
-use crate::cluster::plan::{Attempt, Step};
-use crate::cluster::view::View;
+use super::plan::{Attempt, Step};
+use super::view::View;
 use crate::crd::LastDefragmentation;
 
 /// The first backoff; it doubles with each failure.

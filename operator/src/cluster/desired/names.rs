@@ -1,7 +1,6 @@
 //! Derives the names and URLs of a store's objects, and reads ordinals back from them.
 
-use super::validate::Desired;
-use super::view::{Presence, View};
+use super::Desired;
 
 /// Port of etcd's client API.
 pub const CLIENT_PORT: u16 = 2379;
@@ -109,27 +108,6 @@ impl Desired {
         let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
         ordinal_of(&self.name, host.split_once('.')?.0).filter(|n| self.member_host(*n) == host)
     }
-}
-
-/// URLs for a client that balances by itself: each member's port of the client Service.
-///
-/// A member's own name also resolves while it is a learner, and etcd's client does not retry a
-/// watch that a learner refuses. It does skip a port that refuses connections, and every member's
-/// certificate has the Service's name. A single member is reached through the main port, which also
-/// covers the temporary members of a surge.
-pub fn endpoints(view: &View) -> Vec<String> {
-    let (desired, tls) = (&view.desired, view.clients_use_tls());
-    let published = &view.last_status.endpoints;
-    // The Service may not have the ports yet.
-    if view.client_service == Presence::Differs && !published.is_empty() {
-        return published.clone();
-    }
-    if desired.replicas <= 1 {
-        return vec![desired.endpoint(tls)];
-    }
-    (0..desired.replicas)
-        .map(|ordinal| url(tls, &desired.client_host(), member_port(ordinal)))
-        .collect()
 }
 
 /// The port of the client Service that leads to one member, while that member is a ready voter.

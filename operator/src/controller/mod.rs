@@ -1,7 +1,13 @@
-//! The entry point and the error policy that both controllers share.
+//! The two controllers: one pass over a StoreCluster, and one over a StoreBackup.
 //!
-//! Each pass is timed and counted here, and a failed pass is retried with backoff. The work itself
-//! is in `cluster/` and `backup/`.
+//! Each pass is timed and counted here, and a failed pass is retried with backoff. Not here: the
+//! stages of a pass, which are in `crate::cluster` and `crate::backup`.
+
+pub mod backup;
+pub mod cluster;
+mod context;
+mod events;
+mod metrics;
 
 use std::sync::Arc;
 
@@ -10,8 +16,10 @@ use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::ObjectRef;
 
+pub use self::context::Context;
+pub use self::events::Events;
+pub use self::metrics::Metrics;
 use crate::clock;
-use crate::context::Context;
 use crate::objects::{Kind, Objects, RequestError};
 
 /// A kind of object that has a controller.
@@ -38,7 +46,7 @@ pub struct ReconcileError {
 }
 
 /// Attributes a failed request to a stage of the pass.
-pub fn in_stage(stage: &'static str) -> impl Fn(RequestError) -> ReconcileError {
+fn in_stage(stage: &'static str) -> impl Fn(RequestError) -> ReconcileError {
     move |source| ReconcileError { stage, source }
 }
 

@@ -11,15 +11,16 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
-use super::build::{
+use super::{FINALIZER, read_cluster, read_others};
+use crate::backup::build::{
     Inherited, REMOVE_CONTAINER, REMOVE_DEADLINE_SECS, build_remove_pod, remove_pod_names, removes,
-    run_pod_name,
 };
-use super::{FINALIZER, read_cluster, read_others, record};
+use crate::backup::record;
 use crate::cluster::apply::create_helper;
 use crate::cluster::build::MANAGED_BY_LABEL;
+use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::context::Context;
+use crate::controller::Context;
 use crate::crd::requests::DELETE_FILE;
 use crate::crd::{BackupLocation, StoreBackup};
 use crate::objects::{MANAGER, Objects, RequestError, is_owned_by, is_terminating};

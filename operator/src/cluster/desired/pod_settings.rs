@@ -14,7 +14,7 @@ use crate::quantity;
 
 /// The amount of each resource that a helper pod needs, in thousandths. A helper sets a resource
 /// whenever its store does, because a ResourceQuota may require it.
-pub(super) const HELPER_RESOURCES: [(&str, i64); 3] = [
+pub(crate) const HELPER_RESOURCES: [(&str, i64); 3] = [
     ("cpu", 100),
     ("memory", (128 << 20) * 1000),
     ("ephemeral-storage", (128 << 20) * 1000),
@@ -135,7 +135,7 @@ fn requirements(amounts: impl Fn(&str, i64) -> (Option<i64>, Option<i64>)) -> Re
     all
 }
 
-pub(super) fn set_amount(list: &mut Option<BTreeMap<String, Quantity>>, name: &str, millis: i64) {
+pub(crate) fn set_amount(list: &mut Option<BTreeMap<String, Quantity>>, name: &str, millis: i64) {
     let text = if millis % 1000 == 0 {
         (millis / 1000).to_string()
     } else {
@@ -146,12 +146,12 @@ pub(super) fn set_amount(list: &mut Option<BTreeMap<String, Quantity>>, name: &s
 }
 
 /// As in Kubernetes, a missing request defaults to the limit.
-pub(super) fn request(resources: &ResourceRequirements, name: &str) -> Option<i64> {
+pub(crate) fn request(resources: &ResourceRequirements, name: &str) -> Option<i64> {
     let named = resources.requests.as_ref().and_then(|all| all.get(name));
     named.map_or_else(|| limit(resources, name), quantity::millis)
 }
 
-pub(super) fn limit(resources: &ResourceRequirements, name: &str) -> Option<i64> {
+pub(crate) fn limit(resources: &ResourceRequirements, name: &str) -> Option<i64> {
     quantity::millis(resources.limits.as_ref()?.get(name)?)
 }
 

@@ -6,10 +6,9 @@ use std::time::Duration;
 use kube::Client;
 use kube::runtime::controller::Action;
 
-use crate::cluster::validate::Settings;
-use crate::events::Events;
-use crate::memory::Memory;
-use crate::metrics::Metrics;
+use super::{Events, Metrics};
+use crate::cluster::desired::Settings;
+use crate::cluster::memory::Memory;
 use crate::store::StoreClient;
 
 /// The context of both controllers.

@@ -1,0 +1,274 @@
+//! Reconciles a StoreCluster, one step per pass.
+//!
+//! ```text
+//! validate -> observe -> view -> plan -> build + apply -> status
+//! ```
+//!
+//! Each pass reads all of its input again. Only the status and the backoffs in `cluster/memory.rs`
+//! outlive it. A pass over a store that needs no change writes nothing.
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::DynamicObject;
+use kube::runtime::controller::Action;
+use serde_json::json;
+
+use super::{Context, Reconcile, ReconcileError, in_stage};
+use crate::clock;
+use crate::cluster::apply::{Applier, ApplyError};
+use crate::cluster::desired::Desired;
+use crate::cluster::memory::{QUICK_RETRIES, StoreMemory};
+use crate::cluster::plan::{self, IDLE_SECS, Step};
+use crate::cluster::validate::validate;
+use crate::cluster::view::Defragmentation;
+use crate::cluster::{cleanup, observe, status};
+use crate::crd::conditions::{
+    self, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, DEGRADED, NO_SPACE, READY,
+};
+use crate::crd::{StoreCluster, StoreClusterStatus};
+use crate::objects::{Objects, is_terminating};
+use crate::quantity::human;
+use crate::store::StoreError;
+
+/// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
+pub const FINALIZER: &str = "ballast.dev/cluster";
+const KIND: &str = "StoreCluster";
+
+impl Reconcile for StoreCluster {
+    async fn reconcile(
+        objects: &Objects<'_>,
+        name: &str,
+        ctx: &Context,
+    ) -> Result<Action, ReconcileError> {
+        dispatch(objects, name, ctx).await
+    }
+
+    fn log_failure(name: &str, error: &ReconcileError) {
+        let stage = error.stage;
+        tracing::warn!(cluster = name, stage, %error, "reconcile failed; retrying with backoff");
+    }
+}
+
+/// Reads the object, then finalizes it, adds its finalizer, or takes its next step.
+async fn dispatch(
+    objects: &Objects<'_>,
+    name: &str,
+    ctx: &Context,
+) -> Result<Action, ReconcileError> {
+    let now = clock::now().0.as_second();
+    let live = objects.get_untyped::<StoreCluster>(name).await;
+    let Some(live) = live.map_err(in_stage("observe"))? else {
+        ctx.forget_store(objects.namespace, name);
+        return Ok(Action::await_change());
+    };
+    let set_finalizer =
+        |wanted| objects.set_finalizer::<StoreCluster>(&live.metadata, FINALIZER, wanted);
+    if is_terminating(&live) {
+        ctx.forget_store(objects.namespace, name);
+        if !cleanup::cleanup(objects, &live, now)
+            .await
+            .map_err(in_stage("cleanup"))?
+        {
+            return Ok(ctx.requeue(5));
+        }
+        if set_finalizer(false).await.map_err(in_stage("finalizer"))? {
+            tracing::info!(
+                cluster = name,
+                namespace = objects.namespace,
+                "removed finalizer of deleted store"
+            );
+        }
+        return Ok(Action::await_change());
+    }
+    if set_finalizer(true).await.map_err(in_stage("finalizer"))? {
+        return Ok(ctx.requeue(1));
+    }
+    let memory = ctx.memory.begin_pass(&live, now);
+    match parse(&live, ctx) {
+        Ok((cluster, desired)) => Box::pin(pass(objects, &cluster, desired, memory, ctx)).await,
+        Err(error) => {
+            ctx.metrics.observed(
+                [objects.namespace, name],
+                &StoreClusterStatus::default(),
+                None,
+            );
+            let old = live.data["status"].clone();
+            let new = status::unreadable(&old, live.metadata.generation, &error.to_string(), now);
+            objects
+                .write_status::<StoreCluster>(&live.metadata, old, new)
+                .await
+                .map_err(in_stage("status"))?;
+            Ok(ctx.requeue(IDLE_SECS))
+        }
+    }
+}
+
+fn parse(live: &DynamicObject, ctx: &Context) -> anyhow::Result<(StoreCluster, Desired)> {
+    let cluster = serde_json::from_value(json!(live))?;
+    let desired = validate(&cluster, &ctx.settings)?;
+    Ok((cluster, desired))
+}
+
+async fn pass(
+    objects: &Objects<'_>,
+    cluster: &StoreCluster,
+    desired: Desired,
+    mut memory: StoreMemory,
+    ctx: &Context,
+) -> Result<Action, ReconcileError> {
+    let (store, now) = (&ctx.store, clock::now().0.as_second());
+    let observing = observe::observe(objects, store.as_ref(), cluster, desired, &memory, now);
+    let (mut view, live) = Box::pin(observing).await.map_err(in_stage("observe"))?;
+    memory.stranded.backdate(&mut view);
+    let (view, live) = (&view, &live);
+    let desired = &view.desired;
+    let (namespace, name) = (&desired.namespace, &desired.name);
+
+    let decision = plan::plan(view, &memory.attempts);
+    ctx.metrics.step(decision.step.name());
+    memory
+        .attempts
+        .retain(|a| decision.pending.contains(&a.step));
+    let applier = Applier {
+        objects,
+        store,
+        view,
+        live,
+    };
+    let done =
+        decision.step.is_action() && apply_step(&applier, &decision.step, &mut memory, ctx).await;
+    ctx.memory.save(namespace, name, memory.clone());
+
+    let new = status::compute(view, &decision, done, &memory.attempts);
+    ctx.metrics
+        .observed([namespace, name], &new, view.largest());
+    objects
+        .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
+        .await
+        .map_err(in_stage("status"))?;
+    publish_condition_changes(&desired.reference, &view.last_status, &new, ctx).await;
+    // Drop the defragmentation's result only after the status has recorded it.
+    if let Some(run) = view
+        .defragmentation
+        .as_ref()
+        .filter(|run| **run != Defragmentation::Running)
+    {
+        publish_defragmentation(&desired.reference, run, ctx).await;
+        memory.defragmentation = None;
+        ctx.memory.save(namespace, name, memory);
+    }
+    Ok(ctx.requeue(if done { 0 } else { decision.requeue_secs }))
+}
+
+/// Applies the step, records the attempt and publishes an event. Returns whether it succeeded.
+async fn apply_step(
+    applier: &Applier<'_>,
+    step: &Step,
+    memory: &mut StoreMemory,
+    ctx: &Context,
+) -> bool {
+    let Desired {
+        name: cluster,
+        namespace,
+        reference,
+        ..
+    } = &*applier.view.desired;
+    let result = Box::pin(applier.apply(step, memory)).await;
+    // The kubelet and the volume controllers write to the same objects; the next pass rereads them.
+    if matches!(&result, Err(ApplyError::Request(error)) if error.is_conflict()) {
+        return false;
+    }
+    let is_fresh = memory
+        .attempts
+        .iter()
+        .all(|a| a.step != *step || a.count < QUICK_RETRIES);
+    let refusal = result.as_ref().err().filter(|error| error.is_refusal());
+    memory.record_attempt(
+        step,
+        result.is_err(),
+        refusal.map(ToString::to_string),
+        applier.view.now,
+    );
+    let (note, step) = (&step.message(&applier.view.desired), step.name());
+    match &result {
+        Err(ApplyError::Store(StoreError::NotYet(why))) if is_fresh => {
+            tracing::debug!(
+                cluster,
+                namespace,
+                step,
+                why,
+                "the store is not ready for the step"
+            );
+        }
+        Ok(()) => {
+            tracing::info!(cluster, namespace, step, note, "applied step");
+            ctx.events.normal(reference, step, step, note).await;
+        }
+        Err(error) => {
+            ctx.metrics.failed(KIND, "apply");
+            tracing::warn!(cluster, namespace, step, %error, "failed to apply step; retrying with backoff");
+            ctx.events
+                .warning(
+                    reference,
+                    step,
+                    &format!("{step}Failed"),
+                    &error.to_string(),
+                )
+                .await;
+        }
+    }
+    result.is_ok()
+}
+
+async fn publish_defragmentation(about: &ObjectReference, run: &Defragmentation, ctx: &Context) {
+    match run {
+        Defragmentation::Running => {}
+        Defragmentation::Ended(run) => {
+            let (before, after) = (human(run.before_bytes), human(run.after_bytes));
+            let member = run.member.as_deref().unwrap_or_default();
+            let note = format!("{member}: database shrank from {before} to {after}");
+            ctx.events
+                .normal(about, "Defragment", "Defragmented", &note)
+                .await;
+        }
+        Defragmentation::Failed(error) => {
+            ctx.metrics.failed(KIND, "apply");
+            ctx.events
+                .warning(about, "Defragment", "DefragmentFailed", error)
+                .await;
+        }
+    }
+}
+
+async fn publish_condition_changes(
+    about: &ObjectReference,
+    old: &StoreClusterStatus,
+    new: &StoreClusterStatus,
+    ctx: &Context,
+) {
+    for (type_, warn_when) in [
+        (READY, false),
+        (NO_SPACE, true),
+        (DEGRADED, true),
+        (CLIENT_RESTART_NEEDED, true),
+        (CERTIFICATE_WARNING, true),
+    ] {
+        let was = conditions::is_true(&old.conditions, type_);
+        let Some(condition) = conditions::get(&new.conditions, type_) else {
+            continue;
+        };
+        let is = condition.status == "True";
+        if was == is {
+            continue;
+        }
+        let reason = &condition.reason;
+        if is == warn_when {
+            ctx.events
+                .warning(about, type_, reason, &condition.message)
+                .await;
+        } else {
+            ctx.events
+                .normal(about, type_, reason, &condition.message)
+                .await;
+        }
+    }
+}
