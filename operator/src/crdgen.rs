@@ -9,10 +9,8 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
+use crate::crd::labels::RELEASE_ANNOTATION;
 use crate::crd::{StoreBackup, StoreCluster};
-
-/// The release that generated a CRD.
-pub const RELEASE_ANNOTATION: &str = "ballast.dev/release";
 
 /// The directories with the generated files, relative to the repository root.
 pub const FOLDERS: [&str; 2] = ["crds", "charts/ballast-operator/crds"];

@@ -13,7 +13,8 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::Value;
 
 use crate::crd::StoreCluster;
-use crate::crdgen::{self, RELEASE_ANNOTATION};
+use crate::crd::labels::RELEASE_ANNOTATION;
+use crate::crdgen;
 use crate::objects::MANAGER;
 
 /// The API server publishes a schema shortly after its CRD changes.

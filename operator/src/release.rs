@@ -7,7 +7,7 @@ use kube::api::{ApiResource, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 
 use crate::cluster::cleanup::retain_volume;
-use crate::controller::{backup, cluster};
+use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_FINALIZER};
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::objects::{Kind, Objects};
 
@@ -19,13 +19,13 @@ pub async fn release(client: &Client, scopes: &[Option<&str>]) -> anyhow::Result
             let objects = Objects { client, namespace };
             retain_volume(&objects, &object).await?;
             objects
-                .set_finalizer::<StoreCluster>(&object.metadata, cluster::FINALIZER, false)
+                .set_finalizer::<StoreCluster>(&object.metadata, CLUSTER_FINALIZER, false)
                 .await?;
         }
         for object in list::<StoreBackup>(client, *scope).await? {
             let namespace = &object.namespace().unwrap_or_default();
             Objects { client, namespace }
-                .set_finalizer::<StoreBackup>(&object.metadata, backup::FINALIZER, false)
+                .set_finalizer::<StoreBackup>(&object.metadata, BACKUP_FINALIZER, false)
                 .await?;
         }
     }

@@ -18,10 +18,10 @@ use kube::{Api, Client, ResourceExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::desired::Settings;
 use crate::cluster::memory::Memory;
 use crate::controller::{Context, Events, Metrics, error_policy, reconcile};
+use crate::crd::labels::CLUSTER_LABEL;
 use crate::crd::{StoreBackup, StoreCluster};
 use crate::leader::Candidate;
 use crate::objects::Kind;

@@ -12,13 +12,11 @@ use crate::cluster::build::helper::{
 };
 use crate::cluster::build::neighbours::{keep_undisturbed, skip_in_velero};
 use crate::cluster::build::pod::{STORE_BINARY, TLS_MOUNT, mount, secret_volume};
-use crate::cluster::build::{
-    BACKUP_COMPONENT, CLUSTER_LABEL, CLUSTER_UID_LABEL, COMPONENT_LABEL, MANAGED_BY_LABEL, hash,
-    set_hash,
-};
+use crate::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL, MANAGED_BY_LABEL, hash, set_hash};
 use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::desired::{Desired, Settings};
+use crate::crd::labels::{CLUSTER_LABEL, CLUSTER_UID_LABEL, SOURCE_MEMBER_ANNOTATION};
 use crate::crd::{ExtraMetadata, MemberStatus, StoreBackup};
 use crate::objects::{MANAGER, has_label};
 use crate::pod_state;
@@ -27,8 +25,6 @@ use crate::pod_state;
 pub const REMOVE_CONTAINER: &str = "remove";
 /// The container that looks for the file; also the agent's subcommand.
 pub const FIND_CONTAINER: &str = "find";
-/// On a backup pod: the member that it reads from.
-pub const MEMBER_ANNOTATION: &str = "ballast.dev/source-member";
 /// Time that one pod gets to remove a file.
 pub const REMOVE_DEADLINE_SECS: i64 = 300;
 
@@ -84,7 +80,7 @@ pub fn build_backup_pod(
         .insert(CLUSTER_UID_LABEL.to_owned(), desired.uid.clone());
     extra
         .annotations
-        .insert(MEMBER_ANNOTATION.to_owned(), source.name.clone());
+        .insert(SOURCE_MEMBER_ANNOTATION.to_owned(), source.name.clone());
     let mut metadata = metadata(backup, run_pod_name(&backup.name_any()), extra);
     set_hash(&mut metadata, backup_pod_hash(desired));
     let mut args = vec![

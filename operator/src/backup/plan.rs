@@ -11,11 +11,11 @@ use super::check::{self, Finding};
 use super::record;
 use crate::agent::BackupReport;
 use crate::clock::is_in_future;
-use crate::cluster::build::HASH_ANNOTATION;
 use crate::cluster::build::backup::BACKUP_CONTAINER;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::desired::{Desired, Destination};
 use crate::crd::conditions::{self, READY, backup_reason};
+use crate::crd::labels::HASH_ANNOTATION;
 use crate::crd::{
     BackupLocation, MemberStatus, StoreBackup, StoreBackupStatus, StoreClusterStatus, role,
 };

@@ -7,13 +7,10 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::build::CLUSTER_UID_LABEL;
-use crate::cluster::build::backup::SCHEDULED_AT_ANNOTATION;
 use crate::cluster::build::backup_file::BackupFile;
+use crate::crd::labels::{CLUSTER_UID_LABEL, RECORD_ANNOTATION, SCHEDULED_AT_ANNOTATION};
 use crate::crd::{StoreBackup, StoreBackupStatus, StoreClusterStatus};
 
-/// Holds a `Record` as JSON.
-pub(crate) const RECORD_ANNOTATION: &str = "ballast.dev/record";
 /// Velero sets this label on every object that it restores.
 const VELERO_LABEL: &str = "velero.io/restore-name";
 

@@ -2,13 +2,14 @@
 
 use kube::{Resource, ResourceExt};
 
-use super::build::{Inherited, MEMBER_ANNOTATION};
+use super::build::Inherited;
 use super::check::{self, Finding};
 use super::plan::{BackupStep, View};
 use crate::clock;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::StoreBackupStatus;
 use crate::crd::conditions::{self, ConditionState, SUCCEEDED, Status, backup_reason};
+use crate::crd::labels::SOURCE_MEMBER_ANNOTATION;
 use crate::quantity::human;
 
 /// The previous status, updated with the result of `step`.
@@ -53,7 +54,7 @@ fn progress(
     };
     // Read from the pod, which may have been created by a pass that could not write the status.
     if let Some(pod) = view.pod.as_ref().filter(|_| view.backup.has_started()) {
-        status.member = pod.annotations().get(MEMBER_ANNOTATION).cloned();
+        status.member = pod.annotations().get(SOURCE_MEMBER_ANNOTATION).cloned();
     }
     Some(match step {
         BackupStep::Done

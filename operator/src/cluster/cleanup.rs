@@ -5,9 +5,9 @@ use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::json;
 
-use super::build::CLUSTER_UID_LABEL;
 use super::build::neighbours::keep_from_pruning;
 use super::build::secret::{Certificate, is_issued, issued_name};
+use crate::crd::labels::CLUSTER_UID_LABEL;
 use crate::objects::{Objects, RequestError, is_owned_by};
 
 /// Timeout for pods to terminate, which a pod on a lost node never does. Kubernetes keeps the claim

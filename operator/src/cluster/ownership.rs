@@ -4,9 +4,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 
 use super::build::neighbours::is_as_specified;
-use super::build::{CLUSTER_LABEL, CLUSTER_UID_LABEL, MANAGED_BY_LABEL, store_labels};
+use super::build::{MANAGED_BY_LABEL, store_labels};
 use super::desired::Desired;
 use super::view::Presence;
+use crate::crd::labels::{CLUSTER_LABEL, CLUSTER_UID_LABEL};
 use crate::objects::{MANAGER, has_label, is_owned_by, is_terminating};
 
 /// Whether an object belongs to this store. The owner reference decides. An object without a

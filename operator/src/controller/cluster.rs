@@ -24,13 +24,12 @@ use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
     self, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, DEGRADED, NO_SPACE, READY,
 };
+use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, is_terminating};
 use crate::quantity::human;
 use crate::store::StoreError;
 
-/// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
-pub const FINALIZER: &str = "ballast.dev/cluster";
 const KIND: &str = "StoreCluster";
 
 impl Reconcile for StoreCluster {
@@ -61,7 +60,7 @@ async fn dispatch(
         return Ok(Action::await_change());
     };
     let set_finalizer =
-        |wanted| objects.set_finalizer::<StoreCluster>(&live.metadata, FINALIZER, wanted);
+        |wanted| objects.set_finalizer::<StoreCluster>(&live.metadata, CLUSTER_FINALIZER, wanted);
     if is_terminating(&live) {
         ctx.forget_store(objects.namespace, name);
         if !cleanup::cleanup(objects, &live, now)

@@ -3,8 +3,8 @@
 //! Each pass is timed and counted here, and a failed pass is retried with backoff. Not here: the
 //! stages of a pass, which are in `crate::cluster` and `crate::backup`.
 
-pub mod backup;
-pub mod cluster;
+mod backup;
+mod cluster;
 mod context;
 mod events;
 mod metrics;

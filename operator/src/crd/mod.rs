@@ -1,12 +1,12 @@
-//! Defines the operator's API: StoreCluster, StoreBackup and their conditions.
+//! Defines the operator's API: StoreCluster, StoreBackup, their conditions and their labels.
 //!
 //! Types only: nothing here talks to a cluster. The CRDs in `crds/` and in the chart are generated
 //! from these types (`crdgen.rs`), and a test fails when they are stale.
 
 mod backup_spec;
 pub mod conditions;
+pub mod labels;
 mod lifecycle_spec;
-pub mod requests;
 mod store_backup;
 mod store_cluster;
 mod store_cluster_status;

@@ -12,7 +12,8 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{S3Target, conditions, requests};
+use super::labels::WITHOUT_QUORUM_REQUEST;
+use super::{S3Target, conditions};
 use crate::clock::is_in_future;
 
 /// The store to back up. Immutable.
@@ -75,7 +76,7 @@ impl StoreBackup {
 
     /// The member that this backup reads without a quorum.
     pub fn survivor(&self) -> Option<&String> {
-        self.annotations().get(requests::WITHOUT_QUORUM)
+        self.annotations().get(WITHOUT_QUORUM_REQUEST)
     }
 
     /// Whether the backup can be relied on to hold all that its store had at its time.

@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::output::Output;
 use super::session::{Progress, Session, Store, list};
-use crate::crd::{MemberStatus, StoreCluster, requests};
+use crate::crd::labels::{DEFRAGMENT_REQUEST, LEAD_REQUEST, REPLACE_REQUEST, RESTART_REQUEST};
+use crate::crd::{MemberStatus, StoreCluster};
 use crate::pod_state;
 
 /// How often an edit of the spec is repeated when the operator has written the status meanwhile.
@@ -35,10 +36,10 @@ pub(super) async fn move_leader(
     };
     let to = &member.name;
     ensure!(member.ready, "{to} is not ready, so it cannot lead");
-    session.annotate::<Pod>(to, requests::LEAD).await?;
+    session.annotate::<Pod>(to, LEAD_REQUEST).await?;
     finish(session, name, async |now| {
         let done = now.status.leader.as_ref() == Some(to)
-            && !is_pending(session, to, requests::LEAD).await?;
+            && !is_pending(session, to, LEAD_REQUEST).await?;
         Ok(now.progress(done, format!("{to} is the leader")))
     })
     .await
@@ -51,7 +52,7 @@ pub(super) async fn restart(
 ) -> Result<Output> {
     let store = session.active_store(name).await?;
     let members = select(&store, members)?;
-    let pods = request_all(session, &members, requests::RESTART).await?;
+    let pods = request_all(session, &members, RESTART_REQUEST).await?;
     finish(session, name, async |now| {
         let mut done = true;
         for old in &pods {
@@ -82,7 +83,7 @@ pub(super) async fn defrag(
     let earlier = session.events(&selector).await.unwrap_or_default();
     // A run is recognised by its end time, which is in whole seconds.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let pods = request_all(session, &members, requests::DEFRAGMENT).await?;
+    let pods = request_all(session, &members, DEFRAGMENT_REQUEST).await?;
     finish(session, name, async |now| {
         let failures = session.events(&selector).await.unwrap_or_default();
         if let Some(event) = failures.into_iter().find(|event| !earlier.contains(event)) {
@@ -95,7 +96,7 @@ pub(super) async fn defrag(
         for old in &members {
             done &= now.member(&old.name)?.last_defragmentation_time
                 != old.last_defragmentation_time
-                && !is_pending(session, &old.name, requests::DEFRAGMENT).await?;
+                && !is_pending(session, &old.name, DEFRAGMENT_REQUEST).await?;
         }
         Ok(now.progress(
             done,
@@ -118,7 +119,7 @@ pub(super) async fn replace(session: &Session<'_>, name: &str, member: &str) -> 
         format!("{member} has no volume; it is replaced if spec.repair.mode is Automatic")
     })?;
     session
-        .annotate::<PersistentVolumeClaim>(claim, requests::REPLACE)
+        .annotate::<PersistentVolumeClaim>(claim, REPLACE_REQUEST)
         .await?;
     finish(session, name, async |now| {
         let done = now

@@ -15,8 +15,9 @@ use super::output::Output;
 use super::problems;
 use super::session::Session;
 use crate::clock;
-use crate::cluster::build::{CLUSTER_LABEL, COMPONENT_LABEL};
+use crate::cluster::build::COMPONENT_LABEL;
 use crate::crd::StoreBackup;
+use crate::crd::labels::CLUSTER_LABEL;
 use crate::objects::{RequestError, request};
 
 const REDACTED: &str = "REDACTED";

@@ -9,6 +9,7 @@ mod cel;
 mod certificates;
 mod edits;
 mod generated;
+mod labels;
 mod leader;
 mod members;
 mod neighbours;

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use ballast_api::supervision::exit;
 use ballast_operator::controller::reconcile;
-use ballast_operator::crd::{StoreCluster, requests};
+use ballast_operator::crd::StoreCluster;
+use ballast_operator::crd::labels::{
+    DEFRAGMENT_REQUEST, LEAD_REQUEST, REPLACE_REQUEST, RESTART_REQUEST,
+};
 use kube::runtime::controller::Action;
 use serde_json::{Value, json};
 
@@ -190,11 +193,11 @@ async fn metadata_reaches_every_object_without_a_restart() {
 async fn requests_are_carried_out_once() {
     let world = World::replicated(json!({})).await;
     let pods = world.pod_uids();
-    request(&world, PODS, "sample-0", requests::RESTART);
-    request(&world, PODS, "sample-1", requests::DEFRAGMENT);
-    request(&world, CLAIMS, "data-sample-2", requests::REPLACE);
+    request(&world, PODS, "sample-0", RESTART_REQUEST);
+    request(&world, PODS, "sample-1", DEFRAGMENT_REQUEST);
+    request(&world, CLAIMS, "data-sample-2", REPLACE_REQUEST);
     world.converge().await;
-    request(&world, PODS, "sample-2", requests::LEAD);
+    request(&world, PODS, "sample-2", LEAD_REQUEST);
     world.converge().await;
     world.assert_up_to_date();
     assert_ne!(world.pod_uids()[0], pods[0]);

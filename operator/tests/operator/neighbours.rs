@@ -2,6 +2,7 @@
 //!
 //! The tools are not run. Each test applies the tool's documented rule to the operator's objects.
 
+use ballast_operator::crd::labels::REPLACE_REQUEST;
 use ballast_operator::quantity;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
@@ -303,7 +304,7 @@ async fn each_published_endpoint_leads_to_one_member_and_never_to_a_learner() {
     world.converge().await;
     assert_eq!(routes(&world)[1], apart.concat());
 
-    let replace = json!({ ballast_operator::crd::requests::REPLACE: "now" });
+    let replace = json!({ REPLACE_REQUEST: "now" });
     annotate(&world, CLAIMS, "data-sample-1", replace);
     let learners = std::cell::Cell::new(0);
     world

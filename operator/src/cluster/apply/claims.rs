@@ -10,13 +10,14 @@ use serde_json::json;
 
 use super::{Applied, Applier, ApplyError, required};
 use crate::clock;
-use crate::cluster::build::helper::{
-    RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION, restored_revision,
-};
+use crate::cluster::build::helper::restored_revision;
 use crate::cluster::build::neighbours::keep_from_pruning;
+use crate::cluster::build::store_labels;
 use crate::cluster::build::volume::build_backup_volume;
-use crate::cluster::build::{marks, store_labels};
 use crate::crd::WhenDeleted;
+use crate::crd::labels::{
+    PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
+};
 
 impl Applier<'_> {
     pub(super) fn claim(&self, ordinal: u32) -> Result<&PersistentVolumeClaim, ApplyError> {
@@ -52,7 +53,7 @@ impl Applier<'_> {
     pub(super) async fn retain_volume(&self, name: &str) -> Applied {
         let claim = required(self.live.claims.get(name))?;
         let change = json!({ "metadata": {
-            "annotations": { marks::RETIRED: clock::at(self.view.now) },
+            "annotations": { RETIRED_ANNOTATION: clock::at(self.view.now) },
             "ownerReferences": self.other_owners(claim),
         } });
         self.patch(claim, change).await
@@ -60,7 +61,7 @@ impl Applier<'_> {
 
     pub(super) async fn record_progress(&self, ordinal: u32) -> Applied {
         let applied = required(self.slot(ordinal)?.progress)?.applied;
-        let progress = json!({ marks::PROGRESS: format!("{}/{applied}", self.view.now) });
+        let progress = json!({ PROGRESS_ANNOTATION: format!("{}/{applied}", self.view.now) });
         self.annotate(self.claim(ordinal)?, progress).await
     }
 
@@ -68,7 +69,7 @@ impl Applier<'_> {
         let pod = required(self.view.backups.restore_pod.as_deref())?;
         let restored = json!({
             RESTORED_FOR_ANNOTATION: self.view.desired.uid,
-            REVISION_ANNOTATION: restored_revision(pod),
+            RESTORED_REVISION_ANNOTATION: restored_revision(pod),
         });
         self.annotate(self.claim(0)?, restored).await
     }

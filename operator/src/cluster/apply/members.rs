@@ -4,7 +4,8 @@ use super::{Applied, Applier, ApplyError, required};
 use crate::clock;
 use crate::cluster::memory::{DefragmentationResult, StoreMemory};
 use crate::cluster::plan::DefragCause;
-use crate::crd::{LastDefragmentation, requests};
+use crate::crd::LastDefragmentation;
+use crate::crd::labels::DEFRAGMENT_REQUEST;
 use crate::store::{AlarmType, Change, MemberReport, StoreClient, StoreError, Target};
 
 impl Applier<'_> {
@@ -48,7 +49,7 @@ impl Applier<'_> {
         });
         // After the start: if the operator dies here, the request is repeated instead of lost.
         if cause == DefragCause::Requested {
-            self.clear_request(ordinal, requests::DEFRAGMENT).await?;
+            self.clear_request(ordinal, DEFRAGMENT_REQUEST).await?;
         }
         Ok(())
     }

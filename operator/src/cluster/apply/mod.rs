@@ -25,7 +25,7 @@ use super::memory::StoreMemory;
 use super::observe::Live;
 use super::plan::{Singleton, Step};
 use super::view::{Slot, View, Volume};
-use crate::crd::requests;
+use crate::crd::labels::{DELETE_FILE_REQUEST, LEAD_REQUEST};
 use crate::objects::{Kind, Objects, RequestError};
 use crate::store::{Alarm, AlarmType, Change, StoreClient, StoreError};
 
@@ -116,7 +116,7 @@ impl Applier<'_> {
                 self.change(Change::SetPeerUrl { id, peer_url }).await
             }
             Step::MoveLeader(ordinal) => self.change(Change::MoveLeader(self.id(*ordinal)?)).await,
-            Step::ConfirmLeader(ordinal) => self.clear_request(*ordinal, requests::LEAD).await,
+            Step::ConfirmLeader(ordinal) => self.clear_request(*ordinal, LEAD_REQUEST).await,
 
             Step::TrustAuthority => self.trust_authority().await,
             Step::RetireAuthority => self.retire_authority().await,
@@ -155,7 +155,7 @@ impl Applier<'_> {
             }
             Step::DeleteBackup { name } => {
                 let backup = required(view.backups.all.iter().find(|b| b.name_any() == *name))?;
-                self.annotate(backup, json!({ requests::DELETE_FILE: "true" }))
+                self.annotate(backup, json!({ DELETE_FILE_REQUEST: "true" }))
                     .await?;
                 self.delete(Some(backup)).await
             }

@@ -12,6 +12,10 @@ use crate::cluster::build::pod::{Start, build_pod};
 use crate::cluster::build::{limits, marks, store_labels};
 use crate::cluster::plan::StopCause;
 use crate::cluster::view::PodMarks;
+use crate::crd::labels::{
+    CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
+    SERVING_LABEL,
+};
 use crate::objects::{Objects, RequestError};
 
 /// Creates a pod other than a member's, with the resources that its namespace demands.
@@ -51,18 +55,18 @@ impl Applier<'_> {
             required(self.slot(ordinal)?.pod.as_ref())?,
         );
         let mut labels = json!(store_labels(desired));
-        labels[marks::SERVING_LABEL] = json!(wanted.serving.then_some("true"));
+        labels[SERVING_LABEL] = json!(wanted.serving.then_some("true"));
         let mut annotations = desired.metadata.annotations.clone();
         annotations.extend(marks::present([
-            (marks::SECRET, wanted.secret.clone()),
+            (SECRET_ANNOTATION, wanted.secret.clone()),
             (
-                marks::CLUSTER_STATE,
+                CLUSTER_STATE_ANNOTATION,
                 wanted.serving.then(|| "existing".to_owned()),
             ),
             // These two change only on a pod of release 0.1.
-            (marks::INPUTS, Some(pod.inputs.clone())),
+            (INPUTS_ANNOTATION, Some(pod.inputs.clone())),
             (
-                marks::CHECKED_INPUTS,
+                CHECKED_INPUTS_ANNOTATION,
                 (!pod.needs_check).then(|| PodInputs::of(desired).checked_hash()),
             ),
         ]));
@@ -92,7 +96,7 @@ impl Applier<'_> {
             // meanwhile.
             self.annotate(
                 self.claim(ordinal)?,
-                json!({ marks::INPUTS: self.view.inputs }),
+                json!({ INPUTS_ANNOTATION: self.view.inputs }),
             )
             .await?;
         }

@@ -18,6 +18,11 @@ use crate::cluster::plan::clients_after_trust;
 use crate::cluster::view::{Cause, Clients};
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED};
+use crate::crd::labels::{
+    AUTHORITY_ANNOTATION, AUTHORITY_GENERATION_ANNOTATION, AUTHORITY_SINCE_ANNOTATION,
+    AUTHORITY_SOURCE_ANNOTATION, PREVIOUS_UNTIL_ANNOTATION, RESTART_CLIENTS_ANNOTATION,
+    SUBJECT_ANNOTATION, TRUST_ANNOTATION,
+};
 use crate::tls::{self, Credentials};
 
 /// Annotations to set, or with None to remove.
@@ -30,19 +35,22 @@ impl Applier<'_> {
         if secrets.signers.is_empty() {
             authority = tls::new_authority(&desired.name, view.now)?;
             let generation = desired.tls.authority_generation;
-            annotations.push((secret::GENERATION, Some(generation.to_string())));
+            annotations.push((
+                AUTHORITY_GENERATION_ANNOTATION,
+                Some(generation.to_string()),
+            ));
         }
         authority.trust = tls::merge([authority.trust.as_str(), &secrets.in_use, &secrets.signers]);
         annotations.extend(self.rotation_marks(authority.trust != secrets.authority.trust)?);
         if view.certificates.surplus.is_empty() {
-            annotations.push((secret::SOURCE, Some(source_hash(desired))));
+            annotations.push((AUTHORITY_SOURCE_ANNOTATION, Some(source_hash(desired))));
         }
         let trust = if secrets.trusts_root {
             secret::TRUST_ROOT
         } else {
             secret::TRUST_ISSUER
         };
-        annotations.push((secret::TRUST, Some(trust.to_owned())));
+        annotations.push((TRUST_ANNOTATION, Some(trust.to_owned())));
         let mut data = authority_data(&authority);
         data.extend(roots_data(&tls::merge([
             secrets.roots.as_str(),
@@ -78,12 +86,12 @@ impl Applier<'_> {
             (clients, until) = (None, Some(view.now));
         }
         let mut marks = vec![(
-            secret::RESTART_CLIENTS,
+            RESTART_CLIENTS_ANNOTATION,
             clients.map(|it| it.name().to_owned()),
         )];
         if is_extended {
-            marks.push((secret::SINCE, Some(view.now.to_string())));
-            marks.push((secret::PREVIOUS_UNTIL, until.map(|it| it.to_string())));
+            marks.push((AUTHORITY_SINCE_ANNOTATION, Some(view.now.to_string())));
+            marks.push((PREVIOUS_UNTIL_ANNOTATION, until.map(|it| it.to_string())));
         }
         Ok(marks)
     }
@@ -96,10 +104,10 @@ impl Applier<'_> {
             ..own.unwrap_or_default()
         });
         data.extend(roots_data(&secrets.offered_roots));
-        let mut annotations = vec![(secret::PREVIOUS_UNTIL, None)];
+        let mut annotations = vec![(PREVIOUS_UNTIL_ANNOTATION, None)];
         if required(self.view.certificates.authority.as_ref())?.clients != Some(Clients::LockedOut)
         {
-            annotations.push((secret::RESTART_CLIENTS, None));
+            annotations.push((RESTART_CLIENTS_ANNOTATION, None));
         }
         self.write(desired.authority_secret(), data, annotations)
             .await
@@ -118,9 +126,12 @@ impl Applier<'_> {
         };
         let since = required(view.certificates.leaves.get(holder))?.switched_at;
         let annotations = vec![
-            (secret::AUTHORITY, Some(tls::digest(&secrets.signers))),
-            (secret::SUBJECT, Some(hash(&subject))),
-            (secret::SINCE, Some(since.unwrap_or(view.now).to_string())),
+            (AUTHORITY_ANNOTATION, Some(tls::digest(&secrets.signers))),
+            (SUBJECT_ANNOTATION, Some(hash(&subject))),
+            (
+                AUTHORITY_SINCE_ANNOTATION,
+                Some(since.unwrap_or(view.now).to_string()),
+            ),
         ];
         self.write(
             view.desired.secret(holder),

@@ -4,17 +4,17 @@
 
 use kube::ResourceExt;
 
-use super::{CLUSTER_LABEL, CLUSTER_UID_LABEL, owned};
+use super::owned;
 use crate::clock;
 use crate::cluster::desired::Desired;
-use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec, requests};
+use crate::crd::labels::{
+    CLUSTER_LABEL, CLUSTER_UID_LABEL, SCHEDULED_AT_ANNOTATION, SCHEDULED_LABEL,
+    WITHOUT_QUORUM_REQUEST,
+};
+use crate::crd::{ClusterRef, StoreBackup, StoreBackupSpec};
 
 /// The container that writes a backup's file.
 pub const BACKUP_CONTAINER: &str = "backup";
-/// Marks a scheduled StoreBackup. Retention counts these.
-pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
-/// The time for which the backup was scheduled.
-pub const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
 
 /// A backup that retention never deletes.
 pub fn build_backup(desired: &Desired, name: &str) -> StoreBackup {
@@ -49,7 +49,7 @@ pub fn build_scheduled_backup(desired: &Desired, name: &str, due: i64) -> StoreB
 pub fn build_survivor_backup(desired: &Desired, name: &str, ordinal: u32) -> StoreBackup {
     let mut backup = build_backup(desired, name);
     backup.annotations_mut().insert(
-        requests::WITHOUT_QUORUM.to_owned(),
+        WITHOUT_QUORUM_REQUEST.to_owned(),
         desired.member_name(ordinal),
     );
     backup

@@ -22,16 +22,13 @@ use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
 use crate::cluster::desired::{Desired, Settings};
 use crate::cluster::view::{self, View};
 use crate::crd::S3Target;
+use crate::crd::labels::RESTORED_REVISION_ANNOTATION;
 use crate::pod_state;
 
 /// Path of the binary in the operator's image.
 const OPERATOR_BINARY: &str = "/usr/local/bin/ballast-operator";
 /// Path of the agent's copy in a helper pod.
 pub const AGENT_BINARY: &str = "/agent/ballast-agent";
-/// The backup's revision. Set on the restore pod, then copied to the data claim.
-pub const REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
-/// On a data claim: the UID of the StoreCluster for which it was restored.
-pub const RESTORED_FOR_ANNOTATION: &str = "ballast.dev/restored-for";
 /// Termination grace period of helper pods, which have no state to save.
 pub const GRACE_SECS: i64 = 5;
 
@@ -116,8 +113,10 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
     let spec = file.grant_access(spec);
     let mut pod = helper_pod(desired, Helper::Restore, hash(&spec), spec);
     if let Some(revision) = source.revision {
-        pod.annotations_mut()
-            .insert(REVISION_ANNOTATION.to_owned(), revision.to_string());
+        pod.annotations_mut().insert(
+            RESTORED_REVISION_ANNOTATION.to_owned(),
+            revision.to_string(),
+        );
     }
     pod
 }
@@ -148,7 +147,9 @@ pub fn restored_revision(pod: &Pod) -> Option<&String> {
             .message
             .as_ref()
     };
-    pod.annotations().get(REVISION_ANNOTATION).or_else(reported)
+    pod.annotations()
+        .get(RESTORED_REVISION_ANNOTATION)
+        .or_else(reported)
 }
 
 /// The pod that tests a bucket, in the folder that the store's backups go to.

@@ -25,16 +25,11 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::desired::Desired;
+use crate::crd::labels::{CLUSTER_LABEL, CLUSTER_UID_LABEL, HASH_ANNOTATION, SERVING_LABEL};
 use crate::objects::MANAGER;
 
 /// The program that created an object.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
-/// Hash of the object as built. A live object with a different hash is out of date.
-pub const HASH_ANNOTATION: &str = "ballast.dev/spec-hash";
-/// Name of the StoreCluster.
-pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
-/// UID of the StoreCluster. Unlike its name, it is never reused.
-pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
 /// The role of a pod: `store`, `backup`, `restore`, `bucket` or `check`.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 pub const BACKUP_COMPONENT: &str = "backup";
@@ -53,7 +48,7 @@ pub fn store_selector(name: &str) -> BTreeMap<String, String> {
 /// The labels that select the voters which may serve clients.
 pub fn serving_selector(name: &str) -> BTreeMap<String, String> {
     let mut labels = store_selector(name);
-    labels.insert(marks::SERVING_LABEL.to_owned(), "true".to_owned());
+    labels.insert(SERVING_LABEL.to_owned(), "true".to_owned());
     labels
 }
 

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::cluster::desired::Desired;
+use crate::crd::labels::EVICTABLE_ANNOTATION;
 
 const ARGO_SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 const ARGO_COMPARE_OPTIONS: &str = "argocd.argoproj.io/compare-options";
 const KEEP_OPTIONS: &str = "Prune=false,Delete=false";
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
-/// On a pod whose `SAFE_TO_EVICT` the operator has set, and may therefore remove.
-const EVICTABLE: &str = "ballast.dev/evictable";
 const DO_NOT_DISRUPT: &str = "karpenter.sh/do-not-disrupt";
 const VELERO_EXCLUDE: &str = "velero.io/exclude-from-backup";
 
@@ -54,12 +53,12 @@ pub fn eviction_changes(
 ) -> impl Iterator<Item = (&'static str, Option<&'static str>)> + use<> {
     let is_single = desired.replicas == 1;
     let is_due = if is_single {
-        annotations.contains_key(EVICTABLE)
+        annotations.contains_key(EVICTABLE_ANNOTATION)
     } else {
         !annotations.contains_key(SAFE_TO_EVICT)
     };
     let is_due = is_due && !desired.metadata.annotations.contains_key(SAFE_TO_EVICT);
-    [SAFE_TO_EVICT, EVICTABLE]
+    [SAFE_TO_EVICT, EVICTABLE_ANNOTATION]
         .into_iter()
         .filter(move |_| is_due)
         .map(move |key| (key, (!is_single).then_some("true")))

@@ -22,6 +22,10 @@ use crate::cluster::desired::names::{
     CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT, member_port_name,
 };
 use crate::cluster::view::{self, View};
+use crate::crd::labels::{
+    CHECKED_INPUTS_ANNOTATION, CLUSTER_STATE_ANNOTATION, INPUTS_ANNOTATION, SECRET_ANNOTATION,
+    TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
+};
 
 /// Path of the binary in the store's image.
 pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
@@ -84,15 +88,15 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
         "existing"
     };
     pod.annotations_mut().extend(marks::present([
-        (marks::CLUSTER_STATE, Some(state.to_owned())),
-        (marks::INPUTS, Some(inputs.hash())),
-        (marks::CHECKED_INPUTS, Some(inputs.checked_hash())),
-        (marks::TRANSPORT, Some(view.transport.name().to_owned())),
+        (CLUSTER_STATE_ANNOTATION, Some(state.to_owned())),
+        (INPUTS_ANNOTATION, Some(inputs.hash())),
+        (CHECKED_INPUTS_ANNOTATION, Some(inputs.checked_hash())),
+        (TRANSPORT_ANNOTATION, Some(view.transport.name().to_owned())),
         (
-            marks::SIZE,
+            VOLUME_SIZE_ANNOTATION,
             Some(volume.capacity.unwrap_or(volume.requested).to_string()),
         ),
-        (marks::SECRET, view.secret_mark(ordinal)),
+        (SECRET_ANNOTATION, view.secret_mark(ordinal)),
     ]));
     for (key, value) in eviction_changes(desired, pod.annotations()) {
         let value = value.map(str::to_owned);
@@ -131,7 +135,7 @@ fn store_container(ordinal: u32, inputs: &PodInputs, args: Vec<String>) -> Conta
 
 fn environment() -> Vec<EnvVar> {
     let annotation = ObjectFieldSelector {
-        field_path: format!("metadata.annotations['{}']", marks::CLUSTER_STATE),
+        field_path: format!("metadata.annotations['{CLUSTER_STATE_ANNOTATION}']"),
         api_version: None,
     };
     vec![

@@ -18,24 +18,9 @@ use crate::cluster::view::View;
 use crate::crd::IssuerRef;
 use crate::tls::{BACKUP_NAME, Chain, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
 
-/// On the authority's Secret: the `authorityGeneration` of its key.
-pub const GENERATION: &str = "ballast.dev/authority-generation";
-/// On a holder's Secret: the digest of the authority that signed its certificate.
-pub const AUTHORITY: &str = "ballast.dev/authority";
-/// On a holder's Secret: the hash of its certificate's `Subject`.
-pub const SUBJECT: &str = "ballast.dev/subject";
-/// On either: when it got its current authority, in seconds since the epoch.
-pub const SINCE: &str = "ballast.dev/authority-since";
-/// On the authority's Secret: the `source_hash` of the spec that its authorities are for.
-pub const SOURCE: &str = "ballast.dev/authority-source";
-/// On the authority's Secret: whether members trust the issuer or the root.
-pub const TRUST: &str = "ballast.dev/trust";
+/// The values of `TRUST_ANNOTATION`.
 pub const TRUST_ISSUER: &str = "Issuer";
 pub const TRUST_ROOT: &str = "Root";
-/// On the authority's Secret: the end of the members' certificates of the previous authority.
-pub const PREVIOUS_UNTIL: &str = "ballast.dev/previous-until";
-/// On the authority's Secret: why clients must restart. The user removes it when they have.
-pub const RESTART_CLIENTS: &str = "ballast.dev/restart-clients";
 
 /// In the authority's Secret: the roots above the trusted intermediates. Only clients trust them.
 const ROOTS_KEY: &str = "roots.crt";

@@ -4,12 +4,12 @@ use kube::ResourceExt;
 use kube::core::DeserializeGuard;
 
 use super::Live;
-use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::desired::{Desired, DesiredBackup};
 use crate::cluster::plan::{bucket_check, expired_backups};
 use crate::cluster::view::View;
+use crate::crd::labels::CLUSTER_LABEL;
 use crate::crd::{RestoreSpec, StoreBackup, StoreCluster};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state;

@@ -8,15 +8,17 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
 use super::{Live, complete};
-use crate::cluster::build::helper::{RESTORED_FOR_ANNOTATION, REVISION_ANNOTATION};
 use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::volume::{capacity_bytes, is_pending, requested_bytes};
-use crate::cluster::build::{CLUSTER_UID_LABEL, MANAGED_BY_LABEL, marks};
+use crate::cluster::build::{MANAGED_BY_LABEL, marks};
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::parse_volume_name;
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
-use crate::crd::requests;
+use crate::crd::labels::{
+    CLUSTER_UID_LABEL, PROGRESS_ANNOTATION, REPLACE_REQUEST, RESTORED_FOR_ANNOTATION,
+    RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
+};
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, request};
 use crate::pod_state;
 
@@ -92,14 +94,14 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
     let conditions = || status.conditions.iter().flatten();
     let restored = annotations.get(RESTORED_FOR_ANNOTATION) == Some(&desired.uid);
     let revision = annotations
-        .get(REVISION_ANNOTATION)
+        .get(RESTORED_REVISION_ANNOTATION)
         .and_then(|n| n.parse().ok());
     Some(Volume {
         marks: recorded,
-        retired: annotations.contains_key(marks::RETIRED),
-        replace_requested: annotations.contains_key(requests::REPLACE),
+        retired: annotations.contains_key(RETIRED_ANNOTATION),
+        replace_requested: annotations.contains_key(REPLACE_REQUEST),
         restored_revision: restored.then_some(revision.unwrap_or(0)),
-        progress: annotations.get(marks::PROGRESS).and_then(|text| {
+        progress: annotations.get(PROGRESS_ANNOTATION).and_then(|text| {
             let (time, applied) = text.split_once('/')?;
             time.parse().ok().zip(applied.parse().ok())
         }),

@@ -22,7 +22,6 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 pub use secrets::Secrets;
 
-use super::build::CLUSTER_LABEL;
 use super::build::inputs::PodInputs;
 use super::build::service::Routes;
 use super::desired::Desired;
@@ -31,6 +30,7 @@ use super::memory::StoreMemory;
 use super::ownership::is_ours;
 use super::view::{Defragmentation, View};
 use crate::crd::StoreCluster;
+use crate::crd::labels::CLUSTER_LABEL;
 use crate::objects::{Kind, Objects, RequestError};
 use crate::store::{StoreClient, Target};
 

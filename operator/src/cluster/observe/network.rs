@@ -7,12 +7,12 @@ use serde_json::json;
 
 use super::Live;
 use crate::cluster::build::budget::build_budget;
-use crate::cluster::build::marks::SERVING_LABEL;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::service::{build_client_service, build_peer_service};
 use crate::cluster::desired::names::member_port_name;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
+use crate::crd::labels::SERVING_LABEL;
 use crate::objects::{Kind, Objects, RequestError, contains};
 use crate::pod_state;
 

@@ -8,7 +8,6 @@ use crate::cluster::build::helper::{Helper, check_hash};
 use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::STORE_CONTAINER;
-use crate::cluster::build::{HASH_ANNOTATION, marks};
 use crate::cluster::desired::Desired;
 use crate::cluster::desired::names::{ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
@@ -17,7 +16,11 @@ use crate::cluster::version::{image_tag, printed_release};
 use crate::cluster::view::{
     Check, CheckState, MemberPod, PodMarks, PodState, Presence, Requests, Transport, View,
 };
-use crate::crd::requests;
+use crate::crd::labels::{
+    CHECKED_INPUTS_ANNOTATION, DEFRAGMENT_REQUEST, HASH_ANNOTATION, INPUTS_ANNOTATION,
+    LEAD_REQUEST, RESTART_REQUEST, SECRET_ANNOTATION, SERVING_LABEL, TRANSPORT_ANNOTATION,
+    VOLUME_SIZE_ANNOTATION,
+};
 use crate::objects::{Objects, RequestError, has_label};
 use crate::pod_state;
 
@@ -40,10 +43,10 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
     }
     let annotation = |key: &str| pod.annotations().get(key);
     let flag = |name| pod_state::argument(pod, STORE_CONTAINER, name);
-    let (inputs, needs_check) = match annotation(marks::INPUTS) {
+    let (inputs, needs_check) = match annotation(INPUTS_ANNOTATION) {
         Some(hash) => (
             hash.clone(),
-            annotation(marks::CHECKED_INPUTS) != Some(&wanted.checked_hash()),
+            annotation(CHECKED_INPUTS_ANNOTATION) != Some(&wanted.checked_hash()),
         ),
         None if wanted.describe(pod) => (wanted.hash(), false),
         None => ("unknown".to_owned(), true),
@@ -53,20 +56,20 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
         .map_or(0, |time| time.0.as_second());
     let is_marked = |pod: &Pod| {
         has_metadata(desired, pod)
-            && annotation(marks::INPUTS).is_some()
+            && annotation(INPUTS_ANNOTATION).is_some()
             && !pod.owner_references().is_empty()
             && eviction_changes(desired, pod.annotations()).count() == 0
     };
     MemberPod {
         presence: presence(desired, Some(pod), is_marked),
         marks: PodMarks {
-            serving: has_label(pod, marks::SERVING_LABEL, "true"),
-            secret: annotation(marks::SECRET).cloned(),
+            serving: has_label(pod, SERVING_LABEL, "true"),
+            secret: annotation(SECRET_ANNOTATION).cloned(),
         },
         requests: Requests {
-            restart: annotation(requests::RESTART).is_some(),
-            lead: annotation(requests::LEAD).is_some(),
-            defragment: annotation(requests::DEFRAGMENT).is_some(),
+            restart: annotation(RESTART_REQUEST).is_some(),
+            lead: annotation(LEAD_REQUEST).is_some(),
+            defragment: annotation(DEFRAGMENT_REQUEST).is_some(),
         },
         state: state(pod),
         created,
@@ -79,11 +82,11 @@ fn summarise(desired: &Desired, wanted: &PodInputs, pod: &Pod) -> MemberPod {
             .map(|time| time.0.as_second()),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
         claim: pod_state::claim(pod, "data").unwrap_or_default().to_owned(),
-        volume_bytes: annotation(marks::SIZE).and_then(|bytes| bytes.parse().ok()),
+        volume_bytes: annotation(VOLUME_SIZE_ANNOTATION).and_then(|bytes| bytes.parse().ok()),
         image: pod_state::container(pod, STORE_CONTAINER)
             .and_then(|c| c.image.clone())
             .unwrap_or_default(),
-        transport: annotation(marks::TRANSPORT)
+        transport: annotation(TRANSPORT_ANNOTATION)
             .and_then(|name| Transport::parse(name))
             .unwrap_or_default(),
         inputs,

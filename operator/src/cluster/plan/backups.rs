@@ -9,12 +9,12 @@ use kube::ResourceExt;
 
 use super::{Step, diagnose, is_outdated};
 use crate::clock::is_in_future;
-use crate::cluster::build::backup::SCHEDULED_LABEL;
 use crate::cluster::build::backup_file::BackupFile;
-use crate::cluster::build::{CLUSTER_UID_LABEL, hash};
+use crate::cluster::build::hash;
 use crate::cluster::view::{MemberPod, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
 use crate::crd::StoreBackup;
+use crate::crd::labels::{CLUSTER_UID_LABEL, SCHEDULED_LABEL};
 use crate::objects::{has_label, is_terminating};
 use crate::store::{AlarmType, MemberReport};
 

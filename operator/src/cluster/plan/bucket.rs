@@ -12,11 +12,12 @@ use kube::ResourceExt;
 
 use super::{Step, blocker};
 use crate::agent::VERSIONED;
+use crate::cluster::build::hash;
 use crate::cluster::build::helper::Helper;
-use crate::cluster::build::{HASH_ANNOTATION, hash};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
 use crate::crd::BucketCheck;
+use crate::crd::labels::HASH_ANNOTATION;
 use crate::pod_state;
 
 /// Time after which a pod without a result counts as a failed test.

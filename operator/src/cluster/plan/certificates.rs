@@ -12,13 +12,13 @@
 
 use super::{Next, Step, blocker, repair, roll, shrink, transport};
 use crate::clock;
-use crate::cluster::build::secret::RESTART_CLIENTS;
 use crate::cluster::desired::Source;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::view::{
     Authority, Cause, Clients, Expiry, Leaf, Presence, Response, Slot, Supply, Transport, View,
 };
 use crate::cluster::wait::{Reason, Wait};
+use crate::crd::labels::RESTART_CLIENTS_ANNOTATION;
 use crate::store::Group;
 
 /// A certificate that expires this soon is replaced without waiting for members to trust the next.
@@ -163,7 +163,7 @@ pub fn authority_lost(view: &View) -> Option<Wait> {
         Reason::AuthorityLost.because(format!(
             "Secrets were lost, so members have certificates of a new authority, and clients lose \
              each member at its next restart: restart the clients to load the new ca.crt, then \
-             run `kubectl annotate secret {secret} {RESTART_CLIENTS}-`; \
+             run `kubectl annotate secret {secret} {RESTART_CLIENTS_ANNOTATION}-`; \
              no member is updated until then"
         ))
     })

@@ -4,10 +4,10 @@ use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
 use super::{Step, backups, blocker, grow, repair};
-use crate::cluster::build::marks::OTHER_CLUSTER;
 use crate::cluster::desired::names::ordinal_of;
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
+use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
 use crate::store::{AlarmType, Group};
 
 /// A problem of the store as a whole.
@@ -108,7 +108,8 @@ fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
     if let Some(other) = view.other_cluster(slot) {
         return Some(Reason::WrongCluster.wait(format!(
             "cluster ID mismatch: {} reports {other:x}, expected {:x}, and is kept stopped; \
-             put its own data back and run `kubectl annotate pvc {} {OTHER_CLUSTER}-`, or {}",
+             put its own data back and run \
+             `kubectl annotate pvc {} {OTHER_CLUSTER_ANNOTATION}-`, or {}",
             view.name(slot),
             view.cluster_id()?,
             slot.volume.as_ref()?.name,

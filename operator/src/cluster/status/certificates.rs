@@ -1,11 +1,11 @@
 //! Computes the conditions that tell a person about certificates. They are present only while true.
 
 use crate::clock;
-use crate::cluster::build::secret::RESTART_CLIENTS;
 use crate::cluster::plan::{authority_lost, expiry_message, switch_time};
 use crate::cluster::view::{Clients, Presence, View};
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{ConditionState, Status, reason};
+use crate::crd::labels::RESTART_CLIENTS_ANNOTATION;
 
 /// The problem of a store whose clients are locked out.
 pub(super) fn lost(view: &View) -> Option<ConditionState> {
@@ -34,7 +34,7 @@ pub(super) fn client_restart_needed(view: &View) -> Option<ConditionState> {
     let message = format!(
         "the store's authority changes at {}: before then, restart the clients that read ca.crt \
          only at startup, such as kube-apiserver, and then run \
-         `kubectl annotate secret {} {RESTART_CLIENTS}-`",
+         `kubectl annotate secret {} {RESTART_CLIENTS_ANNOTATION}-`",
         clock::at(deadline).0,
         view.desired.authority_secret()
     );

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
-use super::{FINALIZER, read_cluster, read_others};
+use super::{read_cluster, read_others};
 use crate::backup::build::{
     Inherited, REMOVE_CONTAINER, REMOVE_DEADLINE_SECS, build_remove_pod, remove_pod_names, removes,
 };
@@ -21,7 +21,7 @@ use crate::cluster::build::MANAGED_BY_LABEL;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::controller::Context;
-use crate::crd::requests::DELETE_FILE;
+use crate::crd::labels::{BACKUP_FINALIZER, DELETE_FILE_REQUEST};
 use crate::crd::{BackupLocation, StoreBackup};
 use crate::objects::{MANAGER, Objects, RequestError, is_owned_by, is_terminating};
 use crate::{clock, pod_state};
@@ -127,7 +127,7 @@ fn give_up(file: &BackupFile, why: &str) -> Removal {
 fn is_requested(backup: &StoreBackup) -> bool {
     backup
         .annotations()
-        .get(DELETE_FILE)
+        .get(DELETE_FILE_REQUEST)
         .is_some_and(|value| value == "true")
 }
 
@@ -185,7 +185,10 @@ async fn is_queued(
     let is_ahead = |other: &StoreBackup| {
         let location = other.status.as_ref().and_then(|s| s.location.as_ref());
         is_terminating(other)
-            && other.finalizers().iter().any(|name| name == FINALIZER)
+            && other
+                .finalizers()
+                .iter()
+                .any(|name| name == BACKUP_FINALIZER)
             && location.is_some_and(|location| location.claim_name == *claim_name)
             && place(other) < place(backup)
     };

@@ -21,15 +21,13 @@ use crate::backup::plan::{self, BackupStep, View};
 use crate::backup::{record, status};
 use crate::clock;
 use crate::cluster::apply::create_helper;
-use crate::cluster::build::CLUSTER_LABEL;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::desired::Desired;
 use crate::cluster::validate::validate;
+use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_LABEL, RECORD_ANNOTATION};
 use crate::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, RequestError, has_label, is_terminating};
 
-/// Blocks the deletion of a StoreBackup until its file is removed or kept.
-pub const FINALIZER: &str = "ballast.dev/backup";
 /// How often a successful backup looks whether the check of its file is due.
 const FINISHED_REQUEUE: Duration = Duration::from_mins(5);
 
@@ -86,15 +84,14 @@ async fn adopt(objects: &Objects<'_>, backup: &StoreBackup) -> Result<bool, Requ
         return Ok(true);
     }
     if let Some(record) = record::update(backup) {
-        let change =
-            json!({ "metadata": { "annotations": { record::RECORD_ANNOTATION: record } } });
+        let change = json!({ "metadata": { "annotations": { RECORD_ANNOTATION: record } } });
         objects
             .patch::<StoreBackup>(&backup.metadata, change)
             .await?;
         return Ok(true);
     }
     objects
-        .set_finalizer::<StoreBackup>(&backup.metadata, FINALIZER, true)
+        .set_finalizer::<StoreBackup>(&backup.metadata, BACKUP_FINALIZER, true)
         .await
 }
 
@@ -111,7 +108,11 @@ async fn remove(
     parsed: Result<StoreBackup, String>,
     ctx: &Context,
 ) -> Result<Action, RequestError> {
-    if !live.finalizers().iter().any(|name| name == FINALIZER) {
+    if !live
+        .finalizers()
+        .iter()
+        .any(|name| name == BACKUP_FINALIZER)
+    {
         return Ok(Action::await_change());
     }
     let about = live.object_ref(&ApiResource::erase::<StoreBackup>(&()));
@@ -145,7 +146,7 @@ async fn remove(
         }
     }
     objects
-        .set_finalizer::<StoreBackup>(&live.metadata, FINALIZER, false)
+        .set_finalizer::<StoreBackup>(&live.metadata, BACKUP_FINALIZER, false)
         .await?;
     Ok(Action::await_change())
 }

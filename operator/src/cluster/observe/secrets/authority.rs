@@ -10,6 +10,10 @@ use crate::cluster::desired::names::Holder;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Authority, Cause, View};
 use crate::crd::Trust;
+use crate::crd::labels::{
+    AUTHORITY_GENERATION_ANNOTATION, AUTHORITY_SINCE_ANNOTATION, AUTHORITY_SOURCE_ANNOTATION,
+    PREVIOUS_UNTIL_ANNOTATION, RESTART_CLIENTS_ANNOTATION, TRUST_ANNOTATION,
+};
 use crate::tls::{self, Chain, Link};
 
 impl Secrets {
@@ -30,7 +34,7 @@ impl Secrets {
         let is_issuer = desired.tls.source == Source::Operator;
         let offered = self.merge_offers(|offer| &offer.files.trust);
         let narrow = self.merge_offers(Offer::issuer);
-        let generation = annotation::<i32>(own, secret::GENERATION);
+        let generation = annotation::<i32>(own, AUTHORITY_GENERATION_ANNOTATION);
         let has_generation = generation == Some(desired.tls.authority_generation);
         if !is_issuer {
             self.trusts_root = self.keeps_root(view, own, &offered);
@@ -58,7 +62,7 @@ impl Secrets {
                 !tls::includes(&tls::merge([self.in_use.as_str(), &self.roots]), needed)
             }
         };
-        let source = annotation::<String>(own, secret::SOURCE);
+        let source = annotation::<String>(own, AUTHORITY_SOURCE_ANNOTATION);
         let cause = if source.is_some_and(|source| source != source_hash(desired))
             || (is_issuer && own.is_some() && !has_generation && recovered.is_none())
         {
@@ -92,12 +96,12 @@ impl Secrets {
             unknown: desired.tls.source != Source::Operator && self.signers.is_empty(),
             unlabelled: own.is_some_and(|own| !self.has_metadata(view, own)),
             trust: tls::digest(trust),
-            extended_at: annotation(own, secret::SINCE).unwrap_or(0),
+            extended_at: annotation(own, AUTHORITY_SINCE_ANNOTATION).unwrap_or(0),
             overlapping: *trust != self.signers,
             not_after: (ends.map(|link| link.not_after).min())
                 .or(signers.first().map(|link| link.not_after)),
-            clients: annotation(own, secret::RESTART_CLIENTS),
-            previous_until: annotation(own, secret::PREVIOUS_UNTIL),
+            clients: annotation(own, RESTART_CLIENTS_ANNOTATION),
+            previous_until: annotation(own, PREVIOUS_UNTIL_ANNOTATION),
             previous_has_ended: previous.all(|link| link.not_after <= view.now),
             ..Authority::default()
         }
@@ -133,7 +137,7 @@ impl Secrets {
         if let Some(trust) = view.desired.tls.trust {
             return trust == Trust::Root;
         }
-        if let Some(recorded) = annotation::<String>(own, secret::TRUST) {
+        if let Some(recorded) = annotation::<String>(own, TRUST_ANNOTATION) {
             return recorded == secret::TRUST_ROOT;
         }
         let has_other_issuer = own.is_some() && self.authority.key.is_empty();

@@ -13,14 +13,16 @@ use self::supply::{Offer, source_name};
 use super::complete;
 use crate::cluster::build::hash;
 use crate::cluster::build::neighbours::is_kept_from_pruning;
-use crate::cluster::build::secret::{
-    self, credentials, holder_data, issued_name, source_hash, subject,
-};
+use crate::cluster::build::secret::{credentials, holder_data, issued_name, source_hash, subject};
 use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::{Desired, Source};
 use crate::cluster::ownership::{has_metadata, is_namesake, is_ours, presence};
 use crate::cluster::view::{Certificates, Leaf, Supply, View};
 use crate::crd::WhenDeleted;
+use crate::crd::labels::{
+    AUTHORITY_ANNOTATION, AUTHORITY_SINCE_ANNOTATION, AUTHORITY_SOURCE_ANNOTATION,
+    SUBJECT_ANNOTATION,
+};
 use crate::objects::{Objects, RequestError, is_owned_by, is_terminating};
 use crate::tls::{self, Chain, Credentials};
 
@@ -71,7 +73,8 @@ impl Secrets {
         complete(objects, &mut self.found, names).await?;
         let own = self.own(desired, &desired.authority_secret());
         let source_has_changed = own.is_some()
-            && (!uses_tls || annotation(own, secret::SOURCE) != Some(source_hash(desired)));
+            && (!uses_tls
+                || annotation(own, AUTHORITY_SOURCE_ANNOTATION) != Some(source_hash(desired)));
         let mut surplus = Vec::new();
         if source_has_changed && !(uses_tls && matches!(desired.tls.source, Source::CertManager(_)))
         {
@@ -178,12 +181,13 @@ impl Secrets {
                 return !self.is_supplied(holder, &held);
             }
             view.now >= validity.renew_at
-                || annotation(own, secret::SUBJECT) != Some(hash(&subject(desired, holder)))
+                || annotation(own, SUBJECT_ANNOTATION) != Some(hash(&subject(desired, holder)))
         });
         if chain.is_some() && !self.roots.is_empty() {
             chain = Chain::of(&held.certificate, &format!("{}{}", self.in_use, self.roots));
         }
-        let has_switched = annotation(own, secret::AUTHORITY) == Some(tls::digest(&self.signers));
+        let has_switched =
+            annotation(own, AUTHORITY_ANNOTATION) == Some(tls::digest(&self.signers));
         Leaf {
             presence: presence(desired, self.found.get(&name), |secret| {
                 self.has_metadata(view, secret)
@@ -192,7 +196,7 @@ impl Secrets {
             certificate: validity.map(|_| tls::digest(&held.certificate)),
             not_after: chain.map(|chain| chain.first_to_end().not_after),
             due,
-            switched_at: annotation(own, secret::SINCE).filter(|_| has_switched),
+            switched_at: annotation(own, AUTHORITY_SINCE_ANNOTATION).filter(|_| has_switched),
             supply,
         }
     }

@@ -1,0 +1,108 @@
+//! Defines every label, annotation and finalizer under `ballast.dev/`.
+//!
+//! They are stored data: every later release must understand them. A test requires that
+//! `docs/reference/operator.md` names each.
+
+// Labels.
+
+/// On every object of a store, and on its StoreBackups: the name of the StoreCluster.
+pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
+/// On the objects of a store: the UID of the StoreCluster. Unlike its name, it is never reused.
+pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
+/// On the pod of a voter that may serve clients.
+pub const SERVING_LABEL: &str = "ballast.dev/serving";
+/// On a scheduled StoreBackup. Retention counts these.
+pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
+
+// Finalizers.
+
+/// Blocks the deletion of a StoreCluster until its pods are gone and a retained claim has no owner.
+pub const CLUSTER_FINALIZER: &str = "ballast.dev/cluster";
+/// Blocks the deletion of a StoreBackup until its file is removed or kept.
+pub const BACKUP_FINALIZER: &str = "ballast.dev/backup";
+
+// Annotations by which a user requests an action. `kubectl ballast` sets those for members, whose
+// values are ignored. The operator acts when that is safe for the quorum, and the annotation then
+// disappears.
+
+/// On a member's pod: replace the pod.
+pub const RESTART_REQUEST: &str = "ballast.dev/restart";
+/// On a member's pod: make this member the leader.
+pub const LEAD_REQUEST: &str = "ballast.dev/lead";
+/// On a member's pod: defragment this member, whatever the thresholds.
+pub const DEFRAGMENT_REQUEST: &str = "ballast.dev/defragment";
+/// On a member's claim: remove this member, and add a new one with an empty volume.
+pub const REPLACE_REQUEST: &str = "ballast.dev/replace";
+/// On a StoreBackup, with the value `true`: remove its file when the object is deleted.
+pub const DELETE_FILE_REQUEST: &str = "ballast.dev/delete-file";
+/// On a new StoreBackup: read the member that the value names, even if it has no quorum.
+pub const WITHOUT_QUORUM_REQUEST: &str = "ballast.dev/without-quorum";
+
+// Annotations of members' pods and claims.
+
+/// On a pod or a claim: the hash of the settings whose change replaces the pod.
+pub const INPUTS_ANNOTATION: &str = "ballast.dev/inputs";
+/// On a pod or a claim: whether the member accepts `plain` text, `tls` or `both`.
+pub const TRANSPORT_ANNOTATION: &str = "ballast.dev/transport";
+/// In bytes. On a pod: the size of its claim then. On a claim: the largest `storage.size` it had.
+pub const VOLUME_SIZE_ANNOTATION: &str = "ballast.dev/volume-size";
+/// On a pod: its `--initial-cluster-state`.
+pub const CLUSTER_STATE_ANNOTATION: &str = "ballast.dev/cluster-state";
+/// On a pod: the hash of the settings whose change a check pod must try first.
+pub const CHECKED_INPUTS_ANNOTATION: &str = "ballast.dev/checked-inputs";
+/// On a pod: changes with the member's Secret, which makes the kubelet refresh its files at once.
+pub const SECRET_ANNOTATION: &str = "ballast.dev/secret";
+/// On a pod: the operator has set cluster-autoscaler's `safe-to-evict`, and so may remove it.
+pub const EVICTABLE_ANNOTATION: &str = "ballast.dev/evictable";
+/// On a claim: the cluster ID of its data, hexadecimal.
+pub const CLUSTER_ID_ANNOTATION: &str = "ballast.dev/cluster-id";
+/// On a claim: the ID of its member, hexadecimal. It never changes.
+pub const MEMBER_ID_ANNOTATION: &str = "ballast.dev/member-id";
+/// On a claim: whether its member is a learner.
+pub const LEARNER_ANNOTATION: &str = "ballast.dev/learner";
+/// On a claim: `storage.storageClassName` when the claim was first annotated.
+pub const STORAGE_CLASS_ANNOTATION: &str = "ballast.dev/storage-class";
+/// On a learner's claim: `<time>/<applied index>` of when it was last seen to advance.
+pub const PROGRESS_ANNOTATION: &str = "ballast.dev/progress";
+/// On the retained claim of a former member: since when it is retained.
+pub const RETIRED_ANNOTATION: &str = "ballast.dev/retired";
+/// On a claim: its member reported this cluster ID, which is not the store's. The user removes it.
+pub const OTHER_CLUSTER_ANNOTATION: &str = "ballast.dev/other-cluster";
+/// On a claim: the backup from which the store was restored, as `bootstrap.restore` names it.
+pub const RESTORED_FROM_ANNOTATION: &str = "ballast.dev/restored-from";
+/// On a claim: the UID of the StoreCluster for which it was restored.
+pub const RESTORED_FOR_ANNOTATION: &str = "ballast.dev/restored-for";
+/// On the restore pod, and then on the claim: the backup's revision.
+pub const RESTORED_REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
+
+// Annotations of Secrets. A holder is a member, a client, the operator or the backup pods.
+
+/// On the authority's Secret: the `authorityGeneration` of its key.
+pub const AUTHORITY_GENERATION_ANNOTATION: &str = "ballast.dev/authority-generation";
+/// On the authority's Secret: the hash of the fields of the spec that its authorities are for.
+pub const AUTHORITY_SOURCE_ANNOTATION: &str = "ballast.dev/authority-source";
+/// On the authority's Secret: whether members trust the `Issuer` or the `Root`.
+pub const TRUST_ANNOTATION: &str = "ballast.dev/trust";
+/// On the authority's Secret: the end of the members' certificates of the previous authority.
+pub const PREVIOUS_UNTIL_ANNOTATION: &str = "ballast.dev/previous-until";
+/// On the authority's Secret: why clients must restart. The user removes it when they have.
+pub const RESTART_CLIENTS_ANNOTATION: &str = "ballast.dev/restart-clients";
+/// On any Secret of a store: when it got its current authority, in seconds since the epoch.
+pub const AUTHORITY_SINCE_ANNOTATION: &str = "ballast.dev/authority-since";
+/// On a holder's Secret: the digest of the authority that signed its certificate.
+pub const AUTHORITY_ANNOTATION: &str = "ballast.dev/authority";
+/// On a holder's Secret: the hash of the names and the lifetime that its certificate was to have.
+pub const SUBJECT_ANNOTATION: &str = "ballast.dev/subject";
+
+// Annotations of other objects.
+
+/// On a Service or a helper pod: the hash of the object as built. With another it is out of date.
+pub const HASH_ANNOTATION: &str = "ballast.dev/spec-hash";
+/// On a backup pod: the member that it reads from.
+pub const SOURCE_MEMBER_ANNOTATION: &str = "ballast.dev/source-member";
+/// On a StoreBackup: the time for which it was scheduled.
+pub const SCHEDULED_AT_ANNOTATION: &str = "ballast.dev/scheduled-at";
+/// On a StoreBackup: a copy of its status as JSON, which outlasts a restore by Velero.
+pub const RECORD_ANNOTATION: &str = "ballast.dev/record";
+/// On a CRD: the release that generated it.
+pub const RELEASE_ANNOTATION: &str = "ballast.dev/release";
