@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ballast_api::ClusterId;
 use ballast_api::etcdserverpb::MemberListRequest;
 use ballast_api::etcdserverpb::cluster_client::ClusterClient;
 use clap::Args;
@@ -20,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Args)]
 pub(super) struct SourceArgs {
     /// The store's cluster ID, hexadecimal. Without it the member is not checked.
-    #[arg(long, value_parser = |hex: &str| u64::from_str_radix(hex, 16))]
-    cluster_id: Option<u64>,
+    #[arg(long, value_parser = |hex: &str| u64::from_str_radix(hex, 16).map(ClusterId))]
+    cluster_id: Option<ClusterId>,
     /// Accept a member that cannot reach a quorum.
     #[arg(long, requires = "cluster_id")]
     without_quorum: bool,
@@ -39,7 +40,7 @@ impl SourceArgs {
         };
         let why = match self.ask(endpoint) {
             Ok(found) if found == wanted => return Ok(()),
-            Ok(found) => format!("its cluster ID is {found:x}, expected {wanted:x}"),
+            Ok(found) => format!("its cluster ID is {found}, expected {wanted}"),
             Err(error) => match error.downcast_ref::<tonic::Status>() {
                 Some(status) if error.chain().count() == 1 => {
                     format!("it cannot confirm its data: {}", status.message())
@@ -52,7 +53,7 @@ impl SourceArgs {
     }
 
     /// The member's cluster ID.
-    fn ask(&self, endpoint: &str) -> anyhow::Result<u64> {
+    fn ask(&self, endpoint: &str) -> anyhow::Result<ClusterId> {
         let mut endpoint = Endpoint::from_shared(endpoint.to_owned())?;
         if let Some(folder) = &self.tls {
             endpoint = endpoint.tls_config(tls_config(folder)?)?;
@@ -66,7 +67,8 @@ impl SourceArgs {
             let list = tokio::time::timeout(TIMEOUT, client.member_list(request))
                 .await
                 .map_err(|_| anyhow::anyhow!("no response within {TIMEOUT:?}"))??;
-            Ok(list.into_inner().header.unwrap_or_default().cluster_id)
+            let header = list.into_inner().header.unwrap_or_default();
+            Ok(ClusterId(header.cluster_id))
         })
     }
 }

@@ -28,7 +28,7 @@ use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, is_terminating};
 use crate::quantity::human;
-use crate::store::StoreError;
+use crate::store::{MemberReport, StoreError};
 
 const KIND: &str = "StoreCluster";
 
@@ -138,8 +138,11 @@ async fn pass(
     ctx.memory.save(namespace, name, memory.clone());
 
     let new = status::compute(view, &decision, done, &memory.attempts);
-    ctx.metrics
-        .observed([namespace, name], &new, view.largest());
+    ctx.metrics.observed(
+        [namespace, name],
+        &new,
+        view.largest().map(MemberReport::sizes),
+    );
     objects
         .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
         .await

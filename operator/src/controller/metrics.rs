@@ -9,8 +9,7 @@ use prometheus::{
 
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED, DEGRADED, READY};
-use crate::crd::{StoreClusterStatus, role};
-use crate::store::MemberReport;
+use crate::crd::{StoreClusterStatus, StoreSizes, role};
 
 /// Every metric of the operator.
 pub struct Metrics {
@@ -128,12 +127,12 @@ impl Metrics {
         self.steps.with_label_values(&[name]).inc();
     }
 
-    /// Updates the gauges of one store. `largest` is the member with the largest database.
+    /// Updates the gauges of one store. `largest` has the exact sizes of its largest database.
     pub fn observed(
         &self,
         labels: [&str; 2],
         status: &StoreClusterStatus,
-        largest: Option<&MemberReport>,
+        largest: Option<StoreSizes>,
     ) {
         let set = |gauge: &IntGaugeVec, value: i64| gauge.with_label_values(&labels).set(value);
         let is = |type_| i64::from(conditions::is_true(&status.conditions, type_));
@@ -151,10 +150,10 @@ impl Metrics {
             if hibernated { 0 } else { voters.count() as i64 },
         );
         set(&self.ready_voters, status.ready_replicas.into());
-        if let Some(report) = largest {
-            set(&self.db_size, report.db_size);
-            set(&self.db_in_use, report.db_size_in_use);
-            set(&self.quota, report.quota);
+        if let Some(sizes) = largest {
+            set(&self.db_size, sizes.db_size);
+            set(&self.db_in_use, sizes.db_size_in_use);
+            set(&self.quota, sizes.quota);
             set(
                 &self.no_space,
                 status.alarms.iter().any(|alarm| alarm == "NOSPACE").into(),
@@ -231,7 +230,7 @@ mod tests {
         metrics.observed(
             ["ns", "a"],
             &StoreClusterStatus::default(),
-            Some(&MemberReport::default()),
+            Some(StoreSizes::default()),
         );
         assert!(metrics.render().contains("ballast_operator_cluster_ready"));
         metrics.forget("ns", "a");

@@ -33,7 +33,7 @@ impl Live {
                     .to_string()
                     .replace(&format!("{}: ", target.address), "")
             })?;
-            let id = format!("{:x}", report.cluster_id);
+            let id = report.cluster_id.to_string();
             if store
                 .status
                 .cluster_id

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ballast_api::error::Error;
-use ballast_api::etcdserverpb as pb;
 use ballast_api::supervision::status as metadata;
+use ballast_api::{ClusterId, MemberId, etcdserverpb as pb};
 use pb::alarm_request::AlarmAction;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
@@ -128,9 +128,9 @@ async fn status(channel: Channel) -> Result<MemberReport, Status> {
     let bytes = |key: &str| extra(key)?.parse().ok();
     let header = status.header.unwrap_or_default();
     Ok(MemberReport {
-        cluster_id: header.cluster_id,
-        id: header.member_id,
-        leader: status.leader,
+        cluster_id: ClusterId(header.cluster_id),
+        id: MemberId(header.member_id),
+        leader: MemberId::from_wire(status.leader),
         learner: status.is_learner,
         term: status.raft_term,
         applied: status.raft_applied_index,
@@ -165,16 +165,16 @@ async fn group(channel: Channel) -> Result<Group, Status> {
         .await?
         .into_inner();
     let members = list.members.into_iter().map(|member| Member {
-        id: member.id,
+        id: MemberId(member.id),
         peer_url: member.peer_ur_ls.into_iter().next().unwrap_or_default(),
         learner: member.is_learner,
     });
     let alarms = raised.alarms.iter().map(|alarm| Alarm {
-        member: alarm.member_id,
+        member: MemberId::from_wire(alarm.member_id),
         kind: alarm.alarm(),
     });
     Ok(Group {
-        cluster_id: list.header.unwrap_or_default().cluster_id,
+        cluster_id: ClusterId(list.header.unwrap_or_default().cluster_id),
         leader: status(channel).await?.leader,
         members: members.collect(),
         alarms: alarms.collect(),
@@ -192,24 +192,24 @@ async fn send(channel: Channel, change: Change) -> Result<(), Status> {
             };
             cluster.member_add(request).await?;
         }
-        Change::Promote(id) => {
+        Change::Promote(MemberId(id)) => {
             cluster
                 .member_promote(pb::MemberPromoteRequest { id })
                 .await?;
         }
-        Change::Remove(id) => {
+        Change::Remove(MemberId(id)) => {
             cluster
                 .member_remove(pb::MemberRemoveRequest { id })
                 .await?;
         }
         Change::SetPeerUrl { id, peer_url } => {
             let request = pb::MemberUpdateRequest {
-                id,
+                id: id.0,
                 peer_ur_ls: vec![peer_url],
             };
             cluster.member_update(request).await?;
         }
-        Change::MoveLeader(target_id) => {
+        Change::MoveLeader(MemberId(target_id)) => {
             maintenance
                 .move_leader(pb::MoveLeaderRequest { target_id })
                 .await?;
@@ -217,7 +217,7 @@ async fn send(channel: Channel, change: Change) -> Result<(), Status> {
         Change::Disarm(alarm) => {
             let request = pb::AlarmRequest {
                 action: AlarmAction::Deactivate.into(),
-                member_id: alarm.member,
+                member_id: MemberId::to_wire(alarm.member),
                 alarm: alarm.kind.into(),
             };
             maintenance.alarm(request).await?;

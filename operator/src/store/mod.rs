@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 pub use ballast_api::etcdserverpb::AlarmType;
+use ballast_api::{ClusterId, MemberId};
 pub use grpc::{GrpcStoreClient, root_cause};
 pub use pool::endpoint;
 pub use progress::Progress;
 
+use crate::crd::StoreSizes;
 use crate::tls::Credentials;
 
 /// How to reach one member. It is dialled by address, because DNS is late for a new pod.
@@ -41,12 +43,11 @@ pub enum StoreError {
 
 /// A member's response to Status. A member answers once it has caught up with a leader, and from
 /// then on also without a quorum.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberReport {
-    pub cluster_id: u64,
-    pub id: u64,
-    /// 0 if the member knows no leader.
-    pub leader: u64,
+    pub cluster_id: ClusterId,
+    pub id: MemberId,
+    pub leader: Option<MemberId>,
     pub learner: bool,
     pub term: u64,
     pub applied: u64,
@@ -72,10 +73,20 @@ pub struct MemberReport {
     pub trust: Option<String>,
 }
 
+impl MemberReport {
+    pub fn sizes(&self) -> StoreSizes {
+        StoreSizes {
+            db_size: self.db_size,
+            db_size_in_use: self.db_size_in_use,
+            quota: self.quota,
+        }
+    }
+}
+
 /// One entry of the member list.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    pub id: u64,
+    pub id: MemberId,
     pub peer_url: String,
     pub learner: bool,
 }
@@ -86,18 +97,18 @@ impl Member {
     }
 }
 
-/// A raised alarm. It may name a former member, or 0 for the whole cluster.
+/// A raised alarm. It may name a former member, or none if it concerns the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alarm {
-    pub member: u64,
+    pub member: Option<MemberId>,
     pub kind: AlarmType,
 }
 
 /// The state that a majority of the voters agrees on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    pub cluster_id: u64,
-    pub leader: u64,
+    pub cluster_id: ClusterId,
+    pub leader: Option<MemberId>,
     pub members: Vec<Member>,
     pub alarms: Vec<Alarm>,
 }
@@ -111,7 +122,7 @@ impl Group {
         self.members.iter().filter(|member| member.learner).count()
     }
 
-    pub fn member(&self, id: u64) -> Option<&Member> {
+    pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
@@ -126,14 +137,14 @@ pub enum Change {
     AddLearner {
         peer_url: String,
     },
-    Promote(u64),
-    Remove(u64),
+    Promote(MemberId),
+    Remove(MemberId),
     SetPeerUrl {
-        id: u64,
+        id: MemberId,
         peer_url: String,
     },
     /// Must be sent to the leader.
-    MoveLeader(u64),
+    MoveLeader(MemberId),
     Disarm(Alarm),
     Compact(i64),
 }

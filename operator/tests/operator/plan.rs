@@ -2,6 +2,7 @@
 
 use crate::support::fake_store::StoreReport;
 use crate::support::{CREATED, NOW, UID, answer, backup, desired, desired_with, healthy, report};
+use ballast_api::MemberId;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::Desired;
 use ballast_operator::cluster::memory::StrandedVolumes;
@@ -79,7 +80,7 @@ fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
 #[test]
 fn a_corrupt_single_member_is_only_reported() {
     let alarm = Alarm {
-        member: 1,
+        member: Some(MemberId(1)),
         kind: AlarmType::Corrupt,
     };
     let step = step(&desired(), |o| o.group.as_mut().unwrap().alarms.push(alarm));
@@ -93,7 +94,7 @@ fn set_sizes(view: &mut View, size: i64, in_use: i64, no_space: bool) {
         &StoreReport {
             db_size: size << 20,
             db_size_in_use: in_use << 20,
-            no_space_members: Vec::from_iter(no_space.then_some(1)),
+            no_space_members: Vec::from_iter(no_space.then_some(MemberId(1))),
             ..report()
         },
     );
@@ -354,7 +355,7 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
 #[test]
 fn a_replaced_member_gets_its_own_last_backup() {
     let mut view = healthy(&desired());
-    for id in [1, 2] {
+    for id in [1, 2].map(MemberId) {
         let slot = view.slot_mut(0);
         slot.member.as_mut().unwrap().id = id;
         let volume = slot.volume.as_mut().unwrap();

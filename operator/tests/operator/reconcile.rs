@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::{ClusterId, MemberId};
 use ballast_operator::controller::reconcile;
 use ballast_operator::crd::StoreCluster;
 use kube::core::DeserializeGuard;
@@ -262,7 +263,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
     let full = StoreReport {
         db_size: 1 << 30,
         db_size_in_use: 1 << 30,
-        no_space_members: vec![1],
+        no_space_members: vec![MemberId(1)],
         ..report()
     };
     world.store.set_report(Some(full));
@@ -285,7 +286,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
     );
 
     world.store.set_report(Some(StoreReport {
-        no_space_members: vec![1],
+        no_space_members: vec![MemberId(1)],
         ..report()
     }));
     world.settle().await;
@@ -297,7 +298,7 @@ async fn no_space_is_shown_while_it_lasts_and_lifted_when_there_is_room() {
 async fn an_alarm_that_a_former_member_raised_is_lifted_too() {
     let world = World::running(json!({})).await;
     world.store.set_report(Some(StoreReport {
-        no_space_members: vec![0x99, 1],
+        no_space_members: vec![MemberId(0x99), MemberId(1)],
         ..report()
     }));
     world.settle().await;
@@ -477,7 +478,7 @@ async fn the_wait_for_a_failing_pod_quotes_the_kubelet_or_the_last_log_line() {
 async fn a_member_of_another_cluster_is_reported_and_kept_stopped() {
     let world = World::running(json!({})).await;
     world.store.set_report(Some(StoreReport {
-        cluster_id: 0xdef,
+        cluster_id: ClusterId(0xdef),
         ..report()
     }));
     world.settle().await;

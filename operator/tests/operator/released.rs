@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::build::hash;
 use ballast_operator::cluster::build::secret::subject;
 use ballast_operator::cluster::desired::names::Holder;
@@ -81,7 +82,7 @@ async fn released_stores_are_taken_over_with_nothing_but_marks() {
         };
         world.store.state().members.clear();
         world.store.set_report(Some(StoreReport {
-            cluster_id: u64::from_str_radix(id, 16).unwrap(),
+            cluster_id: ClusterId(u64::from_str_radix(id, 16).unwrap()),
             ..report()
         }));
         let seen = Arc::new(serde_json::from_value(before.clone()).unwrap());
@@ -219,19 +220,19 @@ fn run_members(world: &World, store: &Value) {
     let status = &store["status"];
     let id = |value: &Value| u64::from_str_radix(text(value), 16).unwrap();
     world.store.set_report(Some(StoreReport {
-        cluster_id: id(&status["clusterID"]),
+        cluster_id: ClusterId(id(&status["clusterID"])),
         ..report()
     }));
     let members = status["members"].as_array().unwrap().iter();
     let mut state = world.store.state();
     state.members = members
         .map(|member| Member {
-            id: id(&member["id"]),
+            id: MemberId(id(&member["id"])),
             peer_url: text(&member["endpoint"]).replace(":2379", ":2380"),
             learner: false,
         })
         .collect();
-    state.leader = state.members[0].id;
+    state.leader = Some(state.members[0].id);
 }
 
 /// The dump holds no keys, so this writes the store's Secrets in the layout of its release.

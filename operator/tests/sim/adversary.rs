@@ -104,7 +104,7 @@ impl World {
             // The leader names a member only if a majority agrees on another hash.
             (Fault::Corrupt, Some(member)) if working >= 3 && self.raft.alarms.is_empty() => {
                 self.raft.alarms.push(Alarm {
-                    member,
+                    member: Some(member),
                     kind: AlarmType::Corrupt,
                 });
             }

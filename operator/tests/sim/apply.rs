@@ -128,7 +128,7 @@ impl World {
             Step::DisarmNoSpace => self.disarm_no_space(view)?,
             Step::DisarmCorrupt(id) => {
                 self.change(Change::Disarm(Alarm {
-                    member: *id,
+                    member: Some(*id),
                     kind: AlarmType::Corrupt,
                 }))?;
             }

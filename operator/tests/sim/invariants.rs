@@ -1,5 +1,6 @@
 //! Judges the operator by the model's true state, without the planner's idea of health or quorum.
 
+use ballast_api::MemberId;
 use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::plan::{Step, StopCause};
 use ballast_operator::cluster::view::{Transport, View};
@@ -250,7 +251,7 @@ impl World {
             other.ordinal != peer.ordinal && self.works(other) && self.intact_claim(other).is_some()
         };
         ensure(
-            peer.entry.id != self.raft.leader || !self.raft.voters().any(could_lead),
+            Some(peer.entry.id) != self.raft.leader || !self.raft.voters().any(could_lead),
             "the leader is disturbed without a handover",
         )
     }
@@ -260,7 +261,7 @@ impl World {
         self.record(ensure(is_first, "a second cluster is founded"));
     }
 
-    pub(crate) fn check_joining(&mut self, index: usize, id: u64) {
+    pub(crate) fn check_joining(&mut self, index: usize, id: MemberId) {
         let is_marked = self.claims[index].facts.marks.member_id == Some(id);
         self.record(ensure(
             is_marked,
@@ -286,7 +287,7 @@ impl World {
     pub(crate) fn check_status(&mut self) {
         let ready = conditions::is_true(&self.status.conditions, READY);
         self.record(ensure(
-            !ready || self.raft.leader != 0,
+            !ready || self.raft.leader.is_some(),
             "a store without a quorum is Ready",
         ));
     }

@@ -127,10 +127,12 @@ impl World {
         Response::Report(MemberReport {
             cluster_id: CLUSTER_ID,
             id: process.id,
-            leader: process.active_since.map_or(0, |_| self.raft.leader),
+            leader: process.active_since.and(self.raft.leader),
             learner: process.learner,
+            term: 0,
             applied: process.disk.applied,
             revision: self.raft.revision,
+            version: String::new(),
             db_size: self.raft.bytes_in_use() + process.disk.free,
             db_size_in_use: self.raft.bytes_in_use(),
             quota: pod.inputs.quota,
@@ -138,9 +140,10 @@ impl World {
             defragmenting: Some(process.defragments_until.is_some()),
             disk_full: process.is_full(),
             disk_free: Some(self.disk_free(pod)),
+            data_bytes: None,
+            data_limit: None,
             certificate: tls.then(|| pod.files.serial.to_string()),
             trust: tls.then(|| pod.files.trust.to_string()),
-            ..MemberReport::default()
         })
     }
 

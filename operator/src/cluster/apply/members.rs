@@ -1,5 +1,7 @@
 //! Applies the steps that call the store.
 
+use ballast_api::MemberId;
+
 use super::{Applied, Applier, ApplyError, required};
 use crate::clock;
 use crate::cluster::memory::{DefragmentationResult, StoreMemory};
@@ -9,7 +11,7 @@ use crate::crd::labels::DEFRAGMENT_REQUEST;
 use crate::store::{AlarmType, Change, MemberReport, StoreClient, StoreError, Target};
 
 impl Applier<'_> {
-    pub(super) fn id(&self, ordinal: u32) -> Result<u64, ApplyError> {
+    pub(super) fn id(&self, ordinal: u32) -> Result<MemberId, ApplyError> {
         Ok(required(self.slot(ordinal)?.member.as_ref())?.id)
     }
 

@@ -129,7 +129,7 @@ impl Applier<'_> {
             Step::Compact(revision) => self.change(Change::Compact(*revision)).await,
             Step::DisarmNoSpace => self.disarm_no_space().await,
             Step::DisarmCorrupt(id) => {
-                let (member, kind) = (*id, AlarmType::Corrupt);
+                let (member, kind) = (Some(*id), AlarmType::Corrupt);
                 self.change(Change::Disarm(Alarm { member, kind })).await
             }
 

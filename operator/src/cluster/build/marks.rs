@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ballast_api::{ClusterId, MemberId};
+
 use crate::cluster::view::{Transport, VolumeMarks};
 use crate::crd::labels::{
     CLUSTER_ID_ANNOTATION, INPUTS_ANNOTATION, LEARNER_ANNOTATION, MEMBER_ID_ANNOTATION,
@@ -10,10 +12,15 @@ use crate::crd::labels::{
 };
 
 pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
-    let hex = |id: u64| format!("{id:x}");
     present([
-        (CLUSTER_ID_ANNOTATION, marks.cluster_id.map(hex)),
-        (MEMBER_ID_ANNOTATION, marks.member_id.map(hex)),
+        (
+            CLUSTER_ID_ANNOTATION,
+            marks.cluster_id.map(|id| id.to_string()),
+        ),
+        (
+            MEMBER_ID_ANNOTATION,
+            marks.member_id.map(|id| id.to_string()),
+        ),
         (
             LEARNER_ANNOTATION,
             marks.member_id.map(|_| marks.learner.to_string()),
@@ -29,15 +36,18 @@ pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
         ),
         (STORAGE_CLASS_ANNOTATION, marks.class.clone()),
         (RESTORED_FROM_ANNOTATION, marks.restored_from.clone()),
-        (OTHER_CLUSTER_ANNOTATION, marks.other_cluster.map(hex)),
+        (
+            OTHER_CLUSTER_ANNOTATION,
+            marks.other_cluster.map(|id| id.to_string()),
+        ),
     ])
 }
 
 pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
     let hex = |key| u64::from_str_radix(annotations.get(key)?, 16).ok();
     VolumeMarks {
-        cluster_id: hex(CLUSTER_ID_ANNOTATION),
-        member_id: hex(MEMBER_ID_ANNOTATION),
+        cluster_id: hex(CLUSTER_ID_ANNOTATION).map(ClusterId),
+        member_id: hex(MEMBER_ID_ANNOTATION).map(MemberId),
         learner: annotations
             .get(LEARNER_ANNOTATION)
             .is_some_and(|value| value == "true"),
@@ -50,7 +60,7 @@ pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
             .and_then(|bytes| bytes.parse().ok()),
         class: annotations.get(STORAGE_CLASS_ANNOTATION).cloned(),
         restored_from: annotations.get(RESTORED_FROM_ANNOTATION).cloned(),
-        other_cluster: hex(OTHER_CLUSTER_ANNOTATION),
+        other_cluster: hex(OTHER_CLUSTER_ANNOTATION).map(ClusterId),
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) async fn observe(
     view: &mut View,
     live: &Live,
 ) -> Result<(), RequestError> {
-    let cluster_id = view.cluster_id().map(|id| format!("{id:x}"));
+    let cluster_id = view.cluster_id().map(|id| id.to_string());
     let (desired, backups) = (&view.desired, &mut view.backups);
     backups.all = objects
         .list(&format!("{CLUSTER_LABEL}={}", desired.name))

@@ -73,12 +73,13 @@ pub(super) fn low_disk_space(view: &View) -> Option<Step> {
 
 pub(super) fn corrupt(view: &View) -> Option<Step> {
     let group = view.group.as_ref()?;
-    // ID 0 means that no hash has a majority, so no removal has settled which data is right.
+    // An alarm names no member if no hash has a majority. No removal settles which data is right.
     group
         .alarms
         .iter()
-        .find(|a| a.kind == AlarmType::Corrupt && a.member != 0 && group.member(a.member).is_none())
-        .map(|alarm| Step::DisarmCorrupt(alarm.member))
+        .filter(|alarm| alarm.kind == AlarmType::Corrupt)
+        .find_map(|alarm| alarm.member.filter(|id| group.member(*id).is_none()))
+        .map(Step::DisarmCorrupt)
 }
 
 /// Whether `size` stays clear of `quota`.

@@ -69,7 +69,11 @@ fn save_from_deleted_claims(view: &View) -> Option<Step> {
     serving(view).filter(|_| view.voters().all(Slot::volume_is_terminating))?;
     // The members that replace these may lose their claims too, and then need a new backup.
     let member = view.voters().filter_map(Slot::marked_id).min();
-    let name = next_rescue(view, "last", hash(&(&view.desired.uid, member)))?;
+    let name = next_rescue(
+        view,
+        "last",
+        hash(&(&view.desired.uid, member.map(|id| id.0))),
+    )?;
     Some(Step::CreateSafetyBackup { name })
 }
 
@@ -79,7 +83,7 @@ fn save_survivor(view: &View) -> Option<Step> {
     diagnose::store(view)?
         .as_wait()
         .filter(|wait| wait.reason == Reason::QuorumLost)?;
-    let data = hash(&(&view.desired.uid, report.id, report.applied));
+    let data = hash(&(&view.desired.uid, report.id.0, report.applied));
     let name = next_rescue(view, "saved", data)?;
     let ordinal = slot.ordinal;
     Some(Step::SaveSurvivor { name, ordinal })
@@ -214,7 +218,7 @@ pub fn expired_backups(view: &View) -> Vec<&StoreBackup> {
     let Some(spec) = &view.desired.backup else {
         return Vec::new();
     };
-    let cluster_id = view.cluster_id().map(|id| format!("{id:x}"));
+    let cluster_id = view.cluster_id().map(|id| id.to_string());
     let is_ours = |backup: &StoreBackup| {
         has_label(backup, CLUSTER_UID_LABEL, &view.desired.uid)
             || backup.is_of(&view.desired.uid, cluster_id.as_deref())

@@ -48,7 +48,7 @@ fn unknown_member(view: &View, group: &Group) -> Option<Step> {
             .all(|slot| slot.member.as_ref() != Some(m))
     })?;
     Some(Reason::UnknownMember.wait(format!(
-        "the member at {} was not added by the operator: remove it with `etcdctl member remove {:x}`",
+        "the member at {} was not added by the operator: remove it with `etcdctl member remove {}`",
         unknown.peer_url, unknown.id
     )))
 }
@@ -107,7 +107,7 @@ pub(super) fn member(view: &View, slot: &Slot) -> Option<Step> {
 fn data_problem(view: &View, slot: &Slot) -> Option<Step> {
     if let Some(other) = view.other_cluster(slot) {
         return Some(Reason::WrongCluster.wait(format!(
-            "cluster ID mismatch: {} reports {other:x}, expected {:x}, and is kept stopped; \
+            "cluster ID mismatch: {} reports {other}, expected {}, and is kept stopped; \
              put its own data back and run \
              `kubectl annotate pvc {} {OTHER_CLUSTER_ANNOTATION}-`, or {}",
             view.name(slot),
@@ -203,7 +203,7 @@ fn pod_problem(view: &View, slot: &Slot, pod: &MemberPod) -> Option<Step> {
         _ if slot.is_learner() && (slot.report().is_some() || slot.progress.is_some()) => {
             return None;
         }
-        (PodState::NotReady, Response::Report(report)) if overdue && report.leader == 0 => {
+        (PodState::NotReady, Response::Report(report)) if overdue && report.leader.is_none() => {
             down("cannot reach a leader")
         }
         (PodState::NotReady, Response::NotAsked | Response::Failed(_)) if overdue => {

@@ -75,7 +75,7 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
 pub(super) fn evidence(view: &View, slot: &Slot) -> Option<&'static str> {
     // The leader names a member only if a majority agrees on another hash.
     let corrupt = slot.member.as_ref().map(|m| Alarm {
-        member: m.id,
+        member: Some(m.id),
         kind: AlarmType::Corrupt,
     });
     if view

@@ -1,5 +1,7 @@
 //! The planner's output. A step's name is part of the API; a number in a step is an ordinal.
 
+use ballast_api::MemberId;
+
 use crate::cluster::build::helper::{Helper, RestoreSource};
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::Desired;
@@ -114,7 +116,7 @@ pub enum Step {
     Compact(i64),
     DisarmNoSpace,
     /// Disarms the alarm of the removed member with this ID.
-    DisarmCorrupt(u64),
+    DisarmCorrupt(MemberId),
 
     CreateBackupVolume,
     UpdateBackupVolume,
@@ -243,7 +245,7 @@ impl Step {
             Self::Defragment(n, cause) => format!("defragmenting {} ({cause:?})", name(n)),
             Self::Compact(revision) => format!("compacting to revision {revision} to end NOSPACE"),
             Self::DisarmNoSpace => "disarming NOSPACE: all members are below 90% of quota".into(),
-            Self::DisarmCorrupt(id) => format!("disarming CORRUPT of removed member {id:x}"),
+            Self::DisarmCorrupt(id) => format!("disarming CORRUPT of removed member {id}"),
             Self::CreateBackupVolume => "creating the backup volume".into(),
             Self::UpdateBackupVolume => "requesting a larger backup volume".into(),
             Self::CheckBucket => "testing access to the backup bucket".into(),

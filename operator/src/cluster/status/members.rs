@@ -1,5 +1,7 @@
 //! Computes the parts of the status that describe the group and its members.
 
+use ballast_api::MemberId;
+
 use crate::cluster::desired::names::ordinal_of;
 use crate::cluster::plan::{Step, is_outdated};
 use crate::cluster::view::{Defragmentation, Presence, Slot, View};
@@ -29,8 +31,8 @@ fn record_group(status: &mut StoreClusterStatus, view: &View, group: &Group) {
     // Recorded once. From then on a missing volume is `VolumeLost`, and another ID `WrongCluster`.
     status
         .cluster_id
-        .get_or_insert_with(|| format!("{:x}", group.cluster_id));
-    status.member_id = Some(format!("{:x}", group.leader));
+        .get_or_insert_with(|| group.cluster_id.to_string());
+    status.member_id = Some(format!("{:x}", MemberId::to_wire(group.leader)));
     status.alarms = alarms(group, |_| true);
     if let Some(pod) = view.leader().and_then(Slot::usable_pod) {
         status.image = Some(pod.image.clone());
@@ -71,7 +73,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
         .as_ref()
         .map(|member| member.id)
         .or(slot.marked_id());
-    let hex = id.map(|id| format!("{id:x}"));
+    let hex = id.map(|id| id.to_string());
     let mut earlier = view.last_status.members.iter();
     let earlier = earlier.find(|old| old.name == name && (old.id == hex || hex.is_none()));
     let earlier = earlier.cloned().unwrap_or_default();
@@ -99,7 +101,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
         ..earlier
     };
     if let Some(group) = &view.group {
-        status.alarms = alarms(group, |member| Some(member) == id);
+        status.alarms = alarms(group, |member| id.is_some() && member == id);
     }
     if let Some(report) = slot.report() {
         status.release.clone_from(&report.release);
@@ -113,7 +115,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
     status
 }
 
-fn alarms(group: &Group, concerns: impl Fn(u64) -> bool) -> Vec<String> {
+fn alarms(group: &Group, concerns: impl Fn(Option<MemberId>) -> bool) -> Vec<String> {
     [AlarmType::Nospace, AlarmType::Corrupt]
         .iter()
         .filter(|kind| {
@@ -127,11 +129,7 @@ fn alarms(group: &Group, concerns: impl Fn(u64) -> bool) -> Vec<String> {
 }
 
 fn refresh(recorded: &mut Option<StoreSizes>, report: &MemberReport) {
-    let sizes = StoreSizes {
-        db_size: report.db_size,
-        db_size_in_use: report.db_size_in_use,
-        quota: report.quota,
-    };
+    let sizes = report.sizes();
     if recorded.as_ref().is_none_or(|old| differs(old, &sizes)) {
         *recorded = Some(sizes);
     }

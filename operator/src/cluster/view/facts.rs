@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use ballast_api::{ClusterId, MemberId};
+
 use super::Transport;
 use crate::cluster::desired::names::Holder;
 
@@ -29,9 +31,9 @@ impl Presence {
 /// members be restarted while there is no quorum to ask.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeMarks {
-    pub cluster_id: Option<u64>,
+    pub cluster_id: Option<ClusterId>,
     /// Set before a joining member may write to the volume, and never changed.
-    pub member_id: Option<u64>,
+    pub member_id: Option<MemberId>,
     pub learner: bool,
     pub transport: Option<Transport>,
     /// Hash of the `PodInputs` that the member runs, or is being restarted to run.
@@ -43,7 +45,7 @@ pub struct VolumeMarks {
     /// The backup from which the store was restored, as `bootstrap.restore` names it.
     pub restored_from: Option<String>,
     /// The member on this volume reported this cluster ID, which was not the store's.
-    pub other_cluster: Option<u64>,
+    pub other_cluster: Option<ClusterId>,
 }
 
 /// A data claim.

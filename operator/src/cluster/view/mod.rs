@@ -13,6 +13,7 @@ mod transport;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ballast_api::ClusterId;
 pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
@@ -177,7 +178,7 @@ impl View {
                     .zip(slot.member.as_ref())
                     .is_some_and(|(report, member)| {
                         (report.cluster_id, report.id) == (group.cluster_id, member.id)
-                            && report.leader != 0
+                            && report.leader.is_some()
                             && !report.disk_full
                             && report.applied > 0
                             && report.applied + LAG_ENTRIES_MAX >= newest
@@ -188,9 +189,9 @@ impl View {
     /// The store's cluster ID, from the status or else from the claims. A restore takes the ID of
     /// volumes that an earlier store left only if that store came from the same backup: the
     /// manifest then describes this store's past, and the volumes hold newer data than the backup.
-    pub fn cluster_id(&self) -> Option<u64> {
+    pub fn cluster_id(&self) -> Option<ClusterId> {
         if let Some(recorded) = &self.last_status.cluster_id {
-            return u64::from_str_radix(recorded, 16).ok();
+            return u64::from_str_radix(recorded, 16).ok().map(ClusterId);
         }
         let source = self.desired.restore.as_ref().map(RestoreSpec::source_name);
         let is_adopted = |volume: &Volume| {
@@ -202,13 +203,13 @@ impl View {
             .find_map(|volume| volume.marks.cluster_id)
     }
 
-    pub fn is_our_cluster(&self, id: u64) -> bool {
+    pub fn is_our_cluster(&self, id: ClusterId) -> bool {
         self.cluster_id().is_none_or(|recorded| recorded == id)
     }
 
     /// The ID of another cluster whose data the slot's member has reported, now or before it was
     /// stopped for that.
-    pub fn other_cluster(&self, slot: &Slot) -> Option<u64> {
+    pub fn other_cluster(&self, slot: &Slot) -> Option<ClusterId> {
         let reported = slot.report().map(|report| report.cluster_id);
         let marked = || slot.volume.as_ref()?.marks.other_cluster;
         (reported.or_else(marked)).filter(|id| !self.is_our_cluster(*id))
@@ -233,9 +234,9 @@ impl View {
             .values()
             .filter_map(|slot| Some((slot, slot.report()?)))
             .filter(|(slot, report)| slot.marked_id().is_none_or(|id| id == report.id))
-            .filter(|(_, r)| !r.learner && r.leader != 0 && self.is_our_cluster(r.cluster_id))
+            .filter(|(_, r)| !r.learner && r.leader.is_some() && self.is_our_cluster(r.cluster_id))
             .collect();
-        voters.sort_by_key(|(_, r)| std::cmp::Reverse((r.term, r.leader == r.id)));
+        voters.sort_by_key(|(_, r)| std::cmp::Reverse((r.term, r.leader == Some(r.id))));
         voters.iter().map(|(slot, _)| slot.ordinal).collect()
     }
 
@@ -272,7 +273,7 @@ impl View {
         self.group
             .as_ref()
             .zip(slot.member.as_ref())
-            .is_some_and(|(g, m)| g.leader == m.id)
+            .is_some_and(|(g, m)| g.leader == Some(m.id))
     }
 
     pub fn leader(&self) -> Option<&Slot> {

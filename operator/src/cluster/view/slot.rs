@@ -1,5 +1,6 @@
 //! A slot: the volume, the pod and the member that share one ordinal.
 
+use ballast_api::MemberId;
 use ballast_api::supervision::exit;
 
 use super::{MemberPod, PodState, Presence, Volume};
@@ -7,6 +8,7 @@ use crate::store::{Group, Member, MemberReport, Progress};
 
 /// The result of asking a member for its status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "the usual response is a report")]
 pub enum Response {
     /// There is no running pod with an address.
     #[default]
@@ -112,7 +114,7 @@ impl Slot {
     }
 
     /// The member ID that is recorded on the claim.
-    pub fn marked_id(&self) -> Option<u64> {
+    pub fn marked_id(&self) -> Option<MemberId> {
         self.volume.as_ref()?.marks.member_id
     }
 

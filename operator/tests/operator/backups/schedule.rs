@@ -1,5 +1,6 @@
 //! Tests when backups start and expire, and what waits for them.
 
+use ballast_api::{ClusterId, MemberId};
 use ballast_operator::clock;
 use ballast_operator::cluster::build::backup::build_survivor_backup;
 use ballast_operator::cluster::plan::{Step, plan};
@@ -152,7 +153,7 @@ async fn a_roll_waits_neither_for_a_pod_that_does_not_run_nor_under_nospace() {
             world.store.set_report(Some(StoreReport {
                 db_size: 1 << 30,
                 db_size_in_use: 1 << 30,
-                no_space_members: vec![1],
+                no_space_members: vec![MemberId(1)],
                 ..report()
             }));
         }
@@ -199,7 +200,7 @@ async fn a_backup_pod_checks_the_cluster_and_is_not_evicted_to_save_cost() {
 /// A store of three in which `sample-0` has lost its volume and no member has a leader.
 async fn without_quorum(change: Value) -> World {
     let world = World::replicated(change).await;
-    world.store.state().leader = 0;
+    world.store.state().leader = None;
     world.kube.force_delete(PODS, "sample-0");
     world.kube.force_delete(CLAIMS, "data-sample-0");
     for pod in ["sample-1", "sample-2"] {
@@ -259,8 +260,8 @@ fn the_survivor_is_the_voter_of_this_cluster_that_has_applied_the_most() {
     for (ordinal, (applied, cluster_id)) in (0..).zip(answers) {
         view.slot_mut(ordinal).response = Response::Report(MemberReport {
             applied,
-            cluster_id,
-            ..report().of_member(ordinal.into(), 0)
+            cluster_id: ClusterId(cluster_id),
+            ..report().of_member(MemberId(ordinal.into()), None)
         });
         view.last_status.members.push(MemberStatus {
             name: view.desired.member_name(ordinal),

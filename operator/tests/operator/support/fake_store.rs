@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
+use ballast_api::{ClusterId, MemberId};
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::{PEER_PORT, url};
 use ballast_operator::store::{
@@ -19,31 +20,40 @@ use ballast_operator::tls::{self, Credentials};
 /// What all members report.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreReport {
-    pub(crate) cluster_id: u64,
+    pub(crate) cluster_id: ClusterId,
     pub(crate) db_size: i64,
     pub(crate) db_size_in_use: i64,
-    pub(crate) no_space_members: Vec<u64>,
+    pub(crate) no_space_members: Vec<MemberId>,
 }
 
 impl StoreReport {
-    pub(crate) fn of_member(&self, id: u64, leader: u64) -> MemberReport {
+    pub(crate) fn of_member(&self, id: MemberId, leader: Option<MemberId>) -> MemberReport {
         MemberReport {
             cluster_id: self.cluster_id,
             id,
             leader,
+            learner: false,
+            term: 0,
             applied: 10,
             revision: 7,
             version: "3.7.3".to_owned(),
             db_size: self.db_size,
             db_size_in_use: self.db_size_in_use,
             quota: 1 << 30,
-            ..MemberReport::default()
+            release: None,
+            defragmenting: None,
+            disk_full: false,
+            disk_free: None,
+            data_bytes: None,
+            data_limit: None,
+            certificate: None,
+            trust: None,
         }
     }
 
-    pub(crate) fn of_group(&self, members: Vec<Member>, leader: u64) -> Group {
+    pub(crate) fn of_group(&self, members: Vec<Member>, leader: Option<MemberId>) -> Group {
         let alarms = self.no_space_members.iter().map(|id| Alarm {
-            member: *id,
+            member: Some(*id),
             kind: AlarmType::Nospace,
         });
         Group {
@@ -62,7 +72,7 @@ pub(crate) struct State {
     last_id: u64,
     /// Empty until the first member is asked.
     pub(crate) members: Vec<Member>,
-    pub(crate) leader: u64,
+    pub(crate) leader: Option<MemberId>,
     /// The files that the member of each host has loaded.
     pub(crate) loaded: BTreeMap<String, Credentials>,
 }
@@ -122,13 +132,13 @@ impl State {
     fn add(&mut self, peer_url: String, learner: bool) {
         self.last_id += 1;
         self.members.push(Member {
-            id: self.last_id,
+            id: MemberId(self.last_id),
             peer_url,
             learner,
         });
     }
 
-    fn member(&mut self, id: u64) -> &mut Member {
+    fn member(&mut self, id: MemberId) -> &mut Member {
         self.members
             .iter_mut()
             .find(|member| member.id == id)
@@ -147,7 +157,7 @@ impl StoreClient for FakeStore {
                 url(target.credentials.is_some(), &target.host, PEER_PORT),
                 false,
             );
-            state.leader = state.last_id;
+            state.leader = Some(MemberId(state.last_id));
         }
         let loaded = state.loaded.get(&target.host);
         if let Some(own) = &target.credentials {
@@ -192,7 +202,7 @@ impl StoreClient for FakeStore {
             Change::Promote(id) => state.member(id).learner = false,
             Change::Remove(id) => state.members.retain(|member| member.id != id),
             Change::SetPeerUrl { id, peer_url } => state.member(id).peer_url = peer_url,
-            Change::MoveLeader(id) => state.leader = id,
+            Change::MoveLeader(id) => state.leader = Some(id),
             Change::Compact(_) => state.calls.push("compact"),
             Change::Disarm(alarm) => {
                 state.calls.push("disarm");
@@ -201,7 +211,7 @@ impl StoreClient for FakeStore {
                     .as_mut()
                     .unwrap()
                     .no_space_members
-                    .retain(|id| *id != alarm.member);
+                    .retain(|id| Some(*id) != alarm.member);
             }
         }
         Ok(())

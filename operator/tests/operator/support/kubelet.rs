@@ -83,7 +83,7 @@ impl World {
             .state()
             .members
             .iter()
-            .map(|member| member.id)
+            .map(|member| member.id.0)
             .collect()
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod world;
 
 use std::sync::Arc;
 
+use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::build::volume::build_backup_volume;
 use ballast_operator::cluster::desired::{Desired, Settings};
 use ballast_operator::cluster::validate::validate;
@@ -95,7 +96,7 @@ pub(crate) fn merge(into: &mut Value, change: Value) {
 /// The report of a healthy store: 200 MiB, nearly all of it live.
 pub(crate) fn report() -> StoreReport {
     StoreReport {
-        cluster_id: 0xabc,
+        cluster_id: ClusterId(0xabc),
         db_size: 200 << 20,
         db_size_in_use: 190 << 20,
         no_space_members: Vec::new(),
@@ -122,8 +123,8 @@ pub(crate) fn healthy(desired: &Desired) -> View {
         owned: true,
         requested: desired.storage_bytes,
         marks: VolumeMarks {
-            cluster_id: Some(0xabc),
-            member_id: Some(1),
+            cluster_id: Some(ClusterId(0xabc)),
+            member_id: Some(MemberId(1)),
             transport: Some(Transport::Plain),
             inputs: Some(view.inputs.clone()),
             size: Some(desired.storage_bytes),
@@ -148,13 +149,14 @@ pub(crate) fn healthy(desired: &Desired) -> View {
 
 /// Makes the view's single member answer with `report`.
 pub(crate) fn answer(view: &mut View, report: &StoreReport) {
+    let id = MemberId(1);
     let member = Member {
-        id: 1,
+        id,
         peer_url: view.desired.peer_url(0, false),
         learner: false,
     };
-    view.slot_mut(0).response = Response::Report(report.of_member(1, 1));
-    view.set_group(Some(report.of_group(vec![member], 1)));
+    view.slot_mut(0).response = Response::Report(report.of_member(id, Some(id)));
+    view.set_group(Some(report.of_group(vec![member], Some(id))));
 }
 
 /// A scheduled backup of the sample. `succeeded` is None for a running backup.

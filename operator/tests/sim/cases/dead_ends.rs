@@ -1,5 +1,6 @@
 //! Scenarios in which a store must not stay down, or refuse writes, without a way out.
 
+use ballast_api::ClusterId;
 use ballast_operator::cluster::view::Presence;
 use ballast_operator::crd::conditions::DEGRADED;
 use serde_json::{Value, json};
@@ -147,7 +148,7 @@ fn a_restore_onto_retained_volumes_first_advises_to_keep_their_data() {
 #[test]
 fn a_claim_of_another_cluster_gets_no_pod_while_there_is_no_quorum() {
     let mut world = store(3);
-    world.claims[1].facts.marks.cluster_id = Some(0xdead);
+    world.claims[1].facts.marks.cluster_id = Some(ClusterId(0xdead));
     world.operator.cut_off = true;
     for ordinal in 0..3 {
         world.inject(ordinal, Fault::DeletePod);

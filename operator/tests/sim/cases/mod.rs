@@ -7,6 +7,7 @@ mod maintenance;
 mod members;
 mod updates;
 
+use ballast_api::MemberId;
 use ballast_operator::cluster::plan::Step;
 use ballast_operator::crd::conditions;
 use serde_json::{Value, json};
@@ -52,7 +53,7 @@ impl World {
 
     #[track_caller]
     fn converge_without_outage(&mut self) {
-        let outage = self.run_until(|world| world.raft.leader == 0);
+        let outage = self.run_until(|world| world.raft.leader.is_none());
         self.assert(!outage);
         self.converge();
     }
@@ -93,7 +94,7 @@ impl World {
         named.map(|(time, _)| *time).collect()
     }
 
-    fn id(&self, ordinal: u32) -> u64 {
+    fn id(&self, ordinal: u32) -> MemberId {
         self.raft.at(ordinal).unwrap().entry.id
     }
 

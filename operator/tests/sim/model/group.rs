@@ -1,8 +1,9 @@
 //! Models the members: their identity, elections, replication and membership changes.
 //!
-//! The rules are those of `server/src/bootstrap.rs` and `server/src/rpc/members.rs`.
+//! The rules are those of the server's `bootstrap`, and of its handlers for changes of members.
 
 use ballast_api::supervision::exit;
+use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::view::Transport;
 use ballast_operator::store::{Alarm, AlarmType, Change, Member};
 use rand::prelude::*;
@@ -11,8 +12,8 @@ use super::kubelet::{Claim, Defect, Disk, Node, Pod};
 use super::{MIB, World};
 
 /// A founder derives both IDs from its flags, so founding again yields the same ones.
-pub(crate) const CLUSTER_ID: u64 = 0xc1;
-const FOUNDER_ID: u64 = 1;
+pub(crate) const CLUSTER_ID: ClusterId = ClusterId(0xc1);
+const FOUNDER_ID: MemberId = MemberId(1);
 pub(crate) const LOG_END: u64 = 200_000;
 const HEALTH_INTERVAL_SECS: i64 = 5;
 const LEARNERS_MAX: usize = 2;
@@ -26,8 +27,8 @@ const RESERVE_BYTES: i64 = 32 * MIB;
 #[derive(Clone, Default)]
 pub(crate) struct Raft {
     pub members: Vec<Peer>,
-    /// 0 without a quorum.
-    pub leader: u64,
+    /// None without a quorum.
+    pub leader: Option<MemberId>,
     pub alarms: Vec<Alarm>,
     pub revision: i64,
     /// Bytes of live data.
@@ -49,10 +50,10 @@ pub(crate) struct Peer {
 }
 
 /// A running member.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Process {
-    pub id: u64,
+    pub id: MemberId,
     pub learner: bool,
     /// Since when it has been in contact with a leader.
     pub active_since: Option<i64>,
@@ -78,7 +79,7 @@ impl Process {
 }
 
 impl Raft {
-    pub(crate) fn member(&self, id: u64) -> Option<&Peer> {
+    pub(crate) fn member(&self, id: MemberId) -> Option<&Peer> {
         self.members.iter().find(|peer| peer.entry.id == id)
     }
 
@@ -86,13 +87,17 @@ impl Raft {
         self.members.iter().find(|peer| peer.ordinal == ordinal)
     }
 
+    fn leading(&self) -> Option<&Peer> {
+        self.member(self.leader?)
+    }
+
     pub(crate) fn voters(&self) -> impl Iterator<Item = &Peer> {
         self.members.iter().filter(|peer| !peer.entry.learner)
     }
 
-    pub(crate) fn is_corrupt(&self, member: u64) -> bool {
+    pub(crate) fn is_corrupt(&self, id: MemberId) -> bool {
         self.alarms.contains(&Alarm {
-            member,
+            member: Some(id),
             kind: AlarmType::Corrupt,
         })
     }
@@ -104,7 +109,7 @@ impl Raft {
     pub(crate) fn raise_no_space(&mut self) {
         for peer in &self.members {
             let alarm = Alarm {
-                member: peer.entry.id,
+                member: Some(peer.entry.id),
                 kind: AlarmType::Nospace,
             };
             if !self.alarms.contains(&alarm) {
@@ -113,7 +118,7 @@ impl Raft {
         }
     }
 
-    fn member_mut(&mut self, id: u64) -> &mut Peer {
+    fn member_mut(&mut self, id: MemberId) -> &mut Peer {
         self.members
             .iter_mut()
             .find(|peer| peer.entry.id == id)
@@ -175,7 +180,13 @@ impl World {
         self.raft.member(id).ok_or(exit::REMOVED)?;
         Ok(Process {
             id,
-            ..Process::default()
+            learner: false,
+            active_since: None,
+            answers: false,
+            defragments_until: None,
+            disk: Disk::default(),
+            tls: false,
+            partitioned: false,
         })
     }
 
@@ -209,7 +220,7 @@ impl World {
         self.disk_free(pod) >= copy + RESERVE_BYTES
     }
 
-    fn join(&self, ordinal: u32, tls: bool, pod: &Pod) -> Result<u64, u8> {
+    fn join(&self, ordinal: u32, tls: bool, pod: &Pod) -> Result<MemberId, u8> {
         if pod.initial_cluster.len() == 1 {
             return Err(exit::DATA_LOST);
         }
@@ -232,7 +243,7 @@ impl World {
         }
     }
 
-    fn list(&mut self, id: u64, peer_url: String, learner: bool) {
+    fn list(&mut self, id: MemberId, peer_url: String, learner: bool) {
         let ordinal = self.desired.ordinal_of_url(&peer_url).unwrap();
         let entry = Member {
             id,
@@ -251,10 +262,7 @@ impl World {
         self.run_members(secs);
         self.elect();
         let now = self.clock.now;
-        let leader = self
-            .raft
-            .member(self.raft.leader)
-            .map(|peer| &self.pods[&peer.ordinal]);
+        let leader = self.raft.leading().map(|peer| &self.pods[&peer.ordinal]);
         let follows = |pod| leader.is_some_and(|leader| are_connected(leader, pod, now));
         let following: Vec<bool> = self.pods.values().map(follows).collect();
         for (pod, follows) in self.pods.values_mut().zip(following) {
@@ -327,20 +335,16 @@ impl World {
     }
 
     fn elect(&mut self) {
-        if self
-            .raft
-            .member(self.raft.leader)
-            .is_some_and(|peer| self.can_lead(peer))
-        {
+        if self.raft.leading().is_some_and(|peer| self.can_lead(peer)) {
             return;
         }
         let candidates = self.raft.voters().filter(|peer| self.can_lead(peer));
-        let candidates: Vec<u64> = candidates.map(|peer| peer.entry.id).collect();
+        let candidates: Vec<MemberId> = candidates.map(|peer| peer.entry.id).collect();
         let time = self.raft.election_at.take().unwrap_or_else(|| self.soon());
-        self.raft.leader = 0;
+        self.raft.leader = None;
         match candidates.choose(&mut self.rng) {
             Some(id) if self.clock.reached(time) => {
-                self.raft.leader = *id;
+                self.raft.leader = Some(*id);
                 self.log(format_args!("  member {id} is elected"));
             }
             Some(_) => self.raft.election_at = Some(time),
@@ -354,7 +358,11 @@ impl World {
         match change {
             Change::AddLearner { peer_url } => {
                 self.raft.members_added += 1;
-                self.list(FOUNDER_ID + self.raft.members_added, peer_url, true);
+                self.list(
+                    MemberId(FOUNDER_ID.0 + self.raft.members_added),
+                    peer_url,
+                    true,
+                );
             }
             Change::Promote(id) => self.raft.member_mut(id).entry.learner = false,
             Change::Remove(id) => self.raft.members.retain(|peer| peer.entry.id != id),
@@ -363,7 +371,7 @@ impl World {
                 peer.entry.peer_url = peer_url;
                 peer.tls = peer.entry.uses_tls();
             }
-            Change::MoveLeader(id) => self.raft.leader = id,
+            Change::MoveLeader(id) => self.raft.leader = Some(id),
             Change::Disarm(alarm) => self.raft.alarms.retain(|raised| *raised != alarm),
             Change::Compact(_) => {
                 for claim in &mut self.claims {
@@ -377,10 +385,10 @@ impl World {
 
     /// The check for started voters is left out: a promoted learner has always started.
     fn validate(&self, change: &Change) -> Result<(), &'static str> {
-        let process = |id: &u64| self.process(self.raft.member(*id)?);
+        let process = |id: &MemberId| self.process(self.raft.member(*id)?);
         let voters = self.raft.voters().count();
         let is_healthy = |p: &&Process| {
-            p.id == self.raft.leader
+            Some(p.id) == self.raft.leader
                 || p.active_since
                     .is_some_and(|t| self.clock.now - t > HEALTH_INTERVAL_SECS)
         };

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use ballast_api::MemberId;
 use ballast_api::supervision::exit;
 use ballast_operator::cluster::desired::names::Holder;
 use ballast_operator::cluster::view::{MemberPod, PodState, Presence, Volume};
@@ -57,7 +58,7 @@ pub(crate) enum Defect {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Disk {
     /// The member whose data this is.
-    pub id: Option<u64>,
+    pub id: Option<MemberId>,
     pub applied: u64,
     /// Bytes that a defragmentation would free.
     pub free: i64,

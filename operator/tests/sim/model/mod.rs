@@ -238,7 +238,7 @@ impl World {
             } else {
                 "voter"
             };
-            let leads = if peer.entry.id == self.raft.leader {
+            let leads = if Some(peer.entry.id) == self.raft.leader {
                 ", leader"
             } else {
                 ""
