@@ -20,6 +20,7 @@ use crate::crd::labels::{CLUSTER_LABEL, CLUSTER_UID_LABEL, SOURCE_MEMBER_ANNOTAT
 use crate::crd::{ExtraMetadata, MemberStatus, StoreBackup};
 use crate::objects::{MANAGER, has_label};
 use crate::pod_state;
+use crate::store::Scheme;
 
 /// The container that removes the file; also the agent's subcommand.
 pub const REMOVE_CONTAINER: &str = "remove";
@@ -97,7 +98,7 @@ pub fn build_backup_pod(
         mount("agent", "/agent", true),
     ];
     let mut volumes = vec![file.volume(false), empty_volume("agent")];
-    if source.endpoint.starts_with("https:") {
+    if Scheme::of(&source.endpoint) == Scheme::Https {
         args.extend([
             format!("--tls={TLS_MOUNT}"),
             "--".to_owned(),

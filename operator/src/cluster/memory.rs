@@ -161,12 +161,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::desired::names::Ordinal;
 
     #[test]
     fn the_backoff_doubles_up_to_its_limit() {
         let mut store = StoreMemory::default();
         for least in [5, 10, 20, 40, 80, 160, 300, 300] {
-            store.record_attempt(&Step::UpdateVolume(0), true, None, 0);
+            store.record_attempt(&Step::UpdateVolume(Ordinal::FIRST), true, None, 0);
             let backoff = store.attempts[0].not_before;
             assert!((least..=least + least / 4).contains(&backoff), "{backoff}");
         }

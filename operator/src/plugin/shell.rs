@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::forward::{self, LOOPBACK};
 use super::output::note;
 use super::session::Session;
-use crate::cluster::desired::names::url;
+use crate::store::Scheme;
 
 const CERTIFICATE_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,12 +66,14 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
             member.name
         ));
     }
+    let scheme = if client.is_some() {
+        Scheme::Https
+    } else {
+        Scheme::Http
+    };
     command
         .args(rest)
-        .env(
-            "ETCDCTL_ENDPOINTS",
-            url(client.is_some(), &LOOPBACK.to_string(), port),
-        )
+        .env("ETCDCTL_ENDPOINTS", scheme.url(&LOOPBACK.to_string(), port))
         .kill_on_drop(true);
     let mut child = command
         .spawn()

@@ -19,6 +19,30 @@ pub use progress::Progress;
 use crate::crd::StoreSizes;
 use crate::tls::Credentials;
 
+/// Whether a URL leads to plain text or to TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    pub fn of(url: &str) -> Self {
+        if url.starts_with("https:") {
+            Self::Https
+        } else {
+            Self::Http
+        }
+    }
+
+    pub fn url(self, host: &str, port: u16) -> String {
+        match self {
+            Self::Http => format!("http://{host}:{port}"),
+            Self::Https => format!("https://{host}:{port}"),
+        }
+    }
+}
+
 /// How to reach one member. It is dialled by address, because DNS is late for a new pod.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
@@ -92,8 +116,8 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn uses_tls(&self) -> bool {
-        self.peer_url.starts_with("https:")
+    pub fn scheme(&self) -> Scheme {
+        Scheme::of(&self.peer_url)
     }
 }
 

@@ -15,8 +15,10 @@ use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::build::service::{Routes, build_client_service, build_peer_service};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
 use ballast_operator::cluster::desired::Desired;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::view::{Transport, VolumeMarks};
 use ballast_operator::crd::{BackupLocation, MemberStatus};
+use ballast_operator::store::Scheme;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde::Serialize;
 use serde_json::json;
@@ -58,7 +60,7 @@ fn placed() -> Desired {
 fn build_pod(desired: &Desired, start: Start, transport: Transport) -> Pod {
     let mut view = healthy(desired);
     view.transport = transport;
-    view.slot_mut(0).member = None;
+    view.slot_mut(Ordinal(0)).member = None;
     pod::build_pod(
         &view,
         view.volumes().next().unwrap(),
@@ -78,7 +80,7 @@ fn data_volume(desired: &Desired) -> PersistentVolumeClaim {
     };
     build_data_volume(
         desired,
-        desired.volume_name(0, 1),
+        desired.volume_name(Ordinal(0), 1),
         desired.storage_bytes,
         &marks,
     )
@@ -101,7 +103,7 @@ fn services_and_volumes_match_the_golden_files() {
     let d = desired();
     let routes = Routes {
         serving_only: true,
-        members: [(0, true), (1, false)].into(),
+        members: [(Ordinal(0), true), (Ordinal(1), false)].into(),
     };
     golden("client-service.yaml", &build_client_service(&d, &routes));
     golden("peer-service.yaml", &build_peer_service(&d));
@@ -140,14 +142,14 @@ fn store_pods_match_the_golden_files() {
 fn backup_pods_match_the_golden_files() {
     let backup = backup("sample-20260301000100", UID, None);
     let file = BackupFile::recorded(backup.status.as_ref().unwrap()).unwrap();
-    let member = |tls| MemberStatus {
-        name: desired().member_name(1),
-        endpoint: desired().client_url(1, tls),
+    let member = |scheme| MemberStatus {
+        name: desired().member_name(Ordinal(1)),
+        endpoint: desired().client_url(Ordinal(1), scheme),
         ..MemberStatus::default()
     };
     golden(
         "backup-pod.yaml",
-        &build_backup_pod(&backup, &file, &member(false), &placed(), "abc"),
+        &build_backup_pod(&backup, &file, &member(Scheme::Http), &placed(), "abc"),
     );
     let s3 = json!({
         "bucket": "backups",
@@ -161,7 +163,7 @@ fn backup_pods_match_the_golden_files() {
     );
     golden(
         "backup-pod-s3.yaml",
-        &build_backup_pod(&backup, &object, &member(true), &desired(), "abc"),
+        &build_backup_pod(&backup, &object, &member(Scheme::Https), &desired(), "abc"),
     );
     let name = "sample-20260301000100-remove".to_owned();
     let remove = build_remove_pod(

@@ -5,6 +5,7 @@ use crate::support::{CREATED, NOW, UID, answer, backup, desired, desired_with, h
 use ballast_api::MemberId;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::Desired;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::memory::StrandedVolumes;
 use ballast_operator::cluster::plan::{Attempt, DefragCause, Step, StopCause, plan};
 use ballast_operator::cluster::view::{Presence, View, VolumeMarks};
@@ -20,7 +21,7 @@ fn step(desired: &Desired, change: impl FnOnce(&mut View)) -> Step {
 }
 
 fn lose_pod(view: &mut View) {
-    let volume = view.slots.remove(&0).unwrap().volume.unwrap();
+    let volume = view.slots.remove(&Ordinal(0)).unwrap().volume.unwrap();
     view.add_volume(volume);
     view.set_group(None);
 }
@@ -63,16 +64,16 @@ fn a_pod_of_an_older_spec_is_replaced_but_not_under_a_backup() {
     view.inputs = "newer".to_owned();
     assert_eq!(
         plan(&view, &[]).step,
-        Step::DeletePod(0, StopCause::OutOfDate)
+        Step::DeletePod(Ordinal(0), StopCause::OutOfDate)
     );
     view.backups.all = vec![backup("sample-1", UID, None)];
     view.backups.running = vec!["sample-1".to_owned()];
     assert_eq!(plan(&view, &[]).step.name(), "WaitingForBackup");
     view.set_group(None);
-    view.slot_mut(0).healthy = false;
+    view.slot_mut(Ordinal(0)).healthy = false;
     assert_eq!(
         plan(&view, &[]).step,
-        Step::DeletePod(0, StopCause::OutOfDate),
+        Step::DeletePod(Ordinal(0), StopCause::OutOfDate),
         "a pod that does not serve would block its own repair"
     );
 }
@@ -102,7 +103,7 @@ fn set_sizes(view: &mut View, size: i64, in_use: i64, no_space: bool) {
 
 #[test]
 fn defragmentation_follows_its_rule() {
-    const RUN: Step = Step::Defragment(0, DefragCause::Rule);
+    const RUN: Step = Step::Defragment(Ordinal(0), DefragCause::Rule);
     for (name, size, in_use, secs_since_last, failures, want) in [
         ("at both thresholds", 100, 55, None, 0, RUN),
         ("too small", 99, 1, None, 0, Step::Idle),
@@ -131,7 +132,11 @@ fn defragmentation_follows_its_rule() {
 #[test]
 fn a_full_store_is_compacted_defragmented_or_disarmed_as_its_sizes_demand() {
     for (size, in_use, want) in [
-        (1024, 700, Step::Defragment(0, DefragCause::NoSpace)),
+        (
+            1024,
+            700,
+            Step::Defragment(Ordinal(0), DefragCause::NoSpace),
+        ),
         (1024, 950, Step::Compact(7)),
         (900, 890, Step::DisarmNoSpace),
     ] {
@@ -151,7 +156,7 @@ fn defragmentation_can_be_switched_off_and_waits_for_a_backup() {
     };
     assert_eq!(
         step(&desired(), empty),
-        Step::Defragment(0, DefragCause::Rule)
+        Step::Defragment(Ordinal(0), DefragCause::Rule)
     );
     let off = desired_with(json!({ "defragmentation": { "mode": "Disabled" } }));
     assert_eq!(step(&off, empty), Step::Idle);
@@ -284,7 +289,7 @@ fn a_new_store_waits_for_the_backup_it_is_restored_from() {
     ] {
         let got = step(&d, |o| {
             lose_pod(o);
-            o.slot_mut(0).volume.as_mut().unwrap().marks = VolumeMarks::default();
+            o.slot_mut(Ordinal(0)).volume.as_mut().unwrap().marks = VolumeMarks::default();
             o.last_status.cluster_id = None;
             o.backups.restore_source = outcome.map(|outcome| Box::new(backup("b", UID, outcome)));
         });
@@ -303,7 +308,7 @@ fn a_step_in_backoff_does_not_block_other_steps() {
     let mut view = healthy(&desired());
     view.desired = larger.into();
     let attempts = [Attempt {
-        step: Step::UpdateVolume(0),
+        step: Step::UpdateVolume(Ordinal(0)),
         count: 5,
         not_before: NOW + 80,
         refusal: Some("cannot expand".to_owned()),
@@ -356,7 +361,7 @@ fn space_that_the_last_defragmentation_could_not_return_is_no_reason_for_another
 fn a_replaced_member_gets_its_own_last_backup() {
     let mut view = healthy(&desired());
     for id in [1, 2].map(MemberId) {
-        let slot = view.slot_mut(0);
+        let slot = view.slot_mut(Ordinal(0));
         slot.member.as_mut().unwrap().id = id;
         let volume = slot.volume.as_mut().unwrap();
         (volume.presence, volume.marks.member_id) = (Presence::Terminating, Some(id));
@@ -376,7 +381,11 @@ fn a_replaced_member_gets_its_own_last_backup() {
 fn the_delay_for_a_deleted_node_starts_anew_each_time_it_is_deleted() {
     let (mut view, mut memory) = (healthy(&desired()), StrandedVolumes::default());
     let counted_from = [Some(10), Some(20), None, Some(40)].map(|seen| {
-        view.slot_mut(0).volume.as_mut().unwrap().stranded_since = seen;
+        view.slot_mut(Ordinal(0))
+            .volume
+            .as_mut()
+            .unwrap()
+            .stranded_since = seen;
         memory.backdate(&mut view);
         view.volumes().next().unwrap().stranded_since
     });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::build::hash;
 use ballast_operator::cluster::build::secret::subject;
-use ballast_operator::cluster::desired::names::Holder;
+use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::validate::validate;
 use ballast_operator::controller::{Reconcile, reconcile};
 use ballast_operator::crd::{StoreBackup, StoreCluster};
@@ -274,7 +274,7 @@ fn issue_secrets(world: &World, store: &Value) -> Vec<Value> {
         let holders = [Holder::Operator, Holder::Backup, Holder::Client]
             .into_iter()
             .chain(clients.map(|client| Holder::NamedClient(text(&client["name"]).to_owned())))
-            .chain((0..desired.replicas).map(Holder::Member));
+            .chain(Ordinal::below(desired.replicas).map(Holder::Member));
         for holder in holders {
             let subject = subject(&desired, &holder);
             let files = tls::issue(&authority, &subject, now).unwrap();

@@ -1,6 +1,6 @@
 //! Injects faults, edits the spec, and deletes objects or hands them back.
 
-use ballast_operator::cluster::desired::names::Holder;
+use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::view::{PodState, Presence};
 use ballast_operator::store::{Alarm, AlarmType};
 use rand::prelude::*;
@@ -73,8 +73,13 @@ const REFUSABLE: &[&str] = &[
 ];
 
 impl World {
+    /// Hits the member `s-<number>`, for a script.
+    pub(crate) fn inject(&mut self, number: u32, fault: Fault) {
+        self.hit(Ordinal(number), fault);
+    }
+
     /// Hits the newest claim of an ordinal, or the pod that uses it. Without one, nothing happens.
-    pub(crate) fn inject(&mut self, ordinal: u32, fault: Fault) {
+    fn hit(&mut self, ordinal: Ordinal, fault: Fault) {
         let Some(index) = self
             .claims
             .iter()
@@ -121,7 +126,7 @@ impl World {
         self.tick(0);
     }
 
-    fn hit_pod(&mut self, ordinal: u32, fault: Fault) {
+    fn hit_pod(&mut self, ordinal: Ordinal, fault: Fault) {
         let (now, soon) = (self.clock.now, self.soon());
         let pod = self.pod_mut(ordinal);
         match fault {
@@ -173,7 +178,7 @@ impl World {
         self.memory_needed = 1500 * MIB;
         for ordinal in self.pods.keys().copied().collect::<Vec<_>>() {
             if self.pods[&ordinal].inputs.memory < self.memory_needed {
-                self.inject(ordinal, Fault::Crash);
+                self.hit(ordinal, Fault::Crash);
             }
         }
     }
@@ -187,7 +192,7 @@ impl World {
         secrets.leaves.retain(|holder, _| match which {
             "all Secrets" => false,
             "s-ca" => true,
-            _ => *holder != Holder::Member(0),
+            _ => *holder != Holder::Member(Ordinal::FIRST),
         });
     }
 
@@ -202,8 +207,8 @@ impl World {
             }
             3 | 4 => self.outgrow_memory(),
             5 => {
-                for ordinal in 0..self.desired.replicas {
-                    self.inject(ordinal, Fault::Disk(Defect::Full));
+                for ordinal in Ordinal::below(self.desired.replicas) {
+                    self.hit(ordinal, Fault::Disk(Defect::Full));
                 }
             }
             6 => {
@@ -231,7 +236,7 @@ impl World {
         let ordinal = self
             .claims
             .choose(&mut self.rng)
-            .map_or(0, |claim| claim.facts.ordinal);
+            .map_or(Ordinal::FIRST, |claim| claim.facts.ordinal);
         let joining = self.claims.iter().find(|claim| claim.disk.applied == 0);
         match (
             self.rng.random_range(0..112),
@@ -239,11 +244,11 @@ impl World {
         ) {
             (0..10, Some(learner)) => {
                 let defect = self.pick(&[Defect::Stalled, Defect::Slow]);
-                self.inject(learner, Fault::Disk(defect));
+                self.hit(learner, Fault::Disk(defect));
             }
             (0..44, _) => {
                 let fault = self.pick(FAULTS);
-                self.inject(ordinal, fault);
+                self.hit(ordinal, fault);
             }
             (44..82, _) => {
                 let patch = self.random_edit(ordinal);
@@ -278,7 +283,7 @@ impl World {
             && kept.all(|claim| claim.facts.marks.cluster_id.is_none())
     }
 
-    fn random_edit(&mut self, ordinal: u32) -> Value {
+    fn random_edit(&mut self, ordinal: Ordinal) -> Value {
         match self.rng.random_range(0..26) {
             0..7 => json!({ "replicas": self.pick(&[0, 1, 1, 2, 3, 3, 3, 4, 5]) }),
             7 => json!({ "replicas": self.rng.random_range(0..=9) }),

@@ -7,7 +7,7 @@ use ballast_operator::cluster::build::backup::{
 };
 use ballast_operator::cluster::build::helper::{Helper, build_restore_pod};
 use ballast_operator::cluster::build::pod::Start;
-use ballast_operator::cluster::desired::names::parse_volume_name;
+use ballast_operator::cluster::desired::names::{Ordinal, parse_volume_name};
 use ballast_operator::cluster::plan::{DefragCause, Singleton, Step, StopCause};
 use ballast_operator::cluster::view::{MemberPod, PodMarks, Presence, View, Volume, VolumeMarks};
 use ballast_operator::crd::{StoreBackup, WhenDeleted};
@@ -24,7 +24,7 @@ const DEFRAGMENTATION_SECS: i64 = 20;
 
 type Applied = Result<(), &'static str>;
 
-fn volume(view: &View, ordinal: u32) -> &Volume {
+fn volume(view: &View, ordinal: Ordinal) -> &Volume {
     view.slots[&ordinal].volume.as_ref().unwrap()
 }
 
@@ -32,8 +32,8 @@ impl World {
     // Long because it is the table from steps to writes.
     pub(crate) fn apply(&mut self, view: &View, step: &Step) -> Applied {
         let (desired, now) = (&view.desired, view.now);
-        let id = |n: &u32| view.slots[n].member.as_ref().unwrap().id;
-        let claim = |n: &u32| &volume(view, *n).name;
+        let id = |n: &Ordinal| view.slots[n].member.as_ref().unwrap().id;
+        let claim = |n: &Ordinal| &volume(view, *n).name;
         self.call()?;
         match step {
             Step::Apply(Singleton::Budget) => self.budget = Some(wanted_budget(view)),
@@ -82,23 +82,26 @@ impl World {
             Step::DeleteHelper(_) => self.check = None,
             Step::RestorePod(source) => {
                 self.restore = Some(RestorePod {
-                    object: Box::new(build_restore_pod(view, claim(&0), source)),
-                    claim: claim(&0).clone(),
-                    tls: view.transport.has_tls(),
+                    object: Box::new(build_restore_pod(view, claim(&Ordinal::FIRST), source)),
+                    claim: claim(&Ordinal::FIRST).clone(),
+                    scheme: view.transport.scheme(),
                     ends_at: self.soon(),
                 });
             }
-            Step::RecordRestore => self.claim_mut(claim(&0)).facts.restored_revision = Some(1000),
+            Step::RecordRestore => {
+                let restored = self.claim_mut(claim(&Ordinal::FIRST));
+                restored.facts.restored_revision = Some(1000);
+            }
 
-            Step::AddLearner { ordinal, tls } => {
+            Step::AddLearner { ordinal, scheme } => {
                 self.change(Change::AddLearner {
-                    peer_url: desired.peer_url(*ordinal, *tls),
+                    peer_url: desired.peer_url(*ordinal, *scheme),
                 })?;
             }
             Step::PromoteLearner(n) => self.change(Change::Promote(id(n)))?,
             Step::RemoveMember(n, _) => self.change(Change::Remove(id(n)))?,
-            Step::SetPeerUrl { ordinal, tls } => {
-                let (id, peer_url) = (id(ordinal), desired.peer_url(*ordinal, *tls));
+            Step::SetPeerUrl { ordinal, scheme } => {
+                let (id, peer_url) = (id(ordinal), desired.peer_url(*ordinal, *scheme));
                 self.change(Change::SetPeerUrl { id, peer_url })?;
             }
             Step::MoveLeader(n) => self.change(Change::MoveLeader(id(n)))?,
@@ -146,7 +149,7 @@ impl World {
         Ok(())
     }
 
-    fn stop_pod(&mut self, view: &View, ordinal: u32, cause: StopCause) -> Applied {
+    fn stop_pod(&mut self, view: &View, ordinal: Ordinal, cause: StopCause) -> Applied {
         if cause == StopCause::OutOfDate {
             let claim = self.claim_mut(&volume(view, ordinal).name);
             claim.facts.marks.inputs = Some(view.inputs.clone());
@@ -159,7 +162,7 @@ impl World {
         Ok(())
     }
 
-    fn create_claim(&mut self, view: &View, ordinal: u32, marks: &VolumeMarks) -> Applied {
+    fn create_claim(&mut self, view: &View, ordinal: Ordinal, marks: &VolumeMarks) -> Applied {
         let (desired, name) = (&view.desired, view.next_volume_name(ordinal));
         if self.claim_index(&name).is_some() {
             return Err("already exists");
@@ -183,7 +186,7 @@ impl World {
         Ok(())
     }
 
-    fn create_pod(&mut self, view: &View, ordinal: u32, start: Start, stable: bool) {
+    fn create_pod(&mut self, view: &View, ordinal: Ordinal, start: Start, stable: bool) {
         let inputs = self
             .stable
             .as_ref()
@@ -200,7 +203,7 @@ impl World {
                 slot.ordinal,
                 slot.member
                     .as_ref()
-                    .map_or(view.transport.has_tls(), Member::uses_tls),
+                    .map_or(view.transport.scheme(), Member::scheme),
             )
         });
         let facts = MemberPod {
@@ -232,7 +235,7 @@ impl World {
         self.pods.entry(ordinal).or_insert(pod);
     }
 
-    fn defragment(&mut self, ordinal: u32, cause: DefragCause) -> Applied {
+    fn defragment(&mut self, ordinal: Ordinal, cause: DefragCause) -> Applied {
         if cause == DefragCause::Requested {
             self.pod_mut(ordinal).facts.requests.defragment = false;
             self.call()?;

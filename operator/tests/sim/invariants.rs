@@ -1,11 +1,12 @@
 //! Judges the operator by the model's true state, without the planner's idea of health or quorum.
 
 use ballast_api::MemberId;
-use ballast_operator::cluster::desired::names::Holder;
+use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::plan::{Step, StopCause};
 use ballast_operator::cluster::view::{Transport, View};
 use ballast_operator::crd::WhenScaled;
 use ballast_operator::crd::conditions::{self, DEGRADED, READY};
+use ballast_operator::store::Scheme;
 
 use crate::model::World;
 use crate::model::group::{DATA_BYTES, Peer, Process, accepts};
@@ -113,14 +114,14 @@ impl World {
 
     fn check_tls_step(&self, step: &Step) -> Verdict {
         match step {
-            Step::SetPeerUrl { ordinal, tls } => {
+            Step::SetPeerUrl { ordinal, scheme } => {
                 ensure(
                     self.raft.voters().any(|peer| peer.ordinal == *ordinal),
                     "a learner's URL changes",
                 )?;
                 ensure(
                     self.running()
-                        .all(|(pod, _)| accepts(pod.facts.transport, *tls)),
+                        .all(|(pod, _)| accepts(pod.facts.transport, *scheme)),
                     "a peer URL gets a scheme that a member does not speak",
                 )
             }
@@ -157,7 +158,7 @@ impl World {
         }
     }
 
-    fn check_stop(&self, ordinal: u32, cause: StopCause) -> Verdict {
+    fn check_stop(&self, ordinal: Ordinal, cause: StopCause) -> Verdict {
         let pod = &self.pods[&ordinal];
         let Some(claim) = self
             .claim_index(&pod.facts.claim)
@@ -215,10 +216,10 @@ impl World {
             let wanted = self
                 .raft
                 .voters()
-                .filter(|other| other.ordinal < replicas)
+                .filter(|other| other.ordinal.0 < replicas)
                 .count();
             let is_surplus = replicas > 0
-                && peer.ordinal >= replicas
+                && peer.ordinal.0 >= replicas
                 && (wanted == replicas as usize || !self.works(peer));
             ensure(
                 is_surplus || claim.facts.replace_requested || !self.matches_storage(claim),
@@ -228,7 +229,7 @@ impl World {
         self.check_handover(peer)
     }
 
-    fn check_promotion(&self, ordinal: u32) -> Verdict {
+    fn check_promotion(&self, ordinal: Ordinal) -> Verdict {
         let follows = |peer: &Peer| self.process(peer).is_some_and(|p| p.active_since.is_some());
         ensure(
             self.raft.at(ordinal).is_some_and(follows),
@@ -270,7 +271,7 @@ impl World {
     }
 
     /// The budget can only be right once the operator and the probes have caught up.
-    pub(crate) fn check_eviction(&mut self, ordinal: u32) {
+    pub(crate) fn check_eviction(&mut self, ordinal: Ordinal) {
         let (working, voters) = self.census();
         let is_current = !self.operator.cut_off
             && !self.desired.paused
@@ -319,7 +320,11 @@ impl World {
         ensure(
             self.census() == (replicas, replicas)
                 && self.raft.members.len() == replicas
-                && self.pods.keys().copied().eq(0..desired.replicas),
+                && self
+                    .pods
+                    .keys()
+                    .copied()
+                    .eq(Ordinal::below(desired.replicas)),
             "the store ends with the wrong members",
         )?;
         for peer in &self.raft.members {
@@ -330,7 +335,7 @@ impl World {
                 pod.marks.serving
                     && pod.inputs == self.inputs.hash
                     && !(pod.requests.restart || pod.requests.lead || pod.requests.defragment)
-                    && (peer.tls, pod.transport.has_tls()) == (tls, tls)
+                    && (peer.scheme == Scheme::Https, pod.transport.has_tls()) == (tls, tls)
                     && plaintext
                         .is_none_or(|allowed| allowed == (pod.transport == Transport::Both)),
                 "a pod ends up differing from the spec",

@@ -4,6 +4,7 @@ use std::mem::take;
 
 use ballast_operator::clock;
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::memory::{QUICK_RETRIES, StrandedVolumes};
 use ballast_operator::cluster::plan::{Attempt, Decision, Step, is_rolled_out, plan};
 use ballast_operator::cluster::status;
@@ -25,7 +26,7 @@ pub(crate) struct Operator {
     pub attempts: Vec<Attempt>,
     pub stranded: StrandedVolumes,
     /// The ordinal that this process is defragmenting, and its free bytes before.
-    pub defragmenting: Option<(u32, i64)>,
+    pub defragmenting: Option<(Ordinal, i64)>,
     /// The chance that it dies before a write, and the chance that a reply is lost.
     pub failure_percent: u32,
     /// The name of the step whose requests are refused.

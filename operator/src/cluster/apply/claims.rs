@@ -14,13 +14,14 @@ use crate::cluster::build::helper::restored_revision;
 use crate::cluster::build::neighbours::keep_from_pruning;
 use crate::cluster::build::store_labels;
 use crate::cluster::build::volume::build_backup_volume;
+use crate::cluster::desired::names::Ordinal;
 use crate::crd::WhenDeleted;
 use crate::crd::labels::{
     PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
 };
 
 impl Applier<'_> {
-    pub(super) fn claim(&self, ordinal: u32) -> Result<&PersistentVolumeClaim, ApplyError> {
+    pub(super) fn claim(&self, ordinal: Ordinal) -> Result<&PersistentVolumeClaim, ApplyError> {
         required(self.live.claims.get(&self.volume(ordinal)?.name))
     }
 
@@ -59,7 +60,7 @@ impl Applier<'_> {
         self.patch(claim, change).await
     }
 
-    pub(super) async fn record_progress(&self, ordinal: u32) -> Applied {
+    pub(super) async fn record_progress(&self, ordinal: Ordinal) -> Applied {
         let applied = required(self.slot(ordinal)?.progress)?.applied;
         let progress = json!({ PROGRESS_ANNOTATION: format!("{}/{applied}", self.view.now) });
         self.annotate(self.claim(ordinal)?, progress).await
@@ -71,7 +72,7 @@ impl Applier<'_> {
             RESTORED_FOR_ANNOTATION: self.view.desired.uid,
             RESTORED_REVISION_ANNOTATION: restored_revision(pod),
         });
-        self.annotate(self.claim(0)?, restored).await
+        self.annotate(self.claim(Ordinal::FIRST)?, restored).await
     }
 
     pub(super) async fn create_backup_volume(&self) -> Applied {

@@ -4,6 +4,7 @@ use ballast_api::MemberId;
 
 use super::{Applied, Applier, ApplyError, required};
 use crate::clock;
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::memory::{DefragmentationResult, StoreMemory};
 use crate::cluster::plan::DefragCause;
 use crate::crd::LastDefragmentation;
@@ -11,7 +12,7 @@ use crate::crd::labels::DEFRAGMENT_REQUEST;
 use crate::store::{AlarmType, Change, MemberReport, StoreClient, StoreError, Target};
 
 impl Applier<'_> {
-    pub(super) fn id(&self, ordinal: u32) -> Result<MemberId, ApplyError> {
+    pub(super) fn id(&self, ordinal: Ordinal) -> Result<MemberId, ApplyError> {
         Ok(required(self.slot(ordinal)?.member.as_ref())?.id)
     }
 
@@ -36,7 +37,7 @@ impl Applier<'_> {
 
     pub(super) async fn defragment(
         &self,
-        ordinal: u32,
+        ordinal: Ordinal,
         cause: DefragCause,
         memory: &mut StoreMemory,
     ) -> Applied {

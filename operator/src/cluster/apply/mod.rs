@@ -21,6 +21,7 @@ use super::build::helper::{build_bucket_pod, build_restore_pod};
 use super::build::marks::volume_annotations;
 use super::build::service::{build_client_service, build_peer_service};
 use super::build::volume::build_data_volume;
+use super::desired::names::Ordinal;
 use super::memory::StoreMemory;
 use super::observe::Live;
 use super::plan::{Singleton, Step};
@@ -105,14 +106,14 @@ impl Applier<'_> {
             Step::CheckUpdate(ordinal) => self.check_update(*ordinal).await,
             Step::DeleteHelper(helper) => self.delete_helper(*helper).await,
 
-            Step::AddLearner { ordinal, tls } => {
-                let peer_url = desired.peer_url(*ordinal, *tls);
+            Step::AddLearner { ordinal, scheme } => {
+                let peer_url = desired.peer_url(*ordinal, *scheme);
                 self.change(Change::AddLearner { peer_url }).await
             }
             Step::PromoteLearner(ordinal) => self.change(Change::Promote(self.id(*ordinal)?)).await,
             Step::RemoveMember(ordinal, _) => self.change(Change::Remove(self.id(*ordinal)?)).await,
-            Step::SetPeerUrl { ordinal, tls } => {
-                let (id, peer_url) = (self.id(*ordinal)?, desired.peer_url(*ordinal, *tls));
+            Step::SetPeerUrl { ordinal, scheme } => {
+                let (id, peer_url) = (self.id(*ordinal)?, desired.peer_url(*ordinal, *scheme));
                 self.change(Change::SetPeerUrl { id, peer_url }).await
             }
             Step::MoveLeader(ordinal) => self.change(Change::MoveLeader(self.id(*ordinal)?)).await,
@@ -140,8 +141,12 @@ impl Applier<'_> {
                     .await
             }
             Step::RestorePod(source) => {
-                self.create_helper(&build_restore_pod(view, &self.volume(0)?.name, source))
-                    .await
+                self.create_helper(&build_restore_pod(
+                    view,
+                    &self.volume(Ordinal::FIRST)?.name,
+                    source,
+                ))
+                .await
             }
             Step::RecordRestore => self.record_restore().await,
             Step::CreateBackup { name, due } => {
@@ -175,15 +180,15 @@ impl Applier<'_> {
         }
     }
 
-    fn slot(&self, ordinal: u32) -> Result<&Slot, ApplyError> {
+    fn slot(&self, ordinal: Ordinal) -> Result<&Slot, ApplyError> {
         required(self.view.slots.get(&ordinal))
     }
 
-    fn volume(&self, ordinal: u32) -> Result<&Volume, ApplyError> {
+    fn volume(&self, ordinal: Ordinal) -> Result<&Volume, ApplyError> {
         required(self.slot(ordinal)?.volume.as_ref())
     }
 
-    fn pod(&self, ordinal: u32) -> Result<&Pod, ApplyError> {
+    fn pod(&self, ordinal: Ordinal) -> Result<&Pod, ApplyError> {
         required(self.live.pods.get(&self.view.desired.member_name(ordinal)))
     }
 

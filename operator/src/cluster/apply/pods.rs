@@ -10,6 +10,7 @@ use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::{Start, build_pod};
 use crate::cluster::build::{limits, marks, store_labels};
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::plan::StopCause;
 use crate::cluster::view::PodMarks;
 use crate::crd::labels::{
@@ -31,7 +32,7 @@ pub async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), Reque
 }
 
 impl Applier<'_> {
-    pub(super) async fn create_pod(&self, ordinal: u32, start: Start, stable: bool) -> Applied {
+    pub(super) async fn create_pod(&self, ordinal: Ordinal, start: Start, stable: bool) -> Applied {
         let (view, volume) = (self.view, self.volume(ordinal)?);
         if let Some(inputs) = PodInputs::stable(&view.last_status).filter(|_| stable) {
             match self.create(&build_pod(view, volume, &inputs, start)).await {
@@ -49,7 +50,7 @@ impl Applier<'_> {
         .await
     }
 
-    pub(super) async fn mark_pod(&self, ordinal: u32, wanted: &PodMarks) -> Applied {
+    pub(super) async fn mark_pod(&self, ordinal: Ordinal, wanted: &PodMarks) -> Applied {
         let (desired, pod) = (
             &self.view.desired,
             required(self.slot(ordinal)?.pod.as_ref())?,
@@ -81,12 +82,12 @@ impl Applier<'_> {
         self.patch(self.pod(ordinal)?, change).await
     }
 
-    pub(super) async fn clear_request(&self, ordinal: u32, request: &str) -> Applied {
+    pub(super) async fn clear_request(&self, ordinal: Ordinal, request: &str) -> Applied {
         self.annotate(self.pod(ordinal)?, json!({ request: null }))
             .await
     }
 
-    pub(super) async fn delete_pod(&self, ordinal: u32, cause: StopCause) -> Applied {
+    pub(super) async fn delete_pod(&self, ordinal: Ordinal, cause: StopCause) -> Applied {
         let pod = self.pod(ordinal)?;
         if cause == StopCause::Abandoned {
             return Ok(self.objects.force_delete(pod).await?);
@@ -106,7 +107,7 @@ impl Applier<'_> {
         self.delete(Some(pod)).await
     }
 
-    pub(super) async fn check_update(&self, ordinal: u32) -> Applied {
+    pub(super) async fn check_update(&self, ordinal: Ordinal) -> Applied {
         let (view, volume) = (self.view, self.volume(ordinal)?);
         let inputs = PodInputs::of(&view.desired);
         self.objects

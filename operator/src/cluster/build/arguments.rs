@@ -2,15 +2,19 @@
 
 use super::inputs::PodInputs;
 use super::pod::{DATA_DIR, TLS_MOUNT};
-use crate::cluster::desired::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, url};
+use crate::cluster::desired::names::{CLIENT_PORT, METRICS_PORT, Ordinal, PEER_PORT};
 use crate::cluster::view::{Transport, View};
+use crate::store::Scheme;
 use crate::tls::{BACKUP_NAME, MEMBER_NAME, OPERATOR_NAME};
 
 const FEATURE_GATES: &str = "feature-gates";
 
-pub(super) fn member_args(view: &View, ordinal: u32, inputs: &PodInputs) -> Vec<String> {
+pub(super) fn member_args(view: &View, ordinal: Ordinal, inputs: &PodInputs) -> Vec<String> {
     let (desired, transport) = (&view.desired, view.transport);
-    let advertised = desired.client_url(ordinal, transport == Transport::Tls);
+    let advertised = match transport {
+        Transport::Plain | Transport::Both => desired.client_url(ordinal, Scheme::Http),
+        Transport::Tls => desired.client_url(ordinal, Scheme::Https),
+    };
     let mut args = vec![
         format!("--name={}", desired.member_name(ordinal)),
         format!("--data-dir={DATA_DIR}"),
@@ -64,11 +68,11 @@ fn enable_hash_check(gates: &mut String) {
 
 /// The flags that a member reads only while it has no data. A joining member needs one running
 /// member in its list, not the exact list.
-pub(super) fn cluster_args(view: &View, ordinal: u32) -> [String; 3] {
+pub(super) fn cluster_args(view: &View, ordinal: Ordinal) -> [String; 3] {
     let desired = &view.desired;
-    let peer_url = |n: u32| match view.slots.get(&n).and_then(|slot| slot.member.as_ref()) {
+    let peer_url = |n: Ordinal| match view.slots.get(&n).and_then(|slot| slot.member.as_ref()) {
         Some(member) => member.peer_url.clone(),
-        None => desired.peer_url(n, view.transport.has_tls()),
+        None => desired.peer_url(n, view.transport.scheme()),
     };
     let others = view
         .slots
@@ -87,10 +91,10 @@ pub(super) fn cluster_args(view: &View, ordinal: u32) -> [String; 3] {
 }
 
 fn listen(transport: Transport, port: u16) -> String {
-    let any = |tls| url(tls, "0.0.0.0", port);
+    let any = |scheme: Scheme| scheme.url("0.0.0.0", port);
     match transport {
-        Transport::Both => format!("{},{}", any(false), any(true)),
-        one => any(one.has_tls()),
+        Transport::Both => format!("{},{}", any(Scheme::Http), any(Scheme::Https)),
+        one => any(one.scheme()),
     }
 }
 

@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use super::owned;
 use crate::clock;
 use crate::cluster::desired::Desired;
+use crate::cluster::desired::names::Ordinal;
 use crate::crd::labels::{
     CLUSTER_LABEL, CLUSTER_UID_LABEL, SCHEDULED_AT_ANNOTATION, SCHEDULED_LABEL,
     WITHOUT_QUORUM_REQUEST,
@@ -46,7 +47,7 @@ pub fn build_scheduled_backup(desired: &Desired, name: &str, due: i64) -> StoreB
 }
 
 /// The backup of the member that has the most data after a lost quorum.
-pub fn build_survivor_backup(desired: &Desired, name: &str, ordinal: u32) -> StoreBackup {
+pub fn build_survivor_backup(desired: &Desired, name: &str, ordinal: Ordinal) -> StoreBackup {
     let mut backup = build_backup(desired, name);
     backup.annotations_mut().insert(
         WITHOUT_QUORUM_REQUEST.to_owned(),

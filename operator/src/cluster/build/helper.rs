@@ -18,6 +18,7 @@ use super::pod::{
 };
 use super::{COMPONENT_LABEL, hash, owned, set_hash};
 use crate::agent::TERMINATION_LOG;
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
 use crate::cluster::desired::{Desired, Settings};
 use crate::cluster::view::{self, View};
@@ -85,11 +86,11 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         format!("--data-dir={DATA_DIR}"),
         format!("--mark={}/{identity}", desired.uid),
         "--".to_owned(),
-        format!("--name={}", desired.member_name(0)),
+        format!("--name={}", desired.member_name(Ordinal::FIRST)),
         format!("--bump-revision={}", source.bump_revision),
         "--mark-compacted".to_owned(),
     ];
-    args.extend(cluster_args(view, 0));
+    args.extend(cluster_args(view, Ordinal::FIRST));
     let restore = Container {
         command: Some(vec![AGENT_BINARY.to_owned()]),
         args: Some(args),

@@ -19,7 +19,7 @@ use super::inputs::PodInputs;
 use super::neighbours::eviction_changes;
 use super::{BACKUP_COMPONENT, COMPONENT_LABEL, marks, owned, serving_selector, store_selector};
 use crate::cluster::desired::names::{
-    CLIENT_PORT, Holder, METRICS_PORT, PEER_PORT, member_port_name,
+    CLIENT_PORT, Holder, METRICS_PORT, Ordinal, PEER_PORT, member_port_name,
 };
 use crate::cluster::view::{self, View};
 use crate::crd::labels::{
@@ -105,7 +105,7 @@ pub fn build_pod(view: &View, volume: &view::Volume, inputs: &PodInputs, start: 
     pod
 }
 
-fn store_container(ordinal: u32, inputs: &PodInputs, args: Vec<String>) -> Container {
+fn store_container(ordinal: Ordinal, inputs: &PodInputs, args: Vec<String>) -> Container {
     Container {
         name: STORE_CONTAINER.to_owned(),
         image: Some(inputs.image.clone()),

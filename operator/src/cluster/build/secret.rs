@@ -146,10 +146,9 @@ pub fn roots_data(roots: &str) -> Option<(String, ByteString)> {
 pub fn holder_data(view: &View, holder: &Holder, credentials: &Credentials) -> SecretData {
     let mut data = files(KEYS, credentials);
     if holder.is_client() {
-        let (desired, tls) = (&view.desired, view.clients_use_tls());
         data.extend(files(HYPERSHIFT_KEYS, credentials));
         let urls = [
-            ("endpoint", desired.endpoint(tls)),
+            ("endpoint", view.desired.endpoint(view.client_scheme())),
             ("endpoints", view.endpoints().join(",")),
         ];
         data.extend(urls.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes()))));

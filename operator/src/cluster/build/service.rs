@@ -11,7 +11,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{hash, owned, serving_selector, set_hash, store_selector};
 use crate::cluster::desired::Desired;
-use crate::cluster::desired::names::{CLIENT_PORT, PEER_PORT, member_port, member_port_name};
+use crate::cluster::desired::names::{
+    CLIENT_PORT, Ordinal, PEER_PORT, member_port, member_port_name,
+};
 
 /// What the client Service can select, given the pods that earlier releases created.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +21,7 @@ pub struct Routes {
     /// False until the pods of release 0.1 are labelled.
     pub serving_only: bool,
     /// For each ordinal, whether its pod has a port name of its own. If not, any voter stands in.
-    pub members: BTreeMap<u32, bool>,
+    pub members: BTreeMap<Ordinal, bool>,
 }
 
 /// The Service for clients.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ObjectReference, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
+use self::names::Ordinal;
 use self::pod_settings::PodSettings;
 use super::wait::Wait;
 use crate::crd::{
@@ -59,7 +60,7 @@ pub struct Desired {
     pub update: DesiredUpdate,
     pub repair: DesiredRepair,
     /// Ordinals of the members that are kept stopped.
-    pub fenced: Vec<u32>,
+    pub fenced: Vec<Ordinal>,
     pub compaction: Option<CompactionSpec>,
     pub backup: Option<DesiredBackup>,
     pub defragmentation: DesiredDefragmentation,

@@ -1,6 +1,9 @@
 //! Derives the names and URLs of a store's objects, and reads ordinals back from them.
 
+use std::fmt;
+
 use super::Desired;
+use crate::store::Scheme;
 
 /// Port of etcd's client API.
 pub const CLIENT_PORT: u16 = 2379;
@@ -13,11 +16,37 @@ const FIRST_MEMBER_PORT: u16 = 23790;
 /// Nine members, and one more while volumes are replaced.
 const SLOTS_MAX: u32 = 10;
 
+/// A member's place in its store: the number in the names of its pod, its claim and its Secret. A
+/// replacement has the same ordinal and a new ID.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ordinal(pub u32);
+
+impl Ordinal {
+    /// The ordinal of the member that founds a store.
+    pub const FIRST: Self = Self(0);
+
+    /// The ordinals of a store of `size` members.
+    pub fn below(size: u32) -> impl Iterator<Item = Self> {
+        (0..size).map(Self)
+    }
+
+    /// Whether a store of `size` members has this ordinal.
+    pub fn is_below(self, size: u32) -> bool {
+        self.0 < size
+    }
+}
+
+impl fmt::Display for Ordinal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// The user of one of a store's certificates.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Operator,
-    Member(u32),
+    Member(Ordinal),
     Backup,
     Client,
     /// An entry of `spec.clients`.
@@ -32,12 +61,12 @@ impl Holder {
 
 impl Desired {
     /// Name of a member and of its pod. A replacement has the same name.
-    pub fn member_name(&self, ordinal: u32) -> String {
+    pub fn member_name(&self, ordinal: Ordinal) -> String {
         format!("{}-{ordinal}", self.name)
     }
 
     /// Name of a data claim. `serial` is above 1 if an earlier member's claim still existed.
-    pub fn volume_name(&self, ordinal: u32, serial: u32) -> String {
+    pub fn volume_name(&self, ordinal: Ordinal, serial: u32) -> String {
         match serial {
             1 => format!("data-{}-{ordinal}", self.name),
             _ => format!("data{serial}-{}-{ordinal}", self.name),
@@ -82,7 +111,7 @@ impl Desired {
         format!("{}-{}-{}", self.namespace, self.name, self.uid)
     }
 
-    pub fn member_host(&self, ordinal: u32) -> String {
+    pub fn member_host(&self, ordinal: Ordinal) -> String {
         format!("{0}-{ordinal}.{0}.{1}.svc", self.name, self.namespace)
     }
 
@@ -90,47 +119,45 @@ impl Desired {
         format!("{}.{}.svc", self.client_service(), self.namespace)
     }
 
-    pub fn peer_url(&self, ordinal: u32, tls: bool) -> String {
-        url(tls, &self.member_host(ordinal), PEER_PORT)
+    pub fn peer_url(&self, ordinal: Ordinal, scheme: Scheme) -> String {
+        scheme.url(&self.member_host(ordinal), PEER_PORT)
     }
 
-    pub fn client_url(&self, ordinal: u32, tls: bool) -> String {
-        url(tls, &self.member_host(ordinal), CLIENT_PORT)
+    pub fn client_url(&self, ordinal: Ordinal, scheme: Scheme) -> String {
+        scheme.url(&self.member_host(ordinal), CLIENT_PORT)
     }
 
     /// URL of the client Service.
-    pub fn endpoint(&self, tls: bool) -> String {
-        url(tls, &self.client_host(), CLIENT_PORT)
+    pub fn endpoint(&self, scheme: Scheme) -> String {
+        scheme.url(&self.client_host(), CLIENT_PORT)
     }
 
     /// The ordinal of the member with this peer URL.
-    pub fn ordinal_of_url(&self, url: &str) -> Option<u32> {
+    pub fn ordinal_of_url(&self, url: &str) -> Option<Ordinal> {
         let (host, _port) = url.split_once("://")?.1.rsplit_once(':')?;
         ordinal_of(&self.name, host.split_once('.')?.0).filter(|n| self.member_host(*n) == host)
     }
 }
 
 /// The port of the client Service that leads to one member, while that member is a ready voter.
-pub fn member_port(ordinal: u32) -> u16 {
-    FIRST_MEMBER_PORT + ordinal.min(SLOTS_MAX) as u16
+pub fn member_port(ordinal: Ordinal) -> u16 {
+    FIRST_MEMBER_PORT + ordinal.0.min(SLOTS_MAX) as u16
 }
 
 /// Name of `member_port`, and a second name of that member's client port.
-pub fn member_port_name(ordinal: u32) -> String {
+pub fn member_port_name(ordinal: Ordinal) -> String {
     format!("member-{ordinal}")
 }
 
-pub fn url(tls: bool, host: &str, port: u16) -> String {
-    format!("{}://{host}:{port}", if tls { "https" } else { "http" })
-}
-
 /// The ordinal in the name of a member of `store`.
-pub fn ordinal_of(store: &str, member: &str) -> Option<u32> {
-    number(member.strip_prefix(store)?.strip_prefix('-')?).filter(|n| *n < SLOTS_MAX)
+pub fn ordinal_of(store: &str, member: &str) -> Option<Ordinal> {
+    number(member.strip_prefix(store)?.strip_prefix('-')?)
+        .filter(|n| *n < SLOTS_MAX)
+        .map(Ordinal)
 }
 
 /// The ordinal and the serial number in the name of a data claim of `store`.
-pub fn parse_volume_name(store: &str, claim: &str) -> Option<(u32, u32)> {
+pub fn parse_volume_name(store: &str, claim: &str) -> Option<(Ordinal, u32)> {
     let (serial, member) = claim.strip_prefix("data")?.split_once('-')?;
     let serial = match serial {
         "" => 1,

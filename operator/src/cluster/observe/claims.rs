@@ -12,7 +12,7 @@ use crate::cluster::build::neighbours::is_kept_from_pruning;
 use crate::cluster::build::volume::{capacity_bytes, is_pending, requested_bytes};
 use crate::cluster::build::{MANAGED_BY_LABEL, marks};
 use crate::cluster::desired::Desired;
-use crate::cluster::desired::names::parse_volume_name;
+use crate::cluster::desired::names::{Ordinal, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::labels::{
@@ -38,7 +38,8 @@ pub(super) async fn observe(
         .iter()
         .filter_map(|member| member.volume.as_deref());
     let mut expected: BTreeSet<String> = mounted.chain(recorded).map(str::to_owned).collect();
-    expected.extend((0..desired.replicas).map(|ordinal| desired.volume_name(ordinal, 1)));
+    expected
+        .extend(Ordinal::below(desired.replicas).map(|ordinal| desired.volume_name(ordinal, 1)));
     complete(objects, &mut live.claims, expected).await?;
     for volume in live
         .claims

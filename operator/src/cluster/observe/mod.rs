@@ -25,6 +25,7 @@ pub use secrets::Secrets;
 use super::build::inputs::PodInputs;
 use super::build::service::Routes;
 use super::desired::Desired;
+use super::desired::names::Ordinal;
 use super::effective;
 use super::memory::StoreMemory;
 use super::ownership::is_ours;
@@ -40,7 +41,7 @@ pub struct Live {
     pub pods: BTreeMap<String, Pod>,
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     pub secrets: Secrets,
-    pub targets: BTreeMap<u32, Target>,
+    pub targets: BTreeMap<Ordinal, Target>,
     pub routes: Routes,
 }
 
@@ -68,7 +69,7 @@ pub async fn observe(
     let desired = view.desired.clone();
     (live.pods, live.claims) =
         tokio::try_join!(labelled(objects, &desired), labelled(objects, &desired))?;
-    let member_names = || (0..desired.replicas).map(|n| desired.member_name(n));
+    let member_names = || Ordinal::below(desired.replicas).map(|n| desired.member_name(n));
     let recorded = view
         .last_status
         .members
@@ -85,7 +86,7 @@ pub async fn observe(
 
     let running = live
         .pods
-        .get(&desired.member_name(0))
+        .get(&desired.member_name(Ordinal::FIRST))
         .filter(|pod| is_ours(&desired, *pod));
     view.desired = Arc::new(effective::resolve(&view, running));
     view.inputs = PodInputs::of(&view.desired).hash();

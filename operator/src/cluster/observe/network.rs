@@ -9,7 +9,7 @@ use super::Live;
 use crate::cluster::build::budget::build_budget;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::build::service::{build_client_service, build_peer_service};
-use crate::cluster::desired::names::member_port_name;
+use crate::cluster::desired::names::{Ordinal, member_port_name};
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
 use crate::crd::labels::SERVING_LABEL;
@@ -35,7 +35,7 @@ pub(super) async fn observe(
     live.routes.serving_only = selector.is_none_or(|selector| selector.contains_key(SERVING_LABEL))
         || view.pods().all(|pod| pod.marks.serving);
     // A member that is still to be removed keeps its port, and so do its clients.
-    for ordinal in (0..desired.replicas).chain(view.slots.keys().copied()) {
+    for ordinal in Ordinal::below(desired.replicas).chain(view.slots.keys().copied()) {
         let pod = live.pods.get(&desired.member_name(ordinal));
         let is_named = pod.is_none_or(|pod| has_port(pod, &member_port_name(ordinal)));
         live.routes.members.insert(ordinal, is_named);

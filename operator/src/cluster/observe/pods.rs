@@ -9,7 +9,7 @@ use crate::cluster::build::inputs::PodInputs;
 use crate::cluster::build::neighbours::eviction_changes;
 use crate::cluster::build::pod::STORE_CONTAINER;
 use crate::cluster::desired::Desired;
-use crate::cluster::desired::names::{ordinal_of, parse_volume_name};
+use crate::cluster::desired::names::{Ordinal, ordinal_of, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::plan::is_outdated;
 use crate::cluster::version::{image_tag, printed_release};
@@ -158,7 +158,7 @@ pub(super) async fn observe_check(
     let volume =
         pod_state::claim(pod, "data").and_then(|claim| parse_volume_name(&desired.name, claim));
     view.check = Some(Check {
-        ordinal: volume.map_or(0, |(ordinal, _)| ordinal),
+        ordinal: volume.map_or(Ordinal::FIRST, |(ordinal, _)| ordinal),
         presence,
         state,
     });

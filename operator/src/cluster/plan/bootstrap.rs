@@ -8,6 +8,7 @@
 
 use super::{Step, StopCause, blocker, certificates, marks, restore, volumes};
 use crate::cluster::build::pod::Start;
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::view::{PodState, View};
 
 /// A new store is created only after it owns both of its Services.
@@ -19,7 +20,11 @@ pub(super) fn volume(view: &View) -> Option<Step> {
     if view.has_run() {
         return None;
     }
-    match view.slots.get(&0).and_then(|slot| slot.volume.as_ref()) {
+    match view
+        .slots
+        .get(&Ordinal::FIRST)
+        .and_then(|slot| slot.volume.as_ref())
+    {
         // A mistyped StorageClass leaves a claim that was never bound, and so holds nothing. One
         // that a backup program has handed back is pending too, but has a cluster ID.
         Some(volume)
@@ -33,14 +38,16 @@ pub(super) fn volume(view: &View) -> Option<Step> {
         Some(volume) => blocker(volume.presence, "PersistentVolumeClaim", || {
             volume.name.clone()
         }),
-        None => may_create(view).then(|| Step::CreateVolume(0, marks::of_new_volume(view))),
+        None => {
+            may_create(view).then(|| Step::CreateVolume(Ordinal::FIRST, marks::of_new_volume(view)))
+        }
     }
 }
 
 pub(super) fn pod(view: &View) -> Option<Step> {
     let slot = view
         .slots
-        .get(&0)
+        .get(&Ordinal::FIRST)
         .filter(|_| !view.has_run() && may_create(view))?;
     if slot.volume_is_terminating() {
         // A failing pod that never had clients only keeps the deleted claim from being replaced.
@@ -48,7 +55,7 @@ pub(super) fn pod(view: &View) -> Option<Step> {
         let may_hold_data =
             pod.marks.serving || pod.always_founds || slot.volume.as_ref()?.inherited;
         return (matches!(pod.state, PodState::Failing { .. }) && !may_hold_data)
-            .then_some(Step::DeletePod(0, StopCause::Terminated));
+            .then_some(Step::DeletePod(Ordinal::FIRST, StopCause::Terminated));
     }
     slot.usable_volume()?;
     if slot.pod.is_some() || view.is_fenced(slot) || !certificates::are_ready(view, slot) {
@@ -59,7 +66,7 @@ pub(super) fn pod(view: &View) -> Option<Step> {
         None => Start::New,
     };
     Some(Step::CreatePod {
-        ordinal: 0,
+        ordinal: Ordinal::FIRST,
         start,
         stable: false,
     })

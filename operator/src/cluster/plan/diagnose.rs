@@ -4,7 +4,7 @@ use ballast_api::supervision::exit;
 
 use super::pods::DOWN_AFTER_SECS;
 use super::{Step, backups, blocker, grow, repair};
-use crate::cluster::desired::names::ordinal_of;
+use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::view::{MemberPod, PodState, Presence, Response, Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::labels::OTHER_CLUSTER_ANNOTATION;
@@ -33,7 +33,7 @@ pub(super) fn store(view: &View) -> Option<Step> {
         None if !view.has_run() => None,
         None if view.volumes().next().is_none() => Some(Reason::VolumeLost.wait(format!(
             "volume {} is missing and will not be replaced by an empty one: {}",
-            view.desired.volume_name(0, 1),
+            view.desired.volume_name(Ordinal::FIRST, 1),
             restore_advice(view)
         ))),
         None => no_quorum(view),
@@ -90,7 +90,7 @@ fn no_quorum(view: &View) -> Option<Step> {
 
 /// A problem of one member.
 pub(super) fn member(view: &View, slot: &Slot) -> Option<Step> {
-    if !view.has_member(slot) && (view.has_run() || slot.ordinal > 0) {
+    if !view.has_member(slot) && (view.has_run() || slot.ordinal != Ordinal::FIRST) {
         return None;
     }
     data_problem(view, slot).or_else(|| match &slot.pod {

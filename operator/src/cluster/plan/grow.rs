@@ -5,10 +5,11 @@
 //! ```
 
 use super::{Next, Step, blocker, certificates, is_outdated, marks, volumes};
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::quorum::{self, FAULT_TOLERANT_SIZE};
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
-use crate::store::{Group, Member};
+use crate::store::{Group, Member, Scheme};
 
 /// The number of members that the store should have now. It exceeds `replicas` while temporary
 /// members cover for one that must be restarted or replaced.
@@ -20,7 +21,7 @@ pub(super) fn size(view: &View) -> u32 {
     let replicas = desired.replicas;
     let any = |needs: &dyn Fn(&Slot) -> bool| {
         view.voters()
-            .any(|slot| slot.ordinal < replicas && needs(slot))
+            .any(|slot| slot.ordinal.is_below(replicas) && needs(slot))
     };
     let unsuitable = |slot: &Slot| {
         slot.usable_volume()
@@ -53,8 +54,8 @@ pub(super) fn cannot_replicate(view: &View) -> bool {
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {
     let size = size(view);
-    let is_missing = |n: &u32| view.slots.get(n).is_none_or(|slot| slot.member.is_none());
-    let Some(ordinal) = (0..size).find(is_missing) else {
+    let is_missing = |n: &Ordinal| view.slots.get(n).is_none_or(|slot| slot.member.is_none());
+    let Some(ordinal) = Ordinal::below(size).find(is_missing) else {
         return Ok(None);
     };
     let wait = |why: &str| {
@@ -95,6 +96,9 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
         return wait("a certificate");
     }
     // Every member can dial any scheme that is already in the list.
-    let tls = group.members.iter().any(Member::uses_tls);
-    Ok(Some(Step::AddLearner { ordinal, tls }))
+    let mut listed = group.members.iter().map(Member::scheme);
+    let scheme = listed
+        .find(|scheme| *scheme == Scheme::Https)
+        .unwrap_or(Scheme::Http);
+    Ok(Some(Step::AddLearner { ordinal, scheme }))
 }

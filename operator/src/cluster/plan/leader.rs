@@ -15,7 +15,7 @@ pub(super) fn hand_over_before(view: &View, slot: &Slot, step: Step) -> Step {
         .filter(|other| repair::evidence(view, other).is_none())
         .min_by_key(|other| {
             (
-                other.ordinal >= view.desired.replicas,
+                !other.ordinal.is_below(view.desired.replicas),
                 is_outdated(view, other),
             )
         })

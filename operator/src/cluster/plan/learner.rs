@@ -40,7 +40,7 @@ pub(super) fn plan(view: &View, group: &Group) -> Next {
 }
 
 fn reason_to_evict(view: &View, slot: &Slot, size: u32) -> Option<&'static str> {
-    if slot.ordinal >= size {
+    if !slot.ordinal.is_below(size) {
         return Some("the learner is no longer needed");
     }
     if slot

@@ -54,6 +54,6 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
     let empty = slot
         .usable_volume()
         .filter(|v| slot.member.is_none() && !v.inherited)?;
-    let unwanted = slot.ordinal >= grow::size(view) || volumes::is_unsuitable(view, empty);
+    let unwanted = !slot.ordinal.is_below(grow::size(view)) || volumes::is_unsuitable(view, empty);
     unwanted.then(|| Step::DeleteVolume(empty.name.clone()))
 }

@@ -57,7 +57,7 @@ pub(super) fn volumes(view: &View, group: &Group) -> Next {
     };
     let due = view.voters().filter_map(|slot| Some((slot, cause(slot)?)));
     let next = due
-        .filter(|(slot, _)| slot.ordinal < grow::size(view))
+        .filter(|(slot, _)| slot.ordinal.is_below(grow::size(view)))
         .min_by_key(|(slot, _)| (slot.healthy, view.is_leader(slot)));
     let Some((slot, why)) = next.filter(|_| group.voters() > 1) else {
         return Ok(None);

@@ -12,6 +12,7 @@ use super::{Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::helper::{Helper, RestoreSource, build_restore_pod};
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
@@ -30,7 +31,7 @@ pub(super) fn plan(view: &View) -> Option<Step> {
             .is_usable()
             .then_some(DELETE_POD);
     };
-    let slot = view.slots.get(&0);
+    let slot = view.slots.get(&Ordinal::FIRST);
     if slot.is_some_and(|slot| slot.pod.is_some()) {
         return None;
     }

@@ -11,6 +11,7 @@ use super::{
     Next, Step, StopCause, backups, certificates, is_defragmenting, leader, preflight,
     step_or_wait, volumes,
 };
+use crate::cluster::desired::names::Ordinal;
 use crate::cluster::quorum;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::{Reason, Wait};
@@ -38,7 +39,7 @@ pub fn is_rolled_out(view: &View) -> bool {
                 .is_some_and(|pod| pod.inputs == view.inputs)
     };
     view.desired.replicas > 0
-        && (0..view.desired.replicas).all(|n| view.slots.get(&n).is_some_and(is_done))
+        && Ordinal::below(view.desired.replicas).all(|n| view.slots.get(&n).is_some_and(is_done))
 }
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {
@@ -64,7 +65,9 @@ fn next_member(view: &View) -> Option<&Slot> {
     view.slots
         .values()
         .rev()
-        .filter(|slot| slot.ordinal < view.desired.replicas && slot.usable_volume().is_some())
+        .filter(|slot| {
+            slot.ordinal.is_below(view.desired.replicas) && slot.usable_volume().is_some()
+        })
         .filter(|slot| is_outdated(view, slot))
         .min_by_key(|slot| (slot.is_serving(), view.is_leader(slot)))
 }

@@ -13,7 +13,10 @@ use crate::store::Group;
 
 pub(super) fn plan(view: &View, group: &Group) -> Next {
     let size = grow::size(view);
-    let surplus = view.voters().rev().filter(|slot| slot.ordinal >= size);
+    let surplus = view
+        .voters()
+        .rev()
+        .filter(|slot| !slot.ordinal.is_below(size));
     let Some(slot) = surplus.min_by_key(|slot| (slot.healthy, slot.is_serving())) else {
         return Ok(None);
     };

@@ -1,13 +1,14 @@
-//! The planner's output. A step's name is part of the API; a number in a step is an ordinal.
+//! The planner's output. A step's name is part of the API.
 
 use ballast_api::MemberId;
 
 use crate::cluster::build::helper::{Helper, RestoreSource};
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::Desired;
-use crate::cluster::desired::names::Holder;
+use crate::cluster::desired::names::{Holder, Ordinal};
 use crate::cluster::view::{PodMarks, Slot, View, VolumeMarks};
 use crate::cluster::wait::{Reason, Wait};
+use crate::store::Scheme;
 
 /// An object of which a store has one, and which the operator applies as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub enum StopCause {
 impl StopCause {
     /// Whether the pod is stopped through the Eviction API. A drain may have taken another member
     /// since this pass observed the store, and only the disruption budget knows of that.
-    pub fn evicts(self, view: &View, ordinal: u32) -> bool {
+    pub fn evicts(self, view: &View, ordinal: Ordinal) -> bool {
         matches!(self, Self::OutOfDate | Self::Fenced)
             && view.voters().count() > 1
             && view.slots.get(&ordinal).is_some_and(Slot::is_serving)
@@ -64,12 +65,12 @@ pub enum Step {
     Wait(Wait),
     Apply(Singleton),
 
-    CreateVolume(u32, VolumeMarks),
-    MarkVolume(u32, VolumeMarks),
+    CreateVolume(Ordinal, VolumeMarks),
+    MarkVolume(Ordinal, VolumeMarks),
     /// Records on its claim that a learner has advanced.
-    RecordProgress(u32),
+    RecordProgress(Ordinal),
     /// Requests a larger data volume.
-    UpdateVolume(u32),
+    UpdateVolume(Ordinal),
     /// Sets the claim's labels, and its owner according to `whenDeleted`.
     SetVolumeOwner(String),
     /// Annotates a claim so that Argo CD does not prune it.
@@ -79,28 +80,28 @@ pub enum Step {
 
     /// With `stable`, the pod gets the inputs that all members last ran, instead of the spec's.
     CreatePod {
-        ordinal: u32,
+        ordinal: Ordinal,
         start: Start,
         stable: bool,
     },
-    LabelPod(u32, PodMarks),
-    DeletePod(u32, StopCause),
-    CheckUpdate(u32),
+    LabelPod(Ordinal, PodMarks),
+    DeletePod(Ordinal, StopCause),
+    CheckUpdate(Ordinal),
     DeleteHelper(Helper),
 
     AddLearner {
-        ordinal: u32,
-        tls: bool,
+        ordinal: Ordinal,
+        scheme: Scheme,
     },
-    PromoteLearner(u32),
-    RemoveMember(u32, &'static str),
+    PromoteLearner(Ordinal),
+    RemoveMember(Ordinal, &'static str),
     SetPeerUrl {
-        ordinal: u32,
-        tls: bool,
+        ordinal: Ordinal,
+        scheme: Scheme,
     },
-    MoveLeader(u32),
+    MoveLeader(Ordinal),
     /// Removes the request annotation from the pod of the new leader.
-    ConfirmLeader(u32),
+    ConfirmLeader(Ordinal),
 
     /// Adds the authority that should sign to the trusted ones, creating it if necessary.
     TrustAuthority,
@@ -112,7 +113,7 @@ pub enum Step {
     UpdateSecret(Holder),
     DeleteSecret(String),
 
-    Defragment(u32, DefragCause),
+    Defragment(Ordinal, DefragCause),
     Compact(i64),
     DisarmNoSpace,
     /// Disarms the alarm of the removed member with this ID.
@@ -135,7 +136,7 @@ pub enum Step {
     /// Takes a backup of this member although it has no quorum.
     SaveSurvivor {
         name: String,
-        ordinal: u32,
+        ordinal: Ordinal,
     },
     /// Deletes a backup that is beyond retention, and its file.
     DeleteBackup {
@@ -204,7 +205,7 @@ impl Step {
 
     /// What the step does, as the status and the step's event say it.
     pub fn message(&self, desired: &Desired) -> String {
-        let name = |ordinal: &u32| desired.member_name(*ordinal);
+        let name = |ordinal: &Ordinal| desired.member_name(*ordinal);
         let secret = |holder| desired.secret(holder);
         match self {
             Self::Idle => "waiting for the store to become ready".into(),
@@ -228,9 +229,9 @@ impl Step {
             Self::AddLearner { ordinal, .. } => format!("adding {} as a learner", name(ordinal)),
             Self::PromoteLearner(n) => format!("promoting learner {}", name(n)),
             Self::RemoveMember(n, why) => format!("removing member {}: {why}", name(n)),
-            Self::SetPeerUrl { ordinal, tls } => format!(
+            Self::SetPeerUrl { ordinal, scheme } => format!(
                 "changing a peer URL to {}",
-                desired.peer_url(*ordinal, *tls)
+                desired.peer_url(*ordinal, *scheme)
             ),
             Self::MoveLeader(n) => format!("moving leadership to {}", name(n)),
             Self::ConfirmLeader(n) => format!("{} is the leader, as requested", name(n)),

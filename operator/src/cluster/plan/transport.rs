@@ -16,16 +16,16 @@ use crate::store::Group;
 pub(super) fn first_member(view: &View) -> Option<Step> {
     let slot = view.leader().filter(|_| view.voters().count() == 1)?;
     let transport = slot.usable_pod()?.transport;
-    let (ordinal, tls) = (slot.ordinal, transport.has_tls());
-    (transport != Transport::Both && slot.member.as_ref()?.uses_tls() != tls)
-        .then_some(Step::SetPeerUrl { ordinal, tls })
+    let (ordinal, scheme) = (slot.ordinal, transport.scheme());
+    (transport != Transport::Both && slot.member.as_ref()?.scheme() != scheme)
+        .then_some(Step::SetPeerUrl { ordinal, scheme })
 }
 
 pub(super) fn plan(view: &View, _: &Group) -> Next {
-    let tls = view.final_transport().has_tls();
+    let scheme = view.final_transport().scheme();
     let next = view
         .voters()
-        .find(|slot| slot.member.as_ref().is_some_and(|m| m.uses_tls() != tls));
+        .find(|slot| slot.member.as_ref().is_some_and(|m| m.scheme() != scheme));
     let Some(next) = next.filter(|_| view.pods().all(|pod| pod.transport == Transport::Both))
     else {
         return Ok(None);
@@ -46,6 +46,6 @@ pub(super) fn plan(view: &View, _: &Group) -> Next {
     }
     Ok(Some(Step::SetPeerUrl {
         ordinal: next.ordinal,
-        tls,
+        scheme,
     }))
 }

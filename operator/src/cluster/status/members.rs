@@ -92,9 +92,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
         role: role.map(str::to_owned),
         ready: slot.is_serving() && !stopped,
         up_to_date: slot.usable_pod().is_some() && !is_outdated(view, slot),
-        endpoint: view
-            .desired
-            .client_url(slot.ordinal, view.clients_use_tls()),
+        endpoint: view.desired.client_url(slot.ordinal, view.client_scheme()),
         node: slot.pod.as_ref().and_then(|pod| pod.node.clone()),
         volume: slot.volume.as_ref().map(|volume| volume.name.clone()),
         sizes: earlier.sizes.filter(|_| slot.volume.is_some()),

@@ -37,7 +37,7 @@ pub fn compute(
     let (desired, done) = (&view.desired, done.then_some(&decision.step));
     let mut status = view.last_status.clone();
     status.observed_generation = desired.generation;
-    status.endpoint = Some(desired.endpoint(view.clients_use_tls()));
+    status.endpoint = Some(desired.endpoint(view.client_scheme()));
     status.endpoints = view.endpoints();
     status.selector =
         Some(kube::core::Selector::from_iter(store_selector(&desired.name)).to_string());

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::LocalObjectReference;
 
 use super::requirements;
 use crate::cluster::desired::Settings;
-use crate::cluster::desired::names::ordinal_of;
+use crate::cluster::desired::names::{Ordinal, ordinal_of};
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::crd::{ExtraMetadata, StoreClusterSpec};
 
@@ -128,7 +128,11 @@ fn is_name(text: &str, max_len: usize, inner: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || inner.contains(c))
 }
 
-pub(super) fn fenced(spec: &StoreClusterSpec, store: &str, invalid: &mut Vec<String>) -> Vec<u32> {
+pub(super) fn fenced(
+    spec: &StoreClusterSpec,
+    store: &str,
+    invalid: &mut Vec<String>,
+) -> Vec<Ordinal> {
     let mut ordinals = Vec::new();
     for name in spec.fenced.iter().flatten() {
         match ordinal_of(store, name) {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use ballast_api::{ClusterId, MemberId};
 
 use super::Transport;
-use crate::cluster::desired::names::Holder;
+use crate::cluster::desired::names::{Holder, Ordinal};
 
 /// How a live object compares with the one that the operator would build.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct VolumeMarks {
 #[expect(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct Volume {
     pub name: String,
-    pub ordinal: u32,
+    pub ordinal: Ordinal,
     pub serial: u32,
     /// `Differs` if labels or annotations of the store are missing.
     pub presence: Presence,
@@ -156,7 +156,7 @@ pub struct MemberPod {
 /// The pod that tries a changed spec before a member is stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    pub ordinal: u32,
+    pub ordinal: Ordinal,
     /// `Differs` if it tries an earlier spec, or has ended without a result.
     pub presence: Presence,
     pub state: CheckState,

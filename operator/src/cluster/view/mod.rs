@@ -23,7 +23,7 @@ pub use slot::{Response, Slot};
 pub use transport::Transport;
 
 use super::desired::Desired;
-use super::desired::names::Holder;
+use super::desired::names::{Holder, Ordinal};
 use crate::crd::{LastDefragmentation, RestoreSpec, StoreBackup, StoreClusterStatus};
 use crate::store::{AlarmType, Group, MemberReport};
 
@@ -48,7 +48,7 @@ pub struct View {
     pub inputs: String,
     /// Hash of the `PodInputs` that all members last ran.
     pub stable_inputs: Option<String>,
-    pub slots: BTreeMap<u32, Slot>,
+    pub slots: BTreeMap<Ordinal, Slot>,
     /// None without a quorum.
     pub group: Option<Group>,
     /// Why the group could not be read from members that have a leader.
@@ -111,7 +111,7 @@ impl View {
         }
     }
 
-    pub fn slot_mut(&mut self, ordinal: u32) -> &mut Slot {
+    pub fn slot_mut(&mut self, ordinal: Ordinal) -> &mut Slot {
         self.slots.entry(ordinal).or_insert_with(|| Slot {
             ordinal,
             ..Slot::default()
@@ -228,7 +228,7 @@ impl View {
     }
 
     /// The slots to read the group from, best first: voters of this cluster that have a leader.
-    pub fn group_sources(&self) -> Vec<u32> {
+    pub fn group_sources(&self) -> Vec<Ordinal> {
         let mut voters: Vec<_> = self
             .slots
             .values()
@@ -297,7 +297,7 @@ impl View {
         }
         self.slots
             .values()
-            .any(|slot| slot.ordinal > 0 && self.is_marked(slot))
+            .any(|slot| slot.ordinal != Ordinal::FIRST && self.is_marked(slot))
             || self
                 .last_status
                 .members
@@ -313,7 +313,8 @@ impl View {
             return slot.member.is_some();
         }
         // The first member's claim is marked only after that member has answered.
-        let is_first = || slot.ordinal == 0 && !self.slots.values().any(|s| self.is_marked(s));
+        let is_first =
+            || slot.ordinal == Ordinal::FIRST && !self.slots.values().any(|s| self.is_marked(s));
         self.has_run() && (self.is_marked(slot) || (slot.marked_id().is_none() && is_first()))
     }
 
@@ -325,7 +326,7 @@ impl View {
     }
 
     /// The value of `PodMarks::secret`, once the member's Secret is up to date.
-    pub fn secret_mark(&self, ordinal: u32) -> Option<String> {
+    pub fn secret_mark(&self, ordinal: Ordinal) -> Option<String> {
         let trust = &self.certificates.authority.as_ref()?.trust;
         let leaf = self.certificates.leaves.get(&Holder::Member(ordinal))?;
         let certificate = leaf
@@ -349,7 +350,7 @@ impl View {
     }
 
     /// The name for a new claim of this ordinal.
-    pub fn next_volume_name(&self, ordinal: u32) -> String {
+    pub fn next_volume_name(&self, ordinal: Ordinal) -> String {
         let former = self.slots.get(&ordinal).and_then(|slot| slot.former.last());
         self.desired
             .volume_name(ordinal, former.map_or(1, |volume| volume.serial + 1))

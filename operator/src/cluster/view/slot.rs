@@ -4,6 +4,7 @@ use ballast_api::MemberId;
 use ballast_api::supervision::exit;
 
 use super::{MemberPod, PodState, Presence, Volume};
+use crate::cluster::desired::names::Ordinal;
 use crate::store::{Group, Member, MemberReport, Progress};
 
 /// The result of asking a member for its status.
@@ -20,7 +21,7 @@ pub enum Response {
 /// One place in the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Slot {
-    pub ordinal: u32,
+    pub ordinal: Ordinal,
     /// The claim of the current member, or the empty one that a new member will get.
     pub volume: Option<Volume>,
     /// The claims of former members.

@@ -1,8 +1,9 @@
 //! Decides whether members speak TLS, plain text or, while a store is being converted, both.
 
 use super::{Presence, View};
-use crate::cluster::desired::names::{member_port, url};
+use crate::cluster::desired::names::{Ordinal, member_port};
 use crate::cluster::version::is_first_release;
+use crate::store::Scheme;
 
 /// The schemes that a member accepts on its client and peer ports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +17,14 @@ pub enum Transport {
 impl Transport {
     pub fn has_tls(self) -> bool {
         self != Self::Plain
+    }
+
+    /// The scheme of a new peer URL: TLS wherever it is accepted.
+    pub fn scheme(self) -> Scheme {
+        match self {
+            Self::Plain => Scheme::Http,
+            Self::Both | Self::Tls => Scheme::Https,
+        }
     }
 
     pub fn name(self) -> &'static str {
@@ -57,27 +66,25 @@ impl View {
     pub(super) fn current_transport(&self) -> Transport {
         let target = self.final_transport();
         match &self.group {
-            Some(group)
-                if group
-                    .members
-                    .iter()
-                    .all(|m| m.uses_tls() == target.has_tls()) =>
-            {
-                target
-            }
+            Some(group) if group.members.iter().all(|m| m.scheme() == target.scheme()) => target,
             Some(_) => Transport::Both,
             None if self.has_run() => self.recorded_transport().unwrap_or(target),
             None => target,
         }
     }
 
-    /// Whether the published endpoints use TLS. They change once every member accepts the change.
-    pub fn clients_use_tls(&self) -> bool {
+    /// The scheme of the published endpoints. It changes once every member accepts the change.
+    pub fn client_scheme(&self) -> Scheme {
         let mut all = self.pods().map(|pod| pod.transport).chain([self.transport]);
-        if self.final_transport().has_tls() {
+        let uses_tls = if self.final_transport().has_tls() {
             all.all(Transport::has_tls)
         } else {
             all.any(|transport| transport == Transport::Tls)
+        };
+        if uses_tls {
+            Scheme::Https
+        } else {
+            Scheme::Http
         }
     }
 
@@ -88,17 +95,17 @@ impl View {
     /// certificate has the Service's name. A single member is reached through the main port, which also
     /// covers the temporary members of a surge.
     pub fn endpoints(&self) -> Vec<String> {
-        let (desired, tls) = (&self.desired, self.clients_use_tls());
+        let (desired, scheme) = (&self.desired, self.client_scheme());
         let published = &self.last_status.endpoints;
         // The Service may not have the ports yet.
         if self.client_service == Presence::Differs && !published.is_empty() {
             return published.clone();
         }
         if desired.replicas <= 1 {
-            return vec![desired.endpoint(tls)];
+            return vec![desired.endpoint(scheme)];
         }
-        (0..desired.replicas)
-            .map(|ordinal| url(tls, &desired.client_host(), member_port(ordinal)))
+        Ordinal::below(desired.replicas)
+            .map(|ordinal| scheme.url(&desired.client_host(), member_port(ordinal)))
             .collect()
     }
 
@@ -112,10 +119,9 @@ impl View {
                     .endpoint
                     .as_ref()
                     .filter(|_| self.has_run())?;
-                Some(if endpoint.starts_with("https:") {
-                    Transport::Tls
-                } else {
-                    Transport::Plain
+                Some(match Scheme::of(endpoint) {
+                    Scheme::Http => Transport::Plain,
+                    Scheme::Https => Transport::Tls,
                 })
             })
     }

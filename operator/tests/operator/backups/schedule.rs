@@ -3,6 +3,7 @@
 use ballast_api::{ClusterId, MemberId};
 use ballast_operator::clock;
 use ballast_operator::cluster::build::backup::build_survivor_backup;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::plan::{Step, plan};
 use ballast_operator::cluster::view::{Presence, Response, View};
 use ballast_operator::crd::{MemberStatus, StoreBackup};
@@ -127,7 +128,7 @@ async fn a_backup_from_the_future_is_reported_and_does_not_count_as_recent() {
 #[test]
 fn a_last_backup_that_failed_is_repeated_under_a_new_name_after_a_pause() {
     let mut view = healthy(&desired());
-    view.slot_mut(0).volume.as_mut().unwrap().presence = Presence::Terminating;
+    view.slot_mut(Ordinal(0)).volume.as_mut().unwrap().presence = Presence::Terminating;
     let next = |view: &View| {
         pending(view, |step| match step {
             Step::CreateSafetyBackup { name } => Some(name),
@@ -168,7 +169,7 @@ async fn a_roll_waits_neither_for_a_pod_that_does_not_run_nor_under_nospace() {
 fn a_roll_that_advances_defers_scheduled_backups_and_a_stuck_one_does_not() {
     let mut view = healthy(&desired());
     view.now = CREATED + 120;
-    view.slot_mut(0).pod.as_mut().unwrap().created = view.now;
+    view.slot_mut(Ordinal(0)).pod.as_mut().unwrap().created = view.now;
     assert!(is_backup_due(&view));
     view.inputs = "newer".to_owned();
     assert!(!is_backup_due(&view));
@@ -257,11 +258,11 @@ fn the_survivor_is_the_voter_of_this_cluster_that_has_applied_the_most() {
     let mut view = healthy(&desired_with(json!({ "replicas": 5 })));
     view.slots.clear();
     let answers = [(20, 0xabc), (30, 0xabc), (10, 0xabc), (40, 0xdef)];
-    for (ordinal, (applied, cluster_id)) in (0..).zip(answers) {
+    for (ordinal, (applied, cluster_id)) in (0..).map(Ordinal).zip(answers) {
         view.slot_mut(ordinal).response = Response::Report(MemberReport {
             applied,
             cluster_id: ClusterId(cluster_id),
-            ..report().of_member(MemberId(ordinal.into()), None)
+            ..report().of_member(MemberId(ordinal.0.into()), None)
         });
         view.last_status.members.push(MemberStatus {
             name: view.desired.member_name(ordinal),
@@ -269,20 +270,20 @@ fn the_survivor_is_the_voter_of_this_cluster_that_has_applied_the_most() {
             ..MemberStatus::default()
         });
     }
-    view.slot_mut(0).volume = healthy(&desired()).slot_mut(0).volume.take();
+    view.slot_mut(Ordinal(0)).volume = healthy(&desired()).slot_mut(Ordinal(0)).volume.take();
     view.set_group(None);
     let chosen = pending(&view, |step| match step {
         Step::SaveSurvivor { ordinal, .. } => Some(ordinal),
         _ => None,
     });
-    assert_eq!(chosen, Some(1));
+    assert_eq!(chosen, Some(Ordinal(1)));
 }
 
 #[test]
 fn retention_keeps_three_of_the_operators_backups_without_a_quorum_and_all_of_a_users() {
     let mut view = healthy(&desired());
     for n in 1..=4 {
-        let mut backup = build_survivor_backup(&view.desired, &format!("saved-{n}"), 0);
+        let mut backup = build_survivor_backup(&view.desired, &format!("saved-{n}"), Ordinal(0));
         backup.status = ended_at("", true, NOW - 10 + n).status;
         view.backups.all.push(backup);
     }

@@ -7,6 +7,7 @@ mod retention;
 
 use ballast_operator::clock;
 use ballast_operator::cluster::build::secret::authority_data;
+use ballast_operator::store::Scheme;
 use ballast_operator::tls::{self, BACKUP_NAME, Credentials, MEMBER_NAME, OPERATOR_NAME, Subject};
 use serde_json::{Value, json};
 
@@ -354,7 +355,7 @@ async fn a_plain_store_stays_plain_until_its_owner_converts_it() {
                 .state()
                 .members
                 .iter()
-                .all(|m| m.uses_tls() == peers_use_tls)
+                .all(|m| (m.scheme() == Scheme::Https) == peers_use_tls)
         );
     }
     assert_eq!(world.kube.names(SECRETS), ["sample-client"]);

@@ -10,10 +10,10 @@ use std::sync::{Mutex, MutexGuard};
 use async_trait::async_trait;
 use ballast_api::{ClusterId, MemberId};
 use ballast_operator::clock;
-use ballast_operator::cluster::desired::names::{PEER_PORT, url};
+use ballast_operator::cluster::desired::names::PEER_PORT;
 use ballast_operator::store::{
-    Alarm, AlarmType, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError,
-    Target,
+    Alarm, AlarmType, Change, Group, Member, MemberReport, Progress, Scheme, StoreClient,
+    StoreError, Target,
 };
 use ballast_operator::tls::{self, Credentials};
 
@@ -153,10 +153,11 @@ impl StoreClient for FakeStore {
         let mut state = self.state();
         let report = state.report.clone().ok_or_else(refused)?;
         if state.members.is_empty() {
-            state.add(
-                url(target.credentials.is_some(), &target.host, PEER_PORT),
-                false,
-            );
+            let scheme = match target.credentials {
+                Some(_) => Scheme::Https,
+                None => Scheme::Http,
+            };
+            state.add(scheme.url(&target.host, PEER_PORT), false);
             state.leader = Some(MemberId(state.last_id));
         }
         let loaded = state.loaded.get(&target.host);

@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use ballast_api::{ClusterId, MemberId};
 use ballast_operator::cluster::build::volume::build_backup_volume;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::desired::{Desired, Settings};
 use ballast_operator::cluster::validate::validate;
 use ballast_operator::cluster::view::{
     MemberPod, PodMarks, PodState, Presence, Response, Transport, View, Volume, VolumeMarks,
 };
 use ballast_operator::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
-use ballast_operator::store::Member;
+use ballast_operator::store::{Member, Scheme};
 use serde_json::{Value, json};
 
 use self::fake_store::StoreReport;
@@ -117,7 +118,7 @@ pub(crate) fn healthy(desired: &Desired) -> View {
         .and_then(|b| build_backup_volume(desired, b))
         .map(Box::new);
     view.add_volume(Volume {
-        name: desired.volume_name(0, 1),
+        name: desired.volume_name(Ordinal(0), 1),
         serial: 1,
         presence: Presence::Current,
         owned: true,
@@ -133,14 +134,14 @@ pub(crate) fn healthy(desired: &Desired) -> View {
         },
         ..Volume::default()
     });
-    view.slot_mut(0).pod = Some(MemberPod {
+    view.slot_mut(Ordinal(0)).pod = Some(MemberPod {
         presence: Presence::Current,
         marks: PodMarks {
             serving: true,
             secret: None,
         },
         state: PodState::Ready,
-        claim: desired.volume_name(0, 1),
+        claim: desired.volume_name(Ordinal(0), 1),
         ..MemberPod::default()
     });
     answer(&mut view, &report());
@@ -152,10 +153,10 @@ pub(crate) fn answer(view: &mut View, report: &StoreReport) {
     let id = MemberId(1);
     let member = Member {
         id,
-        peer_url: view.desired.peer_url(0, false),
+        peer_url: view.desired.peer_url(Ordinal(0), Scheme::Http),
         learner: false,
     };
-    view.slot_mut(0).response = Response::Report(report.of_member(id, Some(id)));
+    view.slot_mut(Ordinal(0)).response = Response::Report(report.of_member(id, Some(id)));
     view.set_group(Some(report.of_group(vec![member], Some(id))));
 }
 

@@ -1,6 +1,7 @@
 //! Scenarios in which a store must not stay down, or refuse writes, without a way out.
 
 use ballast_api::ClusterId;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::view::Presence;
 use ballast_operator::crd::conditions::DEGRADED;
 use serde_json::{Value, json};
@@ -154,7 +155,10 @@ fn a_claim_of_another_cluster_gets_no_pod_while_there_is_no_quorum() {
         world.inject(ordinal, Fault::DeletePod);
     }
     world.run_for(600);
-    assert_eq!(world.pods.keys().collect::<Vec<_>>(), [&0, &2]);
+    assert_eq!(
+        world.pods.keys().collect::<Vec<_>>(),
+        [&Ordinal(0), &Ordinal(2)]
+    );
 }
 
 #[test]

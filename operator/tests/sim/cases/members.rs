@@ -1,5 +1,6 @@
 //! Scenarios of scaling, repair and quorum.
 
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::crd::conditions::READY;
 use rand::prelude::*;
 use serde_json::json;
@@ -58,10 +59,10 @@ fn pain04_a_blank_member_with_stale_join_flags_is_replaced() {
     let mut world = running(json!({ "replicas": 3, "tls": { "mode": "Disabled" } }));
     world.edit(json!({ "tls": { "mode": "Enabled" } }));
     world.converge();
-    let old = world.id(1);
+    let old = world.id(Ordinal(1));
     world.inject(1, Fault::BlankDisk);
     world.converge();
-    assert_ne!(world.id(1), old);
+    assert_ne!(world.id(Ordinal(1)), old);
 }
 
 #[test]
@@ -99,7 +100,7 @@ fn pain07_p30_a_lost_pod_or_an_unready_node_removes_no_member() {
         world.end_outages();
         world.converge_without_outage();
         world.assert_steps("");
-        assert_eq!(world.pods[&1].facts.claim, "data-s-1");
+        assert_eq!(world.pods[&Ordinal(1)].facts.claim, "data-s-1");
     }
 }
 
@@ -156,13 +157,19 @@ fn pain12_pods_that_ended_in_a_shutdown_return_on_their_claims() {
 fn pain13_the_budget_allows_one_eviction_and_does_not_count_learners() {
     for replicas in [3, 5] {
         let mut world = store(replicas);
-        assert_eq!([world.evict(1), world.evict(2)], [true, false]);
+        assert_eq!(
+            [world.evict(Ordinal(1)), world.evict(Ordinal(2))],
+            [true, false]
+        );
     }
     let mut world = store(1);
     world.edit(json!({ "replicas": 3 }));
     world.operator.refused = Some("PromoteLearner");
     world.run_for(60);
-    assert_eq!([world.evict(0), world.evict(1)], [false, true]);
+    assert_eq!(
+        [world.evict(Ordinal(0)), world.evict(Ordinal(1))],
+        [false, true]
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod members;
 mod updates;
 
 use ballast_api::MemberId;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::plan::Step;
 use ballast_operator::crd::conditions;
 use serde_json::{Value, json};
@@ -94,7 +95,7 @@ impl World {
         named.map(|(time, _)| *time).collect()
     }
 
-    fn id(&self, ordinal: u32) -> MemberId {
+    fn id(&self, ordinal: Ordinal) -> MemberId {
         self.raft.at(ordinal).unwrap().entry.id
     }
 

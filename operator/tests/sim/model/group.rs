@@ -4,8 +4,9 @@
 
 use ballast_api::supervision::exit;
 use ballast_api::{ClusterId, MemberId};
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::view::Transport;
-use ballast_operator::store::{Alarm, AlarmType, Change, Member};
+use ballast_operator::store::{Alarm, AlarmType, Change, Member, Scheme};
 use rand::prelude::*;
 
 use super::kubelet::{Claim, Defect, Disk, Node, Pod};
@@ -44,14 +45,13 @@ pub(crate) struct Raft {
 #[derive(Clone)]
 pub(crate) struct Peer {
     pub entry: Member,
-    pub ordinal: u32,
-    pub tls: bool,
+    pub ordinal: Ordinal,
+    pub scheme: Scheme,
     has_run: bool,
 }
 
 /// A running member.
 #[derive(Clone, Copy)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Process {
     pub id: MemberId,
     pub learner: bool,
@@ -62,7 +62,7 @@ pub(crate) struct Process {
     pub defragments_until: Option<i64>,
     /// A copy of its claim's disk, as of the last tick.
     pub disk: Disk,
-    tls: bool,
+    scheme: Scheme,
     partitioned: bool,
 }
 
@@ -83,7 +83,7 @@ impl Raft {
         self.members.iter().find(|peer| peer.entry.id == id)
     }
 
-    pub(crate) fn at(&self, ordinal: u32) -> Option<&Peer> {
+    pub(crate) fn at(&self, ordinal: Ordinal) -> Option<&Peer> {
         self.members.iter().find(|peer| peer.ordinal == ordinal)
     }
 
@@ -126,15 +126,16 @@ impl Raft {
     }
 }
 
-pub(crate) fn accepts(transport: Transport, tls: bool) -> bool {
+pub(crate) fn accepts(transport: Transport, scheme: Scheme) -> bool {
     matches!(
-        (transport, tls),
-        (Transport::Both, _) | (Transport::Tls, true) | (Transport::Plain, false)
+        (transport, scheme),
+        (Transport::Both, _) | (Transport::Tls, Scheme::Https) | (Transport::Plain, Scheme::Http)
     )
 }
 
-fn can_dial(from: &Pod, to: &Pod, tls: bool, now: i64) -> bool {
-    accepts(to.facts.transport, tls) && (!tls || from.files.handshake(&to.files, now))
+fn can_dial(from: &Pod, to: &Pod, scheme: Scheme, now: i64) -> bool {
+    accepts(to.facts.transport, scheme)
+        && (scheme == Scheme::Http || from.files.handshake(&to.files, now))
 }
 
 fn are_connected(a: &Pod, b: &Pod, now: i64) -> bool {
@@ -144,8 +145,8 @@ fn are_connected(a: &Pod, b: &Pod, now: i64) -> bool {
     p.id == q.id
         || (!p.partitioned
             && !q.partitioned
-            && can_dial(a, b, q.tls, now)
-            && can_dial(b, a, p.tls, now))
+            && can_dial(a, b, q.scheme, now)
+            && can_dial(b, a, p.scheme, now))
 }
 
 impl World {
@@ -157,11 +158,11 @@ impl World {
     /// Starts a member on the claim with this index, or returns its exit status.
     pub(super) fn start_member(
         &mut self,
-        ordinal: u32,
+        ordinal: Ordinal,
         pod: &Pod,
         index: usize,
     ) -> Result<Process, u8> {
-        let (_, tls) = *pod
+        let (_, scheme) = *pod
             .initial_cluster
             .iter()
             .find(|(n, _)| *n == ordinal)
@@ -169,11 +170,11 @@ impl World {
         let id = match self.claims[index].disk.id {
             Some(id) => id,
             None if pod.founds => {
-                self.found(index, tls);
+                self.found(index, scheme);
                 FOUNDER_ID
             }
             None => self
-                .join(ordinal, tls, pod)
+                .join(ordinal, scheme, pod)
                 .inspect(|id| self.check_joining(index, *id))?,
         };
         self.claims[index].disk.id = Some(id);
@@ -185,13 +186,13 @@ impl World {
             answers: false,
             defragments_until: None,
             disk: Disk::default(),
-            tls: false,
+            scheme: Scheme::Http,
             partitioned: false,
         })
     }
 
     /// Puts a new cluster of one member on the claim, as a first start or a restore does.
-    pub(super) fn found(&mut self, index: usize, tls: bool) {
+    pub(super) fn found(&mut self, index: usize, scheme: Scheme) {
         self.check_founding();
         self.raft = Raft {
             live: DATA_BYTES,
@@ -199,7 +200,7 @@ impl World {
         };
         let Claim { facts, disk, .. } = &mut self.claims[index];
         (disk.id, disk.applied) = (Some(FOUNDER_ID), LOG_END);
-        let url = self.desired.peer_url(facts.ordinal, tls);
+        let url = self.desired.peer_url(facts.ordinal, scheme);
         self.list(FOUNDER_ID, url, false);
     }
 
@@ -220,22 +221,22 @@ impl World {
         self.disk_free(pod) >= copy + RESERVE_BYTES
     }
 
-    fn join(&self, ordinal: u32, tls: bool, pod: &Pod) -> Result<MemberId, u8> {
+    fn join(&self, ordinal: Ordinal, scheme: Scheme, pod: &Pod) -> Result<MemberId, u8> {
         if pod.initial_cluster.len() == 1 {
             return Err(exit::DATA_LOST);
         }
-        let answered = pod.initial_cluster.iter().any(|(n, tls)| {
+        let answered = pod.initial_cluster.iter().any(|(n, scheme)| {
             self.pods.get(n).is_some_and(|other| {
                 other
                     .process
                     .is_some_and(|p| p.disk.applied > 0 && !p.partitioned)
-                    && can_dial(pod, other, *tls, self.clock.now)
+                    && can_dial(pod, other, *scheme, self.clock.now)
             })
         });
         match self
             .raft
             .at(ordinal)
-            .filter(|peer| answered && peer.tls == tls)
+            .filter(|peer| answered && peer.scheme == scheme)
         {
             Some(peer) if peer.has_run => Err(exit::DATA_LOST),
             Some(peer) => Ok(peer.entry.id),
@@ -252,7 +253,7 @@ impl World {
         };
         self.raft.members.push(Peer {
             ordinal,
-            tls: entry.uses_tls(),
+            scheme: entry.scheme(),
             entry,
             has_run: false,
         });
@@ -318,7 +319,7 @@ impl World {
                 disk.free = 0;
             }
             peer.has_run |= disk.applied > 0;
-            (process.learner, process.tls) = (peer.entry.learner, peer.tls);
+            (process.learner, process.scheme) = (peer.entry.learner, peer.scheme);
             (process.disk, process.partitioned) = (*disk, matches!(node, Node::Partitioned));
         }
     }
@@ -369,7 +370,7 @@ impl World {
             Change::SetPeerUrl { id, peer_url } => {
                 let peer = self.raft.member_mut(id);
                 peer.entry.peer_url = peer_url;
-                peer.tls = peer.entry.uses_tls();
+                peer.scheme = peer.entry.scheme();
             }
             Change::MoveLeader(id) => self.raft.leader = Some(id),
             Change::Disarm(alarm) => self.raft.alarms.retain(|raised| *raised != alarm),

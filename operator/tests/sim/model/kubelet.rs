@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use ballast_api::MemberId;
 use ballast_api::supervision::exit;
-use ballast_operator::cluster::desired::names::Holder;
+use ballast_operator::cluster::desired::names::{Holder, Ordinal};
 use ballast_operator::cluster::view::{MemberPod, PodState, Presence, Volume};
+use ballast_operator::store::Scheme;
 use rand::prelude::*;
 
 use super::group::{LOG_END, Process};
@@ -81,8 +82,8 @@ pub(crate) struct Pod {
     pub inputs: Arc<Inputs>,
     /// `--initial-cluster-state=new`.
     pub founds: bool,
-    /// `--initial-cluster`: ordinals, and whether their URLs use TLS.
-    pub initial_cluster: Vec<(u32, bool)>,
+    /// `--initial-cluster`: ordinals, and the schemes of their URLs.
+    pub initial_cluster: Vec<(Ordinal, Scheme)>,
     pub process: Option<Process>,
     /// The mounted Secret, which lags behind the API server's.
     pub files: Files,
@@ -94,7 +95,7 @@ pub(crate) struct Pod {
 
 #[derive(Clone)]
 pub(crate) struct CheckPod {
-    pub ordinal: u32,
+    pub ordinal: Ordinal,
     pub inputs: Arc<Inputs>,
     pub tls: bool,
     pub ends_at: i64,
@@ -125,7 +126,7 @@ impl World {
         &mut self.claims[index]
     }
 
-    pub(crate) fn pod_mut(&mut self, ordinal: u32) -> &mut Pod {
+    pub(crate) fn pod_mut(&mut self, ordinal: Ordinal) -> &mut Pod {
         self.pods.get_mut(&ordinal).unwrap()
     }
 
@@ -134,7 +135,7 @@ impl World {
         self.clock.now + self.rng.random_range(0..4)
     }
 
-    pub(crate) fn delete_pod(&mut self, ordinal: u32) {
+    pub(crate) fn delete_pod(&mut self, ordinal: Ordinal) {
         let (now, soon) = (self.clock.now, self.soon());
         let pod = self.pod_mut(ordinal);
         pod.facts.presence = Presence::Terminating;
@@ -143,7 +144,7 @@ impl World {
     }
 
     /// Whether the eviction API, which enforces the disruption budget, would delete the pod.
-    pub(crate) fn budget_allows(&self, ordinal: u32) -> bool {
+    pub(crate) fn budget_allows(&self, ordinal: Ordinal) -> bool {
         let counts = |pod: &Pod| pod.facts.marks.serving && pod.is_ready();
         let left = self
             .pods
@@ -153,7 +154,7 @@ impl World {
     }
 
     /// Evicts the pod as a drain does. Returns whether the budget allowed it.
-    pub(crate) fn evict(&mut self, ordinal: u32) -> bool {
+    pub(crate) fn evict(&mut self, ordinal: Ordinal) -> bool {
         let allowed = self.budget_allows(ordinal);
         if allowed {
             self.check_eviction(ordinal);
@@ -204,7 +205,7 @@ impl World {
     }
 
     /// Returns whether the pod still exists.
-    fn run_stopped_pod(&mut self, ordinal: u32, pod: &mut Pod) -> bool {
+    fn run_stopped_pod(&mut self, ordinal: Ordinal, pod: &mut Pod) -> bool {
         let index = self.claim_index(&pod.facts.claim);
         if pod.facts.node.is_none() {
             if !index.is_some_and(|index| self.schedule(index)) {
@@ -234,7 +235,7 @@ impl World {
         true
     }
 
-    fn start_container(&mut self, ordinal: u32, pod: &mut Pod, index: usize) {
+    fn start_container(&mut self, ordinal: Ordinal, pod: &mut Pod, index: usize) {
         if pod.facts.transport.has_tls() {
             let Some(files) = self.secrets.leaves.get(&Holder::Member(ordinal)) else {
                 return;

@@ -10,6 +10,7 @@ use std::fmt::Arguments;
 use std::sync::Arc;
 
 use ballast_operator::cluster::build::inputs::PodInputs;
+use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::desired::{Desired, Settings};
 use ballast_operator::cluster::plan::{Singleton, Step};
 use ballast_operator::cluster::validate::validate;
@@ -103,7 +104,7 @@ pub(crate) struct World {
     /// The parsed `status.stableInputs`.
     pub stable: Option<Arc<Inputs>>,
     pub claims: Vec<Claim>,
-    pub pods: BTreeMap<u32, Pod>,
+    pub pods: BTreeMap<Ordinal, Pod>,
     pub check: Option<CheckPod>,
     pub restore: Option<RestorePod>,
     pub services: Vec<Singleton>,

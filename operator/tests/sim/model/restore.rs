@@ -3,6 +3,7 @@
 use ballast_operator::agent::EXIT_NOT_EMPTY;
 use ballast_operator::cluster::plan::{Singleton, Step};
 use ballast_operator::cluster::view::Presence;
+use ballast_operator::store::Scheme;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use super::World;
 pub(crate) struct RestorePod {
     pub object: Box<Pod>,
     pub claim: String,
-    pub tls: bool,
+    pub scheme: Scheme,
     pub ends_at: i64,
 }
 
@@ -28,14 +29,14 @@ impl World {
         let Some(pod) = running.filter(|pod| self.clock.reached(pod.ends_at)) else {
             return;
         };
-        let (index, tls) = (self.claim_index(&pod.claim), pod.tls);
+        let (index, scheme) = (self.claim_index(&pod.claim), pod.scheme);
         let Some(index) = index.filter(|index| self.schedule(*index)) else {
             return;
         };
         let claim = &mut self.claims[index];
         let exit_code = if claim.disk.id.is_none() || claim.restored_here {
             claim.restored_here = true;
-            self.found(index, tls);
+            self.found(index, scheme);
             0
         } else {
             EXIT_NOT_EMPTY
