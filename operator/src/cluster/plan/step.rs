@@ -38,6 +38,19 @@ pub enum StopCause {
 }
 
 impl StopCause {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Terminated => "it has ended, or fails and may work as a new pod",
+            Self::OutOfDate => "its spec changed, or a restart is due",
+            Self::DiskFull => "its full volume grows only when it is mounted again",
+            Self::WrongCluster => "it holds the data of another cluster",
+            Self::Fenced => "it is fenced",
+            Self::Hibernation => "the store hibernates",
+            Self::Removed => "its member was removed",
+            Self::Abandoned => "its member was removed, and its node does not answer",
+        }
+    }
+
     /// Whether the pod is stopped through the Eviction API. A drain may have taken another member
     /// since this pass observed the store, and only the disruption budget knows of that.
     pub fn evicts(self, view: &View, ordinal: Ordinal) -> bool {
@@ -55,6 +68,16 @@ pub enum DefragCause {
     /// NOSPACE is raised and the live data would fit.
     NoSpace,
     Requested,
+}
+
+impl DefragCause {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Rule => "its free space has reached the thresholds",
+            Self::NoSpace => "NOSPACE is raised, and its live data would fit",
+            Self::Requested => "it was requested",
+        }
+    }
 }
 
 /// One action of the operator. Its name is the event's reason and the metric's label.
@@ -223,7 +246,7 @@ impl Step {
             Self::RetainVolume(claim) => format!("retaining volume {claim} of a former member"),
             Self::CreatePod { ordinal, .. } => format!("creating pod {}", name(ordinal)),
             Self::LabelPod(n, _) => format!("updating the metadata of pod {}", name(n)),
-            Self::DeletePod(n, cause) => format!("deleting pod {} ({cause:?})", name(n)),
+            Self::DeletePod(n, cause) => format!("deleting pod {}: {}", name(n), cause.describe()),
             Self::CheckUpdate(n) => format!("checking the new spec for {}", name(n)),
             Self::DeleteHelper(helper) => format!("deleting pod {}", helper.pod_name(desired)),
             Self::AddLearner { ordinal, .. } => format!("adding {} as a learner", name(ordinal)),
@@ -243,7 +266,9 @@ impl Step {
             Self::IssueCertificate(h) => format!("writing a new certificate to {}", secret(h)),
             Self::UpdateSecret(h) => format!("updating Secret {}", secret(h)),
             Self::DeleteSecret(secret) => format!("deleting unused Secret {secret}"),
-            Self::Defragment(n, cause) => format!("defragmenting {} ({cause:?})", name(n)),
+            Self::Defragment(n, cause) => {
+                format!("defragmenting {}: {}", name(n), cause.describe())
+            }
             Self::Compact(revision) => format!("compacting to revision {revision} to end NOSPACE"),
             Self::DisarmNoSpace => "disarming NOSPACE: all members are below 90% of quota".into(),
             Self::DisarmCorrupt(id) => format!("disarming CORRUPT of removed member {id}"),
