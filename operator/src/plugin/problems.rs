@@ -14,6 +14,7 @@ use super::output::note;
 use super::session::{Session, Store};
 use crate::agent::revision_floor;
 use crate::clock;
+use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, BACKUP_READY, DEGRADED, NO_SPACE, READY, reason};
 use crate::objects::request;
 
@@ -64,13 +65,41 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
 fn with_command(store: &Store, condition: &Condition) -> Problem {
     let (name, message) = (&store.name, &condition.message);
     let advice = match condition.reason.as_str() {
-        _ if message.contains('`') => String::new(),
+        known if has_advice(known) => String::new(),
         reason::INVALID_SPEC | reason::INVALID_SCHEDULE | reason::QUOTA_REACHED => {
             format!("; change the spec with `kubectl edit stc {name}`")
         }
         _ => format!("; see `kubectl describe stc {name}`"),
     };
     Problem::new(&condition.reason, format!("{message}{advice}"))
+}
+
+/// Whether every message of this reason names a command.
+fn has_advice(name: &str) -> bool {
+    let waits = [
+        Reason::AuthorityLost,
+        Reason::Corrupt,
+        Reason::Hibernated,
+        Reason::LowDiskSpace,
+        Reason::MemberLost,
+        Reason::QuorumLost,
+        Reason::ReplicasNotSupported,
+        Reason::RestoreSourceNotReady,
+        Reason::RollStopped,
+        Reason::UnknownMember,
+        Reason::UpdateCheckFailed,
+        Reason::VolumeLost,
+        Reason::VolumeNotEmpty,
+        Reason::VolumeTerminating,
+        Reason::WrongCluster,
+    ];
+    let others = [
+        reason::ALARM_RAISED,
+        reason::BACKUP_OVERDUE,
+        reason::BUCKET_CHECK_FAILED,
+        reason::LAST_BACKUP_FAILED,
+    ];
+    waits.map(Reason::name).contains(&name) || others.contains(&name)
 }
 
 pub(super) fn ahead_of_clock(live: &Live) -> Option<Problem> {
