@@ -239,6 +239,7 @@ async fn an_orphaning_deletion_leaves_the_pods_running() {
     assert_eq!(world.kube.names(PODS).len(), 3);
 }
 
+/// Reported in kube-rs/kube#712.
 #[tokio::test]
 async fn nothing_is_recreated_for_a_store_that_is_being_deleted_or_gone() {
     let world = World::replicated(json!({})).await;

@@ -21,8 +21,8 @@ use crate::support::fake_store::StoreReport;
 use crate::support::world::{BACKUPS, CLAIMS, CLUSTERS, PODS, SERVICES, World};
 use crate::support::{report, settings};
 
-const FIRST: &str = include_str!("../released/118d90e/objects.yaml");
-const SECOND: &str = include_str!("../released/7e08721/objects.yaml");
+const FIRST: &str = include_str!("../released/0.1.0/objects.yaml");
+const SECOND: &str = include_str!("../released/0.2.0/objects.yaml");
 
 /// The objects of one kind in a dump, which has a list for each namespace.
 fn dumped(dump: &str, kind: &str) -> Vec<Value> {

@@ -137,8 +137,9 @@ fn exists(path: &Path) -> bool {
     path.exists()
 }
 
+/// Reported in etcd-backup-restore#583.
 #[test]
-fn pain17_a_complete_backup_gets_its_final_name_and_the_revision_in_its_file() {
+fn a_complete_backup_gets_its_final_name_and_the_revision_in_its_file() {
     let sandbox = Sandbox::new(SAVE);
     let report = sandbox.backup().unwrap();
     assert_eq!(
@@ -185,8 +186,9 @@ fn the_error_quotes_the_stderr_of_the_command() {
     assert_eq!(termination_message, error);
 }
 
+/// Reported in etcd-backup-restore#1045.
 #[test]
-fn pain18_a_restore_is_one_offline_command_that_runs_once() {
+fn a_restore_is_one_offline_command_that_runs_once() {
     let sandbox = Sandbox::new(&restoring("mkdir \"$5\"; echo restored > \"$5/db\""));
     sandbox.restore().unwrap();
     sandbox.restore().unwrap();

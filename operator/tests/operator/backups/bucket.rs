@@ -149,8 +149,9 @@ async fn an_object_is_removed_with_the_current_secret_or_else_the_recorded_one()
     }
 }
 
+/// Reported in etcd#16028.
 #[tokio::test]
-async fn pain22_p29_a_restore_from_an_object_bumps_the_revision_and_founds_a_new_cluster() {
+async fn a_restore_from_an_object_bumps_the_revision_and_founds_a_new_cluster() {
     let (world, pod) = (World::new(), "sample-restore");
     world.apply(json!({ "bootstrap": { "restore": { "s3": s3(), "key": "bk/a/b.db" } } }));
     world.settle().await;
@@ -168,8 +169,9 @@ async fn pain22_p29_a_restore_from_an_object_bumps_the_revision_and_founds_a_new
     assert_eq!(restore["backupRevision"], 42);
 }
 
+/// Reported in k3s#8182 and rke2#6115.
 #[tokio::test]
-async fn pain21_p35_retention_spares_other_stores_of_the_bucket_and_on_demand_backups() {
+async fn retention_spares_other_stores_of_the_bucket_and_on_demand_backups() {
     let world = World::running(spec(json!({}))).await;
     let uid = world.cluster()["metadata"]["uid"].take();
     for (prefix, uid) in [("a", uid.as_str().unwrap()), ("ab", "other")] {

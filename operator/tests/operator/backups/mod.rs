@@ -362,8 +362,9 @@ async fn a_backup_reads_from_a_ready_follower_over_tls_and_a_retry_from_another_
     }
 }
 
+/// Reported in coreos/etcd-operator#2152.
 #[tokio::test]
-async fn p33_a_restarted_operator_catches_up_once_and_keeps_the_schedule() {
+async fn a_restarted_operator_catches_up_once_and_keeps_the_schedule() {
     let world = World::running(json!({})).await;
     // Three runs were missed, and the next is ten hours away.
     let created = ballast_operator::clock::now().0.as_second() - 70 * 3600;

@@ -9,8 +9,9 @@ use crate::model::kubelet::Defect;
 
 const FOLLOWERS_FIRST: &str = "defrag 1, defrag 2, lead 1, defrag 0";
 
+/// Reported in etcd-defrag#26 and etcd-backup-restore#1052.
 #[test]
-fn pain23_p31_defragmentation_takes_followers_first_and_skips_a_learner() {
+fn defragmentation_takes_followers_first_and_skips_a_learner() {
     let mut world = store(3);
     world.edit(json!({ "replicas": 4 }));
     world.run_to("AddLearner");
@@ -22,7 +23,7 @@ fn pain23_p31_defragmentation_takes_followers_first_and_skips_a_learner() {
 }
 
 #[test]
-fn window_delays_defragmentation_until_it_opens() {
+fn a_window_delays_defragmentation_until_it_opens() {
     let window = json!({ "schedule": "0 2 * * *", "durationSeconds": 3600 });
     let mut world = running(json!({ "replicas": 3, "defragmentation": { "window": window } }));
     for _ in 0..2 {
@@ -38,8 +39,9 @@ fn window_delays_defragmentation_until_it_opens() {
     );
 }
 
+/// Reported in etcd-defrag#26 and etcd-backup-restore#1052.
 #[test]
-fn pain23_nospace_ends_by_itself_even_outside_the_window() {
+fn nospace_ends_by_itself_even_outside_the_window() {
     let window = json!({ "schedule": "0 12 * * *", "durationSeconds": 3600 });
     let mut world = running(json!({ "replicas": 3, "defragmentation": { "window": window } }));
     world.exhaust_quota();
@@ -51,7 +53,7 @@ fn pain23_nospace_ends_by_itself_even_outside_the_window() {
 }
 
 #[test]
-fn corrupt_member_is_replaced_unless_repair_is_manual() {
+fn a_corrupt_member_is_replaced_unless_repair_is_manual() {
     let mut world = running(json!({ "replicas": 3, "repair": { "mode": "Manual" } }));
     world.inject(0, Fault::Corrupt);
     world.degrade("Corrupt");
@@ -61,8 +63,9 @@ fn corrupt_member_is_replaced_unless_repair_is_manual() {
     world.assert_steps("lead 1, remove 0, add 0, promote 0");
 }
 
+/// Reported in etcd#18810.
 #[test]
-fn p25_full_disks_are_expanded_without_a_quorum_and_no_member_is_replaced() {
+fn full_disks_are_expanded_without_a_quorum_and_no_member_is_replaced() {
     let mut world = store(3);
     world.inject(1, Fault::Disk(Defect::Full));
     world.degrade("PodFailing");
@@ -75,8 +78,9 @@ fn p25_full_disks_are_expanded_without_a_quorum_and_no_member_is_replaced() {
     world.assert(world.times("RemoveMember").is_empty());
 }
 
+/// Reported in coreos/etcd-operator#1033 and etcd-druid#481.
 #[test]
-fn pain25_volumes_expand_online_or_else_by_a_roll() {
+fn volumes_expand_online_or_else_by_a_roll() {
     for (class, restarts) in [("fast", 0), ("offline", 3)] {
         let mut world = running(json!({ "replicas": 3, "storage": { "storageClassName": class } }));
         world.edit(json!({ "storage": { "size": "16Gi" } }));
@@ -86,7 +90,7 @@ fn pain25_volumes_expand_online_or_else_by_a_roll() {
 }
 
 #[test]
-fn migration_to_smaller_volumes_or_another_class_keeps_enough_voters() {
+fn a_migration_to_smaller_volumes_or_another_class_keeps_enough_voters() {
     for storage in [
         json!({ "size": "6Gi" }),
         json!({ "storageClassName": "fast" }),
@@ -102,7 +106,7 @@ fn migration_to_smaller_volumes_or_another_class_keeps_enough_voters() {
 }
 
 #[test]
-fn migration_expands_a_full_volume_before_it_replaces_it() {
+fn a_migration_expands_a_full_volume_before_it_replaces_it() {
     let mut world = store(1);
     world.inject(0, Fault::Disk(Defect::Full));
     world.edit(json!({ "storage": { "size": "16Gi", "storageClassName": "fast" } }));

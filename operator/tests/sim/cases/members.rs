@@ -10,8 +10,9 @@ use crate::adversary::Fault;
 use crate::model::image;
 use crate::model::kubelet::{Defect, Node};
 
+/// Reported in etcd-druid#641.
 #[test]
-fn pain01_growth_to_three_resumes_after_any_operator_crash() {
+fn growth_to_three_resumes_after_any_operator_crash() {
     let single = store(1);
     for seed in 0..20 {
         let mut world = single.clone();
@@ -22,8 +23,9 @@ fn pain01_growth_to_three_resumes_after_any_operator_crash() {
     }
 }
 
+/// Reported in etcd-druid#361.
 #[test]
-fn pain02_a_member_with_an_empty_disk_is_replaced_and_founds_no_cluster() {
+fn a_member_with_an_empty_disk_is_replaced_and_founds_no_cluster() {
     for n in 0..3 {
         let mut world = store(3);
         world.inject(n, Fault::BlankDisk);
@@ -32,8 +34,9 @@ fn pain02_a_member_with_an_empty_disk_is_replaced_and_founds_no_cluster() {
     }
 }
 
+/// Reported in cozystack/etcd-operator#354.
 #[test]
-fn pain03_the_first_member_never_starts_over_even_without_a_status() {
+fn the_first_member_never_starts_over_even_without_a_status() {
     let mut world = store(1);
     world.inject(0, Fault::BlankDisk);
     world.degrade("PodFailing");
@@ -42,8 +45,9 @@ fn pain03_the_first_member_never_starts_over_even_without_a_status() {
     world.degrade("PodFailing");
 }
 
+/// Reported in cozystack/etcd-operator#336.
 #[test]
-fn pain04_a_stuck_learner_does_not_block_the_removal_of_a_lost_voter() {
+fn a_stuck_learner_does_not_block_the_removal_of_a_lost_voter() {
     let mut world = store(3);
     world.edit(json!({ "replicas": 4 }));
     world.run_to("AddLearner");
@@ -54,8 +58,9 @@ fn pain04_a_stuck_learner_does_not_block_the_removal_of_a_lost_voter() {
     world.converge_without_outage();
 }
 
+/// Reported in cozystack/etcd-operator#336.
 #[test]
-fn pain04_a_blank_member_with_stale_join_flags_is_replaced() {
+fn a_blank_member_with_stale_join_flags_is_replaced() {
     let mut world = running(json!({ "replicas": 3, "tls": { "mode": "Disabled" } }));
     world.edit(json!({ "tls": { "mode": "Enabled" } }));
     world.converge();
@@ -65,8 +70,9 @@ fn pain04_a_blank_member_with_stale_join_flags_is_replaced() {
     assert_ne!(world.id(Ordinal(1)), old);
 }
 
+/// Reported in k3s#2306.
 #[test]
-fn pain05_a_stalled_learner_is_evicted_and_a_slow_one_is_not() {
+fn a_stalled_learner_is_evicted_and_a_slow_one_is_not() {
     for (defect, steps) in [
         (Defect::Stalled, "add 3, remove 3, add 3, promote 3"),
         (Defect::Slow, "add 3, promote 3"),
@@ -80,8 +86,9 @@ fn pain05_a_stalled_learner_is_evicted_and_a_slow_one_is_not() {
     }
 }
 
+/// Reported in etcd-io/etcd-operator#400.
 #[test]
-fn pain06_members_are_removed_by_ordinal_whatever_their_order_in_the_list() {
+fn members_are_removed_by_ordinal_whatever_their_order_in_the_list() {
     let mut world = store(9);
     world.inject(1, Fault::RequestReplace);
     world.converge();
@@ -91,8 +98,9 @@ fn pain06_members_are_removed_by_ordinal_whatever_their_order_in_the_list() {
     world.assert_steps("remove 8, remove 7, remove 6, remove 5");
 }
 
+/// Reported in etcd-io/etcd-operator#193.
 #[test]
-fn pain07_p30_a_lost_pod_or_an_unready_node_removes_no_member() {
+fn a_lost_pod_or_an_unready_node_removes_no_member() {
     for fault in [Fault::DeletePod, Fault::Drain, Fault::Node(Node::Down)] {
         let mut world = store(3);
         world.inject(1, fault);
@@ -104,8 +112,9 @@ fn pain07_p30_a_lost_pod_or_an_unready_node_removes_no_member() {
     }
 }
 
+/// Reported in rancher#11093.
 #[test]
-fn pain08_shrinking_removes_a_dead_member_first_and_waits_for_one_that_stays() {
+fn shrinking_removes_a_dead_member_first_and_waits_for_one_that_stays() {
     for (down, steps) in [(3, "remove 3, remove 4"), (1, "")] {
         let mut world = store(5);
         world.inject(down, Fault::Node(Node::Down));
@@ -117,8 +126,9 @@ fn pain08_shrinking_removes_a_dead_member_first_and_waits_for_one_that_stays() {
     }
 }
 
+/// Reported in kubermatic#9020.
 #[test]
-fn pain09_a_member_that_lost_its_data_returns_with_a_new_id() {
+fn a_member_that_lost_its_data_returns_with_a_new_id() {
     for fault in [
         Fault::DeleteClaim,
         Fault::DeleteClaimAndPod,
@@ -132,8 +142,9 @@ fn pain09_a_member_that_lost_its_data_returns_with_a_new_id() {
     }
 }
 
+/// Reported in kubermatic#10931.
 #[test]
-fn pain10_nothing_is_cleaned_up_while_a_store_forms() {
+fn nothing_is_cleaned_up_while_a_store_forms() {
     let mut world = created(json!({ "replicas": 3 }));
     world.operator.cut_off = true;
     world.run_for(3600);
@@ -143,8 +154,9 @@ fn pain10_nothing_is_cleaned_up_while_a_store_forms() {
     world.assert(world.times("DeletePod").is_empty() && world.times("DeleteVolume").is_empty());
 }
 
+/// Reported in coreos/etcd-operator#1130.
 #[test]
-fn pain12_pods_that_ended_in_a_shutdown_return_on_their_claims() {
+fn pods_that_ended_in_a_shutdown_return_on_their_claims() {
     let mut world = store(3);
     for n in 0..3 {
         world.inject(n, Fault::EndPod);
@@ -153,8 +165,9 @@ fn pain12_pods_that_ended_in_a_shutdown_return_on_their_claims() {
     world.assert_steps("restart 0, restart 1, restart 2");
 }
 
+/// Reported in kubermatic#9997.
 #[test]
-fn pain13_the_budget_allows_one_eviction_and_does_not_count_learners() {
+fn the_budget_allows_one_eviction_and_does_not_count_learners() {
     for replicas in [3, 5] {
         let mut world = store(replicas);
         assert_eq!(
@@ -172,8 +185,9 @@ fn pain13_the_budget_allows_one_eviction_and_does_not_count_learners() {
     );
 }
 
+/// Reported in etcd-druid#452.
 #[test]
-fn pain14_p32_a_lost_majority_is_reported_and_no_member_starts_over() {
+fn a_lost_majority_is_reported_and_no_member_starts_over() {
     let mut world = store(3);
     world.inject(0, Fault::DeleteClaimAndPod);
     world.inject(1, Fault::DeleteClaimAndPod);
@@ -186,8 +200,9 @@ fn pain14_p32_a_lost_majority_is_reported_and_no_member_starts_over() {
     world.assert(world.claims.len() == 1 && world.times("CreateVolume").is_empty());
 }
 
+/// Reported in coreos/etcd-operator#2067.
 #[test]
-fn pain15_ready_needs_a_quorum_and_is_unknown_without_an_answer() {
+fn ready_needs_a_quorum_and_is_unknown_without_an_answer() {
     let mut world = store(3);
     for n in 0..3 {
         world.inject(n, Fault::Node(Node::Down));
@@ -198,8 +213,9 @@ fn pain15_ready_needs_a_quorum_and_is_unknown_without_an_answer() {
     assert_eq!(world.condition(READY), ("False", "QuorumLost"));
 }
 
+/// Reported in etcd#15243.
 #[test]
-fn p22_a_member_that_cannot_be_scheduled_never_votes() {
+fn a_member_that_cannot_be_scheduled_never_votes() {
     let mut world = store(1);
     world.nodes_full = true;
     world.edit(json!({ "replicas": 3 }));
@@ -209,8 +225,9 @@ fn p22_a_member_that_cannot_be_scheduled_never_votes() {
     world.converge_without_outage();
 }
 
+/// Reported in openstack-experimental/keystone#1329.
 #[test]
-fn p23_p32_a_join_survives_a_restart_of_the_leader_or_the_learner() {
+fn a_join_survives_a_restart_of_the_leader_or_the_learner() {
     for restarted in [0, 3] {
         let mut world = store(3);
         world.edit(json!({ "replicas": 5 }));
@@ -223,8 +240,9 @@ fn p23_p32_a_join_survives_a_restart_of_the_leader_or_the_learner() {
     }
 }
 
+/// Reported in cozystack/etcd-operator#354.
 #[test]
-fn pain03_a_store_does_not_grow_while_its_first_pod_could_start_over() {
+fn a_store_does_not_grow_while_its_first_pod_could_start_over() {
     let mut world = created(json!({ "replicas": 3 }));
     world.operator.refused = Some("LabelPod");
     world.degrade("LabelPodRefused");

@@ -1,4 +1,4 @@
-//! Scripted scenarios on the model, listed in `docs/operator-cases.md`.
+//! Scripted scenarios on the model, many of them from problems reported of other etcd operators.
 //!
 //! Every invariant is checked throughout, so a scenario asserts only what is particular to it.
 
@@ -36,20 +36,21 @@ fn store(replicas: u32) -> World {
 
 impl World {
     #[track_caller]
+    fn assert_no_violation(&self) {
+        assert_eq!(self.violation, None, "\n{}", self.report());
+    }
+
+    #[track_caller]
     fn assert(&self, holds: bool) {
-        assert!(
-            holds && self.violation.is_none(),
-            "{:?}\n{}",
-            self.violation,
-            self.report()
-        );
+        self.assert_no_violation();
+        assert!(holds, "{}", self.report());
     }
 
     #[track_caller]
     fn converge(&mut self) {
         self.run();
         self.check_convergence();
-        self.assert(true);
+        self.assert_no_violation();
     }
 
     #[track_caller]
@@ -73,7 +74,7 @@ impl World {
         self.tick(0);
         while self.clock.now < end {
             self.pass();
-            self.assert(true);
+            self.assert_no_violation();
         }
     }
 

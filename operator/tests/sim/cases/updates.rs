@@ -8,8 +8,9 @@ use crate::adversary::Fault;
 use crate::model::image;
 use crate::model::kubelet::{Defect, Node};
 
+/// Reported in etcd#21694.
 #[test]
-fn pain11_a_learner_is_promoted_before_its_url_changes() {
+fn a_learner_is_promoted_before_its_url_changes() {
     let mut world = running(json!({ "replicas": 3, "tls": { "mode": "Disabled" } }));
     world.edit(json!({ "replicas": 4 }));
     world.run_to("AddLearner");
@@ -19,8 +20,9 @@ fn pain11_a_learner_is_promoted_before_its_url_changes() {
     assert!(world.times("PromoteLearner")[0] < world.times("SetPeerURL")[0]);
 }
 
+/// Reported in etcd-druid#588.
 #[test]
-fn pain16_a_roll_stops_no_healthy_member_while_another_is_down() {
+fn a_roll_stops_no_healthy_member_while_another_is_down() {
     let mut world = store(5);
     world.inject(2, Fault::Node(Node::Down));
     world.edit(json!({ "image": image::PATCHED }));
@@ -31,8 +33,9 @@ fn pain16_a_roll_stops_no_healthy_member_while_another_is_down() {
     world.assert_steps("restart 2, restart 4, restart 3, restart 1, lead 1, restart 0");
 }
 
+/// Reported in etcd#19557.
 #[test]
-fn pain24_a_failed_upgrade_stops_at_one_member_and_its_rollback_keeps_all() {
+fn a_failed_upgrade_stops_at_one_member_and_its_rollback_keeps_all() {
     for bad in [image::CRASHING, image::MISREADING] {
         let mut world = store(3);
         world.edit(json!({ "image": bad }));
@@ -47,7 +50,7 @@ fn pain24_a_failed_upgrade_stops_at_one_member_and_its_rollback_keeps_all() {
 }
 
 #[test]
-fn upgrade_to_a_missing_older_or_distant_release_stops_no_member() {
+fn an_upgrade_to_a_missing_older_or_distant_release_stops_no_member() {
     let mut world = store(3);
     for refused in [image::MISSING, "ballast:0.1.0", "ballast:0.4.0"] {
         world.edit(json!({ "image": refused }));
@@ -61,7 +64,7 @@ fn upgrade_to_a_missing_older_or_distant_release_stops_no_member() {
 }
 
 #[test]
-fn upgrade_waits_for_a_recent_backup() {
+fn an_upgrade_waits_for_a_recent_backup() {
     let backup = json!({ "storage": { "pvc": { "claimName": "backups" } } });
     let mut world = running(json!({ "replicas": 3, "backup": backup }));
     world.backups_fail = true;
@@ -99,8 +102,9 @@ fn surge_updates_a_single_member_without_an_outage() {
     );
 }
 
+/// Reported in coreos/etcd-operator#1033 and etcd-druid#481.
 #[test]
-fn pain25_certificates_and_their_authority_change_without_a_restart() {
+fn certificates_and_their_authority_change_without_a_restart() {
     let tls = json!({ "validitySeconds": 7200, "overlapSeconds": 60 });
     let mut world = running(json!({ "replicas": 3, "tls": tls }));
     world.edit(json!({ "tls": { "authorityGeneration": 1 } }));
@@ -116,8 +120,9 @@ fn pain25_certificates_and_their_authority_change_without_a_restart() {
     }
 }
 
+/// Reported in coreos/etcd-operator#1033 and etcd-druid#481.
 #[test]
-fn pain25_a_conversion_to_tls_can_be_reverted_at_any_step() {
+fn a_conversion_to_tls_can_be_reverted_at_any_step() {
     let mut world = running(json!({ "replicas": 3, "tls": { "mode": "Disabled" } }));
     world.edit(json!({ "tls": { "mode": "Enabled", "plaintext": "Refused" } }));
     world.run_until(|converting| {
@@ -130,8 +135,9 @@ fn pain25_a_conversion_to_tls_can_be_reverted_at_any_step() {
     assert_eq!(world.condition(ENCRYPTED), ("True", "MutualTLS"));
 }
 
+/// Reported in coreos/etcd-operator#1033 and etcd-druid#481.
 #[test]
-fn pain25_a_store_grows_after_tls_was_switched_during_its_first_start() {
+fn a_store_grows_after_tls_was_switched_during_its_first_start() {
     let mut world = created(json!({ "replicas": 3 }));
     world.operator.cut_off = true;
     world.run_for(60);
@@ -143,7 +149,7 @@ fn pain25_a_store_grows_after_tls_was_switched_during_its_first_start() {
 }
 
 #[test]
-fn upgrade_that_is_corrected_reaches_the_failed_member_while_another_is_damaged() {
+fn an_upgrade_that_is_corrected_reaches_the_failed_member_while_another_is_damaged() {
     let mut world = store(3);
     world.edit(json!({ "image": image::CRASHING }));
     world.degrade("RollStopped");
@@ -154,7 +160,7 @@ fn upgrade_that_is_corrected_reaches_the_failed_member_while_another_is_damaged(
 }
 
 #[test]
-fn upgrade_does_not_keep_a_damaged_member_from_being_replaced() {
+fn an_upgrade_does_not_keep_a_damaged_member_from_being_replaced() {
     let mut world = store(3);
     world.inject(1, Fault::Disk(Defect::Damaged));
     world.tick(10);

@@ -92,8 +92,9 @@ fn large_snapshot(mebibytes: u8) -> Vec<u8> {
     bytes
 }
 
+/// Reported in etcd-backup-restore#81.
 #[test]
-fn pain20_a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
+fn a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
     let (bucket, content) = (Bucket::new(), large_snapshot(33));
     bucket.write("snapshot", &content);
     bucket.run(BACKUP).unwrap();
@@ -123,8 +124,9 @@ fn a_failed_upload_leaves_neither_an_object_nor_parts() {
     assert!(state.objects.is_empty() && state.parts.is_empty());
 }
 
+/// Reported in etcd#18340.
 #[test]
-fn pain19_a_snapshot_with_a_wrong_or_missing_hash_is_neither_uploaded_nor_restored() {
+fn a_snapshot_with_a_wrong_or_missing_hash_is_neither_uploaded_nor_restored() {
     for (content, error) in [
         (vec![7; 1056], "is corrupt"),
         (vec![7; 1024], "is not a snapshot"),
@@ -191,8 +193,9 @@ fn an_unusable_secret_is_named_before_any_request() {
     assert!(bucket.service.state().requests.is_empty() && bucket.sandbox.calls().is_empty());
 }
 
+/// Reported in k3s#8182 and rke2#6115.
 #[test]
-fn pain21_removal_deletes_exactly_one_key_and_may_be_repeated() {
+fn removal_deletes_exactly_one_key_and_may_be_repeated() {
     let bucket = Bucket::new();
     let keys = [KEY, "bk/a/b.db.copy", "bk/ab/b.db"];
     bucket.service.state().objects = keys.map(|key| (key.to_owned(), Vec::new())).into();
