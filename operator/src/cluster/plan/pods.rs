@@ -76,8 +76,9 @@ fn create(view: &View, slot: &Slot, volume: &Volume) -> Option<Step> {
     })
 }
 
-/// Whether the claim is marked as holding another cluster's data. Its member must not run: clients
-/// reach members by their own names, whatever their labels are.
+/// Whether the claim is marked as holding another cluster's data. Its member must not run: a client
+/// that still has the `endpoints` of an earlier release reaches it by its own name, whatever its
+/// labels are.
 fn is_marked_foreign(view: &View, slot: &Slot, volume: &Volume) -> bool {
     volume.marks.other_cluster.is_some() && volume.marks.other_cluster == view.other_cluster(slot)
 }
