@@ -6,18 +6,18 @@
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
 /// The pod's phase; Pending if it has no status yet.
-pub fn phase(pod: &Pod) -> &str {
+pub(crate) fn phase(pod: &Pod) -> &str {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
     phase.unwrap_or("Pending")
 }
 
 /// Whether the pod is in a terminal phase, in which no container is restarted.
-pub fn has_terminated(pod: &Pod) -> bool {
+pub(crate) fn has_terminated(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Whether the pod's Ready condition is True.
-pub fn is_ready(pod: &Pod) -> bool {
+pub(crate) fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod
         .status
         .iter()
@@ -26,7 +26,7 @@ pub fn is_ready(pod: &Pod) -> bool {
 }
 
 /// When the pod last became ready or not ready.
-pub fn ready_transition(pod: &Pod) -> Option<i64> {
+pub(crate) fn ready_transition(pod: &Pod) -> Option<i64> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     let time = conditions
         .find(|c| c.type_ == "Ready")?
@@ -38,7 +38,7 @@ pub fn ready_transition(pod: &Pod) -> Option<i64> {
 /// When the container started, if it has passed its startup probe. None on a node that has stopped
 /// reporting: Kubernetes then marks the pod as not ready, and leaves the container's status as it
 /// was.
-pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
+pub(crate) fn started_at(pod: &Pod, name: &str) -> Option<i64> {
     let status = statuses(pod).find(|c| c.name == name)?;
     let is_stale = status.ready && !is_ready(pod);
     let running = status.state.as_ref()?.running.as_ref()?;
@@ -47,7 +47,7 @@ pub fn started_at(pod: &Pod, name: &str) -> Option<i64> {
 }
 
 /// The claim behind the pod's volume of that name.
-pub fn claim<'a>(pod: &'a Pod, volume: &str) -> Option<&'a str> {
+pub(crate) fn claim<'a>(pod: &'a Pod, volume: &str) -> Option<&'a str> {
     let volume = pod
         .spec
         .as_ref()?
@@ -59,7 +59,7 @@ pub fn claim<'a>(pod: &'a Pod, volume: &str) -> Option<&'a str> {
 }
 
 /// The container of that name.
-pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
+pub(crate) fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     pod.spec
         .as_ref()?
         .containers
@@ -68,23 +68,23 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
 }
 
 /// The value of `--flag=value` among a container's arguments.
-pub fn argument<'a>(pod: &'a Pod, name: &str, flag: &str) -> Option<&'a str> {
+pub(crate) fn argument<'a>(pod: &'a Pod, name: &str, flag: &str) -> Option<&'a str> {
     let mut args = container(pod, name)?.args.iter().flatten();
     args.find_map(|arg| arg.strip_prefix(flag)?.strip_prefix('='))
 }
 
 /// The container's most recent termination, if any.
-pub fn exit<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTerminated> {
+pub(crate) fn exit<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTerminated> {
     statuses(pod).find(|c| c.name == name).and_then(last_exit)
 }
 
 /// Whether the container has exited with status 0.
-pub fn has_succeeded(pod: &Pod, name: &str) -> bool {
+pub(crate) fn has_succeeded(pod: &Pod, name: &str) -> bool {
     exit(pod, name).is_some_and(|exit| exit.exit_code == 0)
 }
 
 /// The container's termination message or, without one, its reason and exit status.
-pub fn termination_message(exit: &ContainerStateTerminated) -> String {
+pub(crate) fn termination_message(exit: &ContainerStateTerminated) -> String {
     match exit.message.as_deref().map(str::trim) {
         Some(message) if !message.is_empty() => message.to_owned(),
         _ => {
@@ -95,7 +95,7 @@ pub fn termination_message(exit: &ContainerStateTerminated) -> String {
 }
 
 /// Why the pod cannot be scheduled.
-pub fn unschedulable(pod: &Pod) -> Option<String> {
+pub(crate) fn unschedulable(pod: &Pod) -> Option<String> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
     let refused = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
     let why = refused.message.as_deref().unwrap_or("no reason given");
@@ -103,7 +103,7 @@ pub fn unschedulable(pod: &Pod) -> Option<String> {
 }
 
 /// Why a container fails or cannot start, or why the kubelet terminated the pod.
-pub fn failure(pod: &Pod) -> Option<String> {
+pub(crate) fn failure(pod: &Pod) -> Option<String> {
     let evicted = pod
         .status
         .as_ref()?
@@ -114,7 +114,7 @@ pub fn failure(pod: &Pod) -> Option<String> {
 }
 
 /// Why the pod cannot be scheduled or is failing.
-pub fn problem(pod: &Pod) -> Option<String> {
+pub(crate) fn problem(pod: &Pod) -> Option<String> {
     unschedulable(pod).or_else(|| failure(pod))
 }
 

@@ -20,15 +20,15 @@ use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
 /// Interval for a running store's newest backup in a bucket.
-pub const NEWEST_INTERVAL_SECS: i64 = 900;
+pub(crate) const NEWEST_INTERVAL_SECS: i64 = 900;
 /// Longest interval for all other backups.
 const INTERVAL_SECS: i64 = 86_400;
 /// Time that a pod gets to look for a file.
-pub const TIMEOUT_SECS: i64 = 300;
+pub(crate) const TIMEOUT_SECS: i64 = 300;
 
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub(crate) enum Finding {
     Present,
     /// The message says what is there instead.
     Missing(String),

@@ -4,7 +4,7 @@
 //! reports the result in its termination message.
 
 pub mod build;
-pub mod check;
-pub mod plan;
-pub mod record;
-pub mod status;
+pub(crate) mod check;
+pub(crate) mod plan;
+pub(crate) mod record;
+pub(crate) mod status;

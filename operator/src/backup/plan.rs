@@ -32,7 +32,7 @@ const PAUSES_SECS: [i64; 2] = [15, 60];
 
 /// The planner's input.
 #[derive(Clone, Debug)]
-pub struct View {
+pub(crate) struct View {
     /// Seconds since the epoch.
     pub now: i64,
     pub backup: StoreBackup,
@@ -48,7 +48,7 @@ pub struct View {
 
 /// The next step for a StoreBackup.
 #[derive(Clone, Debug, PartialEq)]
-pub enum BackupStep {
+pub(crate) enum BackupStep {
     /// The backup has finished and its pod is deleted.
     Done,
     Wait {
@@ -83,7 +83,7 @@ pub enum BackupStep {
 }
 
 /// Chooses the next step.
-pub fn plan(view: &View) -> BackupStep {
+pub(crate) fn plan(view: &View) -> BackupStep {
     let uid = view.backup.uid().unwrap_or_default();
     let pod = view.pod.as_ref().filter(|pod| !is_terminating(*pod));
     let status = view.backup.status.clone().unwrap_or_default();

@@ -13,7 +13,7 @@ use crate::crd::labels::SOURCE_MEMBER_ANNOTATION;
 use crate::quantity::human;
 
 /// The previous status, updated with the result of `step`.
-pub fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
+pub(crate) fn compute(view: &View, step: &BackupStep) -> StoreBackupStatus {
     let generation = view.backup.meta().generation;
     let mut status = view.backup.status.clone().unwrap_or_default();
     let state = if view.backup.is_finished() {

@@ -15,7 +15,7 @@ use crate::objects::{Objects, RequestError, is_owned_by};
 const PODS_TIMEOUT_SECS: i64 = 120;
 
 /// Deletes the store's pods. Returns whether the finalizer may be removed.
-pub async fn cleanup(
+pub(crate) async fn cleanup(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
     now: i64,
@@ -91,7 +91,7 @@ pub(super) async fn delete_issued(
 
 /// Removes the owner reference from claims that must be retained. The planner does this too, but
 /// the deletion may directly follow the change of policy. An unknown policy counts as `Retain`.
-pub async fn retain_volume(
+pub(crate) async fn retain_volume(
     objects: &Objects<'_>,
     cluster: &DynamicObject,
 ) -> Result<(), RequestError> {

@@ -4,18 +4,18 @@
 //! validate -> desired -> observe -> view -> plan -> build + apply -> status
 //! ```
 
-pub mod apply;
+pub(crate) mod apply;
 pub mod build;
-pub mod cleanup;
+pub(crate) mod cleanup;
 pub mod desired;
 pub mod effective;
 pub mod memory;
-pub mod observe;
-pub mod ownership;
+pub(crate) mod observe;
+pub(crate) mod ownership;
 pub mod plan;
 pub mod quorum;
 pub mod status;
 pub mod validate;
-pub mod version;
+pub(crate) mod version;
 pub mod view;
 pub mod wait;

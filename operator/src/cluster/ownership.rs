@@ -14,7 +14,7 @@ use crate::objects::{MANAGER, has_label, is_owned_by, is_terminating};
 /// controller (a retained claim, or after `--cascade=orphan`) is matched by the operator's labels.
 /// For a claim, which a user may prepare, the label with the store's name is enough. A Secret
 /// that is handed back with its former owner is taken before the garbage collector finds it.
-pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> bool {
+pub(crate) fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> bool {
     let controlled = object
         .owner_references()
         .iter()
@@ -28,12 +28,12 @@ pub fn is_ours<K: Resource<DynamicType = ()>>(desired: &Desired, object: &K) -> 
 }
 
 /// Whether the owner is this StoreCluster, or an earlier one of its name.
-pub fn is_namesake(desired: &Desired, owner: &OwnerReference) -> bool {
+pub(crate) fn is_namesake(desired: &Desired, owner: &OwnerReference) -> bool {
     owner.kind == desired.owner.kind && owner.name == desired.name
 }
 
 /// Classifies the object that has one of the store's names.
-pub fn presence<K: Resource<DynamicType = ()>>(
+pub(crate) fn presence<K: Resource<DynamicType = ()>>(
     desired: &Desired,
     live: Option<&K>,
     is_current: impl FnOnce(&K) -> bool,
@@ -48,7 +48,7 @@ pub fn presence<K: Resource<DynamicType = ()>>(
 }
 
 /// Whether the object has the store's labels and the annotations of `spec.metadata`.
-pub fn has_metadata(desired: &Desired, live: &impl Resource) -> bool {
+pub(crate) fn has_metadata(desired: &Desired, live: &impl Resource) -> bool {
     let mut annotations = desired.metadata.annotations.iter();
     store_labels(desired)
         .iter()

@@ -1,16 +1,16 @@
 //! Reads Ballast releases from image tags and `--version`, and decides which may follow which.
 
 /// The release of a member that does not report one.
-pub const FIRST_RELEASE: &str = "0.1.0";
+pub(crate) const FIRST_RELEASE: &str = "0.1.0";
 
 /// The tag of an image reference.
-pub fn image_tag(image: &str) -> Option<&str> {
+pub(crate) fn image_tag(image: &str) -> Option<&str> {
     let name = image.split('@').next()?.rsplit('/').next()?;
     Some(name.split_once(':')?.1)
 }
 
 /// The release in the output of `ballast --version`.
-pub fn printed_release(output: &str) -> Option<&str> {
+pub(crate) fn printed_release(output: &str) -> Option<&str> {
     output
         .lines()
         .find_map(|line| line.strip_prefix("Ballast Version:"))
@@ -18,18 +18,18 @@ pub fn printed_release(output: &str) -> Option<&str> {
 }
 
 /// Whether the tag names release 0.1, which cannot restrict the operator's certificate.
-pub fn is_first_release(image: &str) -> bool {
+pub(crate) fn is_first_release(image: &str) -> bool {
     image_tag(image).and_then(minor) == Some((0, 1))
 }
 
 /// Whether a tag or a printed release is a version number.
-pub fn is_release(text: &str) -> bool {
+pub(crate) fn is_release(text: &str) -> bool {
     minor(text).is_some()
 }
 
 /// Whether a member may go from one release to another: within a minor release, or to the next one.
 /// A text that is not a version number is not judged.
-pub fn may_follow(from: &str, to: &str) -> bool {
+pub(crate) fn may_follow(from: &str, to: &str) -> bool {
     let (Some((major, from)), Some(to)) = (minor(from), minor(to)) else {
         return true;
     };

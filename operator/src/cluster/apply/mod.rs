@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-pub use pods::create_helper;
+pub(crate) use pods::create_helper;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ use crate::store::{Alarm, AlarmType, Change, StoreClient, StoreError};
 
 /// A failure to apply a step.
 #[derive(Debug, thiserror::Error)]
-pub enum ApplyError {
+pub(crate) enum ApplyError {
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub enum ApplyError {
 
 impl ApplyError {
     /// Whether a retry is unlikely to help.
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Request(error) => error.is_refusal(),
             Self::Store(StoreError::Refused(_)) | Self::Certificate(_) | Self::NoCertManager => {
@@ -61,7 +61,7 @@ impl ApplyError {
 type Applied = Result<(), ApplyError>;
 
 /// The clients and the state that a step needs.
-pub struct Applier<'a> {
+pub(crate) struct Applier<'a> {
     pub objects: &'a Objects<'a>,
     pub store: &'a Arc<dyn StoreClient>,
     pub view: &'a View,
@@ -70,7 +70,7 @@ pub struct Applier<'a> {
 
 impl Applier<'_> {
     // Long because it is the table from steps to calls.
-    pub async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Applied {
+    pub(crate) async fn apply(&self, step: &Step, memory: &mut StoreMemory) -> Applied {
         let (view, desired) = (self.view, &self.view.desired);
         match step {
             Step::Idle | Step::Wait(_) => Ok(()),

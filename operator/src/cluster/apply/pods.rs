@@ -20,7 +20,7 @@ use crate::crd::labels::{
 use crate::objects::{Objects, RequestError};
 
 /// Creates a pod other than a member's, with the resources that its namespace demands.
-pub async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), RequestError> {
+pub(crate) async fn create_helper(objects: &Objects<'_>, pod: &Pod) -> Result<(), RequestError> {
     let ranges: Vec<LimitRange> = match objects.list("").await {
         // A role that was written for an earlier release does not allow this list.
         Err(error) if error.is_refusal() => Vec::new(),

@@ -9,7 +9,7 @@ use crate::cluster::quorum::min_available;
 use crate::cluster::view::View;
 
 /// The budget selects only voters, so a learner never makes up for an evicted one.
-pub fn build_budget(view: &View) -> PodDisruptionBudget {
+pub(crate) fn build_budget(view: &View) -> PodDisruptionBudget {
     let desired = &view.desired;
     let needed = min_available(view.voters().count(), desired.replicas);
     PodDisruptionBudget {

@@ -14,7 +14,7 @@ use crate::quantity;
 type Amounts = Option<BTreeMap<String, Quantity>>;
 
 /// Fits every container. A helper runs one at a time, so a rule for pods is a rule for each.
-pub fn fit(pod: &mut Pod, ranges: &[LimitRange]) {
+pub(crate) fn fit(pod: &mut Pod, ranges: &[LimitRange]) {
     let rules: Vec<&LimitRangeItem> = ranges
         .iter()
         .flat_map(|range| &range.spec)

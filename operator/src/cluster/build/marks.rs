@@ -11,7 +11,7 @@ use crate::crd::labels::{
     TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
 };
 
-pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
+pub(crate) fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
     present([
         (
             CLUSTER_ID_ANNOTATION,
@@ -43,7 +43,7 @@ pub fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
     ])
 }
 
-pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
+pub(crate) fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
     let hex = |key| u64::from_str_radix(annotations.get(key)?, 16).ok();
     VolumeMarks {
         cluster_id: hex(CLUSTER_ID_ANNOTATION).map(ClusterId),
@@ -65,7 +65,9 @@ pub fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
 }
 
 /// The entries that have a value.
-pub fn present<const N: usize>(entries: [(&str, Option<String>); N]) -> BTreeMap<String, String> {
+pub(crate) fn present<const N: usize>(
+    entries: [(&str, Option<String>); N],
+) -> BTreeMap<String, String> {
     entries
         .into_iter()
         .filter_map(|(key, value)| Some((key.to_owned(), value?)))

@@ -6,12 +6,12 @@
 mod arguments;
 pub mod backup;
 pub mod backup_file;
-pub mod budget;
+pub(crate) mod budget;
 pub mod helper;
 pub mod inputs;
-pub mod limits;
-pub mod marks;
-pub mod neighbours;
+pub(crate) mod limits;
+pub(crate) mod marks;
+pub(crate) mod neighbours;
 pub mod pod;
 pub mod secret;
 pub mod service;

@@ -18,7 +18,7 @@ const VELERO_EXCLUDE: &str = "velero.io/exclude-from-backup";
 
 /// For an object that holds data and may lose its owner. If Argo CD tracks by label, such an object
 /// belongs to the Application with the store's name, which prunes it because it is not in Git.
-pub fn keep_from_pruning(meta: &mut ObjectMeta) {
+pub(crate) fn keep_from_pruning(meta: &mut ObjectMeta) {
     let annotations = meta.annotations.get_or_insert_default();
     let options = annotations.entry(ARGO_SYNC_OPTIONS.to_owned()).or_default();
     if options.is_empty() {
@@ -31,14 +31,14 @@ pub fn keep_from_pruning(meta: &mut ObjectMeta) {
 }
 
 /// Whether the object has its own rule for pruning.
-pub fn is_kept_from_pruning(meta: &ObjectMeta) -> bool {
+pub(crate) fn is_kept_from_pruning(meta: &ObjectMeta) -> bool {
     let annotations = meta.annotations.as_ref();
     let options = annotations.and_then(|all| all.get(ARGO_SYNC_OPTIONS));
     options.is_some_and(|options| options.contains("Prune="))
 }
 
 /// Whether an annotation has the value of `spec.metadata`, which `keep_from_pruning` may extend.
-pub fn is_as_specified(key: &str, specified: &str, live: &str) -> bool {
+pub(crate) fn is_as_specified(key: &str, specified: &str, live: &str) -> bool {
     live.strip_prefix(specified).is_some_and(|added| {
         added.is_empty() || (key == ARGO_SYNC_OPTIONS && added.ends_with(KEEP_OPTIONS))
     })
@@ -47,7 +47,7 @@ pub fn is_as_specified(key: &str, specified: &str, live: &str) -> bool {
 /// The annotations to set on a member's pod, or with None to remove, for cluster-autoscaler. By
 /// default it evicts no pod of a custom controller. That suits a single member, and the others have
 /// their disruption budget.
-pub fn eviction_changes(
+pub(crate) fn eviction_changes(
     desired: &Desired,
     annotations: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = (&'static str, Option<&'static str>)> + use<> {
@@ -65,13 +65,13 @@ pub fn eviction_changes(
 }
 
 /// For a pod whose work would start again from the first byte if Karpenter evicted it to save cost.
-pub fn keep_undisturbed(meta: &mut ObjectMeta) {
+pub(crate) fn keep_undisturbed(meta: &mut ObjectMeta) {
     let annotations = meta.annotations.get_or_insert_default();
     set_default(annotations, DO_NOT_DISRUPT, "true");
 }
 
 /// For a helper pod. Restored by Velero, it would write or remove its file a second time.
-pub fn skip_in_velero(meta: &mut ObjectMeta) {
+pub(crate) fn skip_in_velero(meta: &mut ObjectMeta) {
     set_default(meta.labels.get_or_insert_default(), VELERO_EXCLUDE, "true");
 }
 

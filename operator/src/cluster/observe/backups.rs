@@ -76,7 +76,7 @@ pub(super) async fn observe(
 }
 
 /// The StoreBackup from which the store is being restored.
-pub fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
+pub(crate) fn awaited_backup(cluster: &StoreCluster) -> Option<&str> {
     Some(&pending_restore(cluster)?.backup_ref.as_ref()?.name)
 }
 

@@ -16,11 +16,11 @@ mod secrets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use backups::awaited_backup;
+pub(crate) use backups::awaited_backup;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-pub use secrets::Secrets;
+pub(crate) use secrets::Secrets;
 
 use super::build::inputs::PodInputs;
 use super::build::service::Routes;
@@ -37,7 +37,7 @@ use crate::store::{StoreClient, Target};
 
 /// The objects behind a view, which a step needs in order to change exactly what was observed.
 #[derive(Default)]
-pub struct Live {
+pub(crate) struct Live {
     pub pods: BTreeMap<String, Pod>,
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
     pub secrets: Secrets,
@@ -46,7 +46,7 @@ pub struct Live {
 }
 
 /// Reads the state of one StoreCluster.
-pub async fn observe(
+pub(crate) async fn observe(
     objects: &Objects<'_>,
     store: &dyn StoreClient,
     cluster: &StoreCluster,

@@ -28,7 +28,7 @@ use crate::tls::{self, Chain, Credentials};
 
 /// The key material behind `Certificates`. It lives for one pass.
 #[derive(Default)]
-pub struct Secrets {
+pub(crate) struct Secrets {
     pub found: BTreeMap<String, Secret>,
     /// The contents of the authority's Secret. With another issuer it needs no key.
     pub authority: Credentials,
@@ -113,7 +113,12 @@ impl Secrets {
     }
 
     /// The holder's present certificate with the authorities that are trusted now.
-    pub fn refreshed(&self, desired: &Desired, holder: &Holder, supply: &Supply) -> Credentials {
+    pub(crate) fn refreshed(
+        &self,
+        desired: &Desired,
+        holder: &Holder,
+        supply: &Supply,
+    ) -> Credentials {
         let held = self
             .own(desired, &desired.secret(holder))
             .filter(|_| *supply != Supply::NotNeeded);
@@ -124,7 +129,7 @@ impl Secrets {
     }
 
     /// Clients also get the roots: OpenSSL needs them, and they cover a renewed intermediate.
-    pub fn trust_of(&self, holder: &Holder) -> String {
+    pub(crate) fn trust_of(&self, holder: &Holder) -> String {
         if holder.is_client() && !self.roots.is_empty() {
             return tls::merge([self.authority.trust.as_str(), &self.roots]);
         }
@@ -133,7 +138,7 @@ impl Secrets {
 
     /// The owners that a Secret should have. Certificates are retained with the volumes, and like
     /// those they get a new owner only after the new store has answered.
-    pub fn owners(&self, view: &View, live: Option<&Secret>) -> Vec<OwnerReference> {
+    pub(crate) fn owners(&self, view: &View, live: Option<&Secret>) -> Vec<OwnerReference> {
         let desired = &view.desired;
         let is_retained = self.uses_tls && desired.storage.when_deleted != WhenDeleted::Delete;
         let is_inherited = view.last_status.cluster_id.is_none()

@@ -19,7 +19,7 @@ const NEAR_END_SECS_MAX: i64 = 30 * 86_400;
 const EARLY_SECS_MAX: i64 = 300;
 
 /// Verified credentials from another issuer.
-pub struct Offer {
+pub(crate) struct Offer {
     pub files: Credentials,
     pub(super) chain: Chain,
 }
@@ -90,7 +90,7 @@ impl Secrets {
     }
 
     /// The Certificate that the holder needs, given what cert-manager has issued so far.
-    pub fn certificate(
+    pub(crate) fn certificate(
         &self,
         desired: &Desired,
         holder: &Holder,
