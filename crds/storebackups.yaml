@@ -106,10 +106,12 @@ spec:
                       checksums:
                         description: |-
                           Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
-                          services refuse it. Defaults to false.
+                          services refuse it. Defaults to `false`.
                         type: boolean
                       credentialsSecretRef:
-                        description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                        description: |-
+                          A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                          Required without `serviceAccountName`.
                         properties:
                           name:
                             description: Name of the Secret.
@@ -135,11 +137,11 @@ spec:
                           rule: self.matches('^[!-~]+$')
                       pathStyle:
                         description: |-
-                          Puts the bucket in the URL's path instead of its host name. Defaults to true with an
-                          `endpoint`, or with a dot in the bucket's name.
+                          Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
+                          `endpoint` or with a dot in the bucket's name, and otherwise `false`.
                         type: boolean
                       prefix:
-                        description: Folder in the bucket for new backups. Stores may share one.
+                        description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
                         maxLength: 512
                         type: string
                       proxy:
@@ -171,7 +173,7 @@ spec:
                         - url
                         type: object
                       region:
-                        description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+                        description: Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
                         maxLength: 64
                         type: string
                         x-kubernetes-validations:
@@ -180,7 +182,7 @@ spec:
                       serverSideEncryption:
                         description: |-
                           Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
-                          Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+                          Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
                         maxLength: 16
                         type: string
                         x-kubernetes-validations:
@@ -189,7 +191,8 @@ spec:
                       serviceAccountName:
                         description: |-
                           ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
-                          authenticate with the identity that the platform gives them.
+                          authenticate with the identity that the platform gives them. Defaults to the namespace's
+                          `default`.
                         maxLength: 253
                         minLength: 1
                         type: string

@@ -76,7 +76,10 @@ spec:
             description: Desired state of the store.
             properties:
               affinity:
-                description: Affinity of members, as in a pod's spec. Backup pods use only its node affinity.
+                description: |-
+                  Affinity of members, as in a pod's spec. Backup pods use only its node affinity. Defaults to
+                  a preference for a node and a zone without another member. Only a `podAntiAffinity` replaces
+                  that preference.
                 properties:
                   nodeAffinity:
                     properties:
@@ -463,7 +466,7 @@ spec:
                     type: object
                 type: object
               backup:
-                description: Destination, schedule and retention of backups.
+                description: Destination, schedule and retention of backups. Defaults to no backups.
                 properties:
                   deadlineSeconds:
                     default: 3600
@@ -509,7 +512,7 @@ spec:
                       minAgeSeconds:
                         description: |-
                           Successful backups younger than this are kept beyond `count`, so that backups of an emptied
-                          store do not replace the good ones at once. Defaults to 86400 for a bucket, and to 0 for a
+                          store do not replace the good ones at once. Defaults to `86400` for a bucket, and `0` for a
                           claim, whose size is fixed.
                         format: int32
                         maximum: 315360000
@@ -527,13 +530,13 @@ spec:
                     - message: must have five cron fields or begin with @; a time zone belongs in timeZone
                       rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
                   storage:
-                    description: Destination of backups.
+                    description: 'Destination of backups: exactly one of `pvc` and `s3`.'
                     properties:
                       pvc:
                         description: A PersistentVolumeClaim.
                         properties:
                           claimName:
-                            description: Name of an existing claim in the same namespace.
+                            description: Name of an existing claim in the same namespace. Set either this or `size`.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -547,7 +550,9 @@ spec:
                             - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
                               rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
                           storageClassName:
-                            description: StorageClass of the claim that the operator creates.
+                            description: |-
+                              StorageClass of the claim that the operator creates. Defaults to the cluster's default
+                              class.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -582,10 +587,12 @@ spec:
                           checksums:
                             description: |-
                               Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
-                              services refuse it. Defaults to false.
+                              services refuse it. Defaults to `false`.
                             type: boolean
                           credentialsSecretRef:
-                            description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                            description: |-
+                              A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                              Required without `serviceAccountName`.
                             properties:
                               name:
                                 description: Name of the Secret.
@@ -611,11 +618,11 @@ spec:
                               rule: self.matches('^[!-~]+$')
                           pathStyle:
                             description: |-
-                              Puts the bucket in the URL's path instead of its host name. Defaults to true with an
-                              `endpoint`, or with a dot in the bucket's name.
+                              Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
+                              `endpoint` or with a dot in the bucket's name, and otherwise `false`.
                             type: boolean
                           prefix:
-                            description: Folder in the bucket for new backups. Stores may share one.
+                            description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
                             maxLength: 512
                             type: string
                           proxy:
@@ -647,7 +654,7 @@ spec:
                             - url
                             type: object
                           region:
-                            description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+                            description: Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
                             maxLength: 64
                             type: string
                             x-kubernetes-validations:
@@ -656,7 +663,7 @@ spec:
                           serverSideEncryption:
                             description: |-
                               Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
-                              Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+                              Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
                             maxLength: 16
                             type: string
                             x-kubernetes-validations:
@@ -665,7 +672,8 @@ spec:
                           serviceAccountName:
                             description: |-
                               ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
-                              authenticate with the identity that the platform gives them.
+                              authenticate with the identity that the platform gives them. Defaults to the namespace's
+                              `default`.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -701,13 +709,15 @@ spec:
                 - storage
                 type: object
               bootstrap:
-                description: Initial data of the store. It cannot change, and may be removed once the store has started.
+                description: |-
+                  Initial data of the store. It cannot change, and may be removed once the store has started.
+                  Defaults to an empty store.
                 properties:
                   restore:
                     description: Restores the store from a backup.
                     properties:
                       backupRef:
-                        description: The backup, in the same namespace.
+                        description: The backup, in the same namespace. Set either this, or `s3` and `key`.
                         properties:
                           name:
                             description: Name of the StoreBackup.
@@ -757,10 +767,12 @@ spec:
                           checksums:
                             description: |-
                               Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
-                              services refuse it. Defaults to false.
+                              services refuse it. Defaults to `false`.
                             type: boolean
                           credentialsSecretRef:
-                            description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                            description: |-
+                              A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                              Required without `serviceAccountName`.
                             properties:
                               name:
                                 description: Name of the Secret.
@@ -786,11 +798,11 @@ spec:
                               rule: self.matches('^[!-~]+$')
                           pathStyle:
                             description: |-
-                              Puts the bucket in the URL's path instead of its host name. Defaults to true with an
-                              `endpoint`, or with a dot in the bucket's name.
+                              Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
+                              `endpoint` or with a dot in the bucket's name, and otherwise `false`.
                             type: boolean
                           prefix:
-                            description: Folder in the bucket for new backups. Stores may share one.
+                            description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
                             maxLength: 512
                             type: string
                           proxy:
@@ -822,7 +834,7 @@ spec:
                             - url
                             type: object
                           region:
-                            description: Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+                            description: Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
                             maxLength: 64
                             type: string
                             x-kubernetes-validations:
@@ -831,7 +843,7 @@ spec:
                           serverSideEncryption:
                             description: |-
                               Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
-                              Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+                              Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
                             maxLength: 16
                             type: string
                             x-kubernetes-validations:
@@ -840,7 +852,8 @@ spec:
                           serviceAccountName:
                             description: |-
                               ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
-                              authenticate with the identity that the platform gives them.
+                              authenticate with the identity that the platform gives them. Defaults to the namespace's
+                              `default`.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -895,7 +908,9 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               compaction:
-                description: Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
+                description: |-
+                  Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
+                  Defaults to no automatic compaction.
                 properties:
                   mode:
                     description: Whether history is retained by age (Periodic) or by number of revisions (Revision).
@@ -924,8 +939,8 @@ spec:
                 properties:
                   compactOnNoSpace:
                     description: |-
-                      Whether the operator compacts all history if nothing else can end NOSPACE. Defaults to true
-                      in mode Automatic.
+                      Whether the operator compacts all history if nothing else can end NOSPACE. Defaults to
+                      `true` in mode Automatic, and otherwise `false`.
                     type: boolean
                   minFreeRatioPercent:
                     default: 45
@@ -957,7 +972,9 @@ spec:
                     - Disabled
                     type: string
                   window:
-                    description: Times at which a defragmentation may start. A store in NOSPACE does not wait for them.
+                    description: |-
+                      Times at which a defragmentation may start. A store in NOSPACE does not wait for them.
+                      Defaults to any time.
                     properties:
                       durationSeconds:
                         description: How long the window stays open.
@@ -987,7 +1004,9 @@ spec:
                 maxItems: 9
                 type: array
               image:
-                description: Image of the store. Overrides `version` and the operator's default repository.
+                description: |-
+                  Image of the store. Overrides `version`. Defaults to the operator's `--store-repository`,
+                  with `version` as the tag.
                 maxLength: 512
                 minLength: 1
                 type: string
@@ -1000,7 +1019,9 @@ spec:
                 - Never
                 type: string
               imagePullSecrets:
-                description: Image pull secrets for all pods of this store. Overrides the operator's default.
+                description: |-
+                  Image pull secrets for all pods of this store. Defaults to the operator's
+                  `--store-pull-secrets`.
                 items:
                   properties:
                     name:
@@ -1039,7 +1060,7 @@ spec:
                 description: While true the operator observes and reports but changes nothing.
                 type: boolean
               priorityClassName:
-                description: PriorityClass of all pods of this store.
+                description: PriorityClass of all pods of this store. Defaults to the cluster's default class.
                 maxLength: 253
                 type: string
               quota:
@@ -1059,12 +1080,14 @@ spec:
                   learnerDeadlineSeconds:
                     description: |-
                       Seconds without progress after which a learner is removed and added again. Must cover the
-                      transfer of the database. Defaults to 900.
+                      transfer of the database. Defaults to `900`.
                     format: int32
                     minimum: 10
                     type: integer
                   mode:
-                    description: Automatic (the default) replaces a member whose data is lost. Manual only reports it.
+                    description: |-
+                      Automatic replaces a member whose data is lost. Manual only reports it. Defaults to
+                      `Automatic`.
                     enum:
                     - Automatic
                     - Manual
@@ -1073,7 +1096,7 @@ spec:
                   replacementDelaySeconds:
                     description: |-
                       Seconds to wait before replacing a member whose volume is on a deleted node. Defaults to
-                      300.
+                      `300`.
                     format: int32
                     minimum: 0
                     type: integer
@@ -1088,7 +1111,7 @@ spec:
                 minimum: 0
                 type: integer
               resources:
-                description: CPU and memory of the store's container.
+                description: CPU and memory of the store's container. Defaults to no requests and no limits.
                 properties:
                   limits:
                     additionalProperties:
@@ -1127,8 +1150,8 @@ spec:
                     type: integer
                   user:
                     description: |-
-                      Fixed (the default) applies `runAsUser` and `fsGroup`. Platform sets no user or group, for
-                      platforms that assign them, such as OpenShift.
+                      Fixed applies `runAsUser` and `fsGroup`. Platform sets no user or group, for platforms that
+                      assign them, such as OpenShift. Defaults to `Fixed`.
                     enum:
                     - Fixed
                     - Platform
@@ -1162,8 +1185,8 @@ spec:
                     type: string
                   whenScaled:
                     description: |-
-                      Whether the volume of a removed or replaced member is deleted (the default) or retained. A
-                      retained volume is never used again.
+                      Whether the volume of a removed or replaced member is deleted or retained. A retained volume
+                      is never used again. Defaults to `Delete`.
                     enum:
                     - Delete
                     - Retain
@@ -1176,7 +1199,9 @@ spec:
                 description: Mutual TLS. If omitted, a new store gets it and an existing store stays as it is.
                 properties:
                   authorityGeneration:
-                    description: Change this number to replace the operator's certificate authority for this store.
+                    description: |-
+                      Change this number to replace the operator's certificate authority for this store. Defaults
+                      to `0`.
                     format: int32
                     type: integer
                   extraNames:
@@ -1188,14 +1213,16 @@ spec:
                     maxItems: 32
                     type: array
                   issuerRef:
-                    description: The cert-manager issuer of all certificates. It must fill in `ca.crt`.
+                    description: |-
+                      The cert-manager issuer of all certificates. It must fill in `ca.crt`. If omitted, the
+                      operator issues them, unless `secrets` is set.
                     properties:
                       group:
-                        description: API group of an external issuer.
+                        description: API group of an external issuer. Defaults to `cert-manager.io`.
                         maxLength: 253
                         type: string
                       kind:
-                        description: Issuer (the default) or ClusterIssuer.
+                        description: Issuer or ClusterIssuer. Defaults to `Issuer`.
                         maxLength: 253
                         type: string
                       name:
@@ -1207,7 +1234,7 @@ spec:
                     - name
                     type: object
                   mode:
-                    description: Enabled (the default) or Disabled. A running store is converted member by member.
+                    description: Enabled or Disabled. A running store is converted member by member. Defaults to `Enabled`.
                     enum:
                     - Enabled
                     - Disabled
@@ -1216,8 +1243,8 @@ spec:
                   overlapSeconds:
                     description: |-
                       Seconds that clients get to load a new authority before it is used, and again to load their
-                      new certificate before the old authority is distrusted. Defaults to one day. A rotation that
-                      no change of the spec has started may wait longer, unless this is 0.
+                      new certificate before the old authority is distrusted. Defaults to `86400`, one day. A
+                      rotation that no change of the spec has started may wait longer, unless this is 0.
                     format: int32
                     minimum: 0
                     type: integer
@@ -1231,7 +1258,9 @@ spec:
                     - null
                     type: string
                   secrets:
-                    description: Existing Secrets to take the certificates from.
+                    description: |-
+                      Existing Secrets to take the certificates from. If omitted, the operator issues them, unless
+                      `issuerRef` is set.
                     properties:
                       backup:
                         description: 'For backup pods: common name `ballast-backup`.'
@@ -1271,7 +1300,9 @@ spec:
                     - null
                     type: string
                   validitySeconds:
-                    description: Lifetime of a certificate, which is renewed after two thirds of it. Defaults to 365 days.
+                    description: |-
+                      Lifetime of a certificate, which is renewed after two thirds of it. Defaults to `31536000`,
+                      365 days.
                     format: int32
                     maximum: 94608000
                     minimum: 120
@@ -1352,27 +1383,29 @@ spec:
                 description: How changes are rolled out.
                 properties:
                   allowAnyVersion:
-                    description: Allows a release that is older, or more than one minor release newer, than the running one.
+                    description: |-
+                      Allows a release that is older, or more than one minor release newer, than the running one.
+                      Defaults to `false`.
                     type: boolean
                   backupMaxAgeSeconds:
                     description: |-
-                      If `backup` is set, a new image waits for a backup that is at most this old. Defaults to
-                      3600; 0 needs no backup.
+                      If `backup` is set, a new image waits for a backup that is at most this old. 0 needs no
+                      backup. Defaults to `3600`.
                     format: int32
                     minimum: 0
                     type: integer
                   soakSeconds:
                     description: |-
                       Seconds for which all other members must have been ready before a member is restarted.
-                      Defaults to 10.
+                      Defaults to `10`.
                     format: int32
                     maximum: 86400
                     minimum: 0
                     type: integer
                   strategy:
                     description: |-
-                      Rolling (the default) restarts one member at a time, which interrupts a store of one member.
-                      Surge grows that store to three members for the update.
+                      Rolling restarts one member at a time, which interrupts a store of one member. Surge grows
+                      that store to three members for the update. Defaults to `Rolling`.
                     enum:
                     - Rolling
                     - Surge
@@ -1380,7 +1413,9 @@ spec:
                     type: string
                 type: object
               version:
-                description: Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
+                description: |-
+                  Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
+                  One of the two is required.
                 maxLength: 64
                 type: string
                 x-kubernetes-validations:
@@ -1479,8 +1514,8 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; Reconciling and Stalled
-                  while they are true.
+                  Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
+                  CertificateWarning, Reconciling and Stalled while they are true.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

@@ -26,7 +26,7 @@ enum Command {
     Release(Namespaces),
     /// Print the CRDs, write one file per kind, or apply them.
     Crds {
-        /// Write to `crds/` and to the chart, relative to the current directory.
+        /// Write to `crds/`, to the chart and to the manual, relative to the current directory.
         #[arg(long)]
         write: bool,
         /// Create or upgrade them in the cluster, unless they are from a newer release.

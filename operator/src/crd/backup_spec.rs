@@ -35,7 +35,7 @@ pub struct BackupSpec {
     #[serde(default)]
     pub retention: RetentionSpec,
 
-    /// Destination of backups.
+    /// Destination of backups: exactly one of `pvc` and `s3`.
     pub storage: BackupStorage,
 
     /// CPU and memory of the pods that write and remove backups. Defaults to the store's limits,
@@ -64,7 +64,7 @@ pub struct RetentionSpec {
     pub count: i32,
 
     /// Successful backups younger than this are kept beyond `count`, so that backups of an emptied
-    /// store do not replace the good ones at once. Defaults to 86400 for a bucket, and to 0 for a
+    /// store do not replace the good ones at once. Defaults to `86400` for a bucket, and `0` for a
     /// claim, whose size is fixed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 315_360_000))]
@@ -108,7 +108,7 @@ pub struct S3Target {
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')").message("must be a bucket's name, without s3:// or a path"))]
     pub bucket: String,
 
-    /// Folder in the bucket for new backups. Stores may share one.
+    /// Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub prefix: Option<String>,
@@ -119,28 +119,30 @@ pub struct S3Target {
     #[x_kube(validation = Rule::new("self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')").message("must be an http:// or https:// URL, without credentials or a query"))]
     pub endpoint: Option<String>,
 
-    /// Region of the bucket. Defaults to that of the pod's identity, or else to us-east-1.
+    /// Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9._-]+$')").message("must be a region's code, such as eu-west-1"))]
     pub region: Option<String>,
 
-    /// Puts the bucket in the URL's path instead of its host name. Defaults to true with an
-    /// `endpoint`, or with a dot in the bucket's name.
+    /// Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
+    /// `endpoint` or with a dot in the bucket's name, and otherwise `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path_style: Option<bool>,
 
     /// Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
-    /// services refuse it. Defaults to false.
+    /// services refuse it. Defaults to `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksums: Option<bool>,
 
     /// A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+    /// Required without `serviceAccountName`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
 
     /// ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
-    /// authenticate with the identity that the platform gives them.
+    /// authenticate with the identity that the platform gives them. Defaults to the namespace's
+    /// `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
@@ -161,7 +163,7 @@ pub struct S3Target {
     pub sts_endpoint: Option<String>,
 
     /// Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
-    /// Defaults to `aws:kms` with a `kmsKeyID`, and otherwise to the bucket's default encryption.
+    /// Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16))]
     #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms', 'aws:kms:dsse']").message("must be AES256, aws:kms or aws:kms:dsse"))]
@@ -233,7 +235,7 @@ pub struct SecretRef {
     validation = Rule::new("!has(self.storageClassName) || has(self.size)").message("storageClassName must come with size")
 )]
 pub struct PvcTarget {
-    /// Name of an existing claim in the same namespace.
+    /// Name of an existing claim in the same namespace. Set either this or `size`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: Option<String>,
@@ -245,7 +247,8 @@ pub struct PvcTarget {
     #[x_kube(validation = size_rule(">"))]
     pub size: Option<Quantity>,
 
-    /// StorageClass of the claim that the operator creates.
+    /// StorageClass of the claim that the operator creates. Defaults to the cluster's default
+    /// class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
@@ -267,7 +270,7 @@ pub struct BootstrapSpec {
     validation = Rule::new("has(self.key) == has(self.s3)").message("s3 and key must be set together")
 )]
 pub struct RestoreSpec {
-    /// The backup, in the same namespace.
+    /// The backup, in the same namespace. Set either this, or `s3` and `key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<BackupRef>,
 

@@ -1,7 +1,7 @@
 //! Defines the operator's API: StoreCluster, StoreBackup, their conditions and their labels.
 //!
 //! Types only: nothing here talks to a cluster. The CRDs in `crds/` and in the chart are generated
-//! from these types (`crdgen.rs`), and a test fails when they are stale.
+//! from these types (`crdgen/`), and a test fails when they are stale.
 
 mod backup_spec;
 pub mod conditions;

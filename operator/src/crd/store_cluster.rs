@@ -112,12 +112,14 @@ pub struct StoreClusterSpec {
     pub replicas: i32,
 
     /// Version of the store. Used as the image tag, without a leading `v`, unless `image` is set.
+    /// One of the two is required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.matches('^v?[0-9]+[.][0-9]+[.][0-9]+(-[0-9A-Za-z.-]+)?$')").message("must be a version such as 0.1.0; for any other tag set image"))]
     pub version: Option<String>,
 
-    /// Image of the store. Overrides `version` and the operator's default repository.
+    /// Image of the store. Overrides `version`. Defaults to the operator's `--store-repository`,
+    /// with `version` as the tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub image: Option<String>,
@@ -126,7 +128,8 @@ pub struct StoreClusterSpec {
     #[serde(default)]
     pub image_pull_policy: ImagePullPolicy,
 
-    /// Image pull secrets for all pods of this store. Overrides the operator's default.
+    /// Image pull secrets for all pods of this store. Defaults to the operator's
+    /// `--store-pull-secrets`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_pull_secrets: Option<Vec<LocalObjectReference>>,
 
@@ -141,7 +144,7 @@ pub struct StoreClusterSpec {
     #[x_kube(validation = quota_rule())]
     pub quota: Quantity,
 
-    /// CPU and memory of the store's container.
+    /// CPU and memory of the store's container. Defaults to no requests and no limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
@@ -153,7 +156,9 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tolerations: Option<Vec<Toleration>>,
 
-    /// Affinity of members, as in a pod's spec. Backup pods use only its node affinity.
+    /// Affinity of members, as in a pod's spec. Backup pods use only its node affinity. Defaults to
+    /// a preference for a node and a zone without another member. Only a `podAntiAffinity` replaces
+    /// that preference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
 
@@ -161,16 +166,17 @@ pub struct StoreClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
 
-    /// PriorityClass of all pods of this store.
+    /// PriorityClass of all pods of this store. Defaults to the cluster's default class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub priority_class_name: Option<String>,
 
     /// Automatic compaction. Omit it under a kube-apiserver, which compacts the store itself.
+    /// Defaults to no automatic compaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compaction: Option<CompactionSpec>,
 
-    /// Destination, schedule and retention of backups.
+    /// Destination, schedule and retention of backups. Defaults to no backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSpec>,
 
@@ -179,6 +185,7 @@ pub struct StoreClusterSpec {
     pub defragmentation: DefragmentationSpec,
 
     /// Initial data of the store. It cannot change, and may be removed once the store has started.
+    /// Defaults to an empty store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == oldSelf").message("must not change after creation"))]
     pub bootstrap: Option<BootstrapSpec>,
@@ -278,8 +285,8 @@ pub struct StorageSpec {
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 
-    /// Whether the volume of a removed or replaced member is deleted (the default) or retained. A
-    /// retained volume is never used again.
+    /// Whether the volume of a removed or replaced member is deleted or retained. A retained volume
+    /// is never used again. Defaults to `Delete`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_scaled: Option<WhenScaled>,
 
@@ -373,11 +380,12 @@ pub struct DefragmentationSpec {
     pub min_interval_seconds: i32,
 
     /// Times at which a defragmentation may start. A store in NOSPACE does not wait for them.
+    /// Defaults to any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<WindowSpec>,
 
-    /// Whether the operator compacts all history if nothing else can end NOSPACE. Defaults to true
-    /// in mode Automatic.
+    /// Whether the operator compacts all history if nothing else can end NOSPACE. Defaults to
+    /// `true` in mode Automatic, and otherwise `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact_on_no_space: Option<bool>,
 }
@@ -435,8 +443,8 @@ pub enum DefragmentationMode {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSecurity {
-    /// Fixed (the default) applies `runAsUser` and `fsGroup`. Platform sets no user or group, for
-    /// platforms that assign them, such as OpenShift.
+    /// Fixed applies `runAsUser` and `fsGroup`. Platform sets no user or group, for platforms that
+    /// assign them, such as OpenShift. Defaults to `Fixed`.
     #[serde(default, skip_serializing_if = "PodUser::is_fixed")]
     pub user: PodUser,
 

@@ -15,8 +15,8 @@ pub struct StoreClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; Reconciling and Stalled
-    /// while they are true.
+    /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
+    /// CertificateWarning, Reconciling and Stalled while they are true.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

@@ -15,7 +15,7 @@ const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!(has(self.issuerRef) && has(self.secrets))").message("must set at most one of issuerRef and secrets"))]
 pub struct TlsSpec {
-    /// Enabled (the default) or Disabled. A running store is converted member by member.
+    /// Enabled or Disabled. A running store is converted member by member. Defaults to `Enabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<TlsMode>,
 
@@ -24,11 +24,13 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plaintext: Option<Plaintext>,
 
-    /// The cert-manager issuer of all certificates. It must fill in `ca.crt`.
+    /// The cert-manager issuer of all certificates. It must fill in `ca.crt`. If omitted, the
+    /// operator issues them, unless `secrets` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ref: Option<IssuerRef>,
 
-    /// Existing Secrets to take the certificates from.
+    /// Existing Secrets to take the certificates from. If omitted, the operator issues them, unless
+    /// `issuerRef` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<TlsSecrets>,
 
@@ -38,18 +40,20 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust: Option<Trust>,
 
-    /// Change this number to replace the operator's certificate authority for this store.
+    /// Change this number to replace the operator's certificate authority for this store. Defaults
+    /// to `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority_generation: Option<i32>,
 
     /// Seconds that clients get to load a new authority before it is used, and again to load their
-    /// new certificate before the old authority is distrusted. Defaults to one day. A rotation that
-    /// no change of the spec has started may wait longer, unless this is 0.
+    /// new certificate before the old authority is distrusted. Defaults to `86400`, one day. A
+    /// rotation that no change of the spec has started may wait longer, unless this is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub overlap_seconds: Option<i32>,
 
-    /// Lifetime of a certificate, which is renewed after two thirds of it. Defaults to 365 days.
+    /// Lifetime of a certificate, which is renewed after two thirds of it. Defaults to `31536000`,
+    /// 365 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 120, max = 94_608_000))]
     pub validity_seconds: Option<i32>,
@@ -91,11 +95,11 @@ pub struct IssuerRef {
     /// Name of the issuer.
     #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
     pub name: String,
-    /// Issuer (the default) or ClusterIssuer.
+    /// Issuer or ClusterIssuer. Defaults to `Issuer`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub kind: Option<String>,
-    /// API group of an external issuer.
+    /// API group of an external issuer. Defaults to `cert-manager.io`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub group: Option<String>,

@@ -1,4 +1,4 @@
-//! Tests that the generated CRD files are current and follow the Kubernetes API conventions.
+//! Tests that the generated CRDs and their page are current, and follow the API conventions.
 //!
 //! `make crds` rewrites the files, as does running these tests with `UPDATE=1`.
 
@@ -17,10 +17,16 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn the_crd_files_match_the_rust_types() {
+fn the_crd_files_and_their_page_match_the_rust_types() {
     if std::env::var_os("UPDATE").is_some() {
         crdgen::write(&root()).unwrap();
     }
+    let page = std::fs::read_to_string(root().join(crdgen::PAGE)).unwrap_or_default();
+    assert!(
+        page == crdgen::page(),
+        "{} is stale; UPDATE=1 rewrites it",
+        crdgen::PAGE
+    );
     for folder in crdgen::FOLDERS {
         let folder = root().join(folder);
         let all = crdgen::all();
@@ -41,6 +47,28 @@ fn the_crd_files_match_the_rust_types() {
             folder.display()
         );
     }
+}
+
+/// A list, a name or a reference may simply be absent. A number or a choice always has a value.
+#[test]
+fn the_page_gives_a_default_for_every_optional_number_and_choice() {
+    let page = crdgen::page();
+    let mut checked = 0;
+    for row in page.lines().filter(|line| line.starts_with("| `spec.")) {
+        let cells: Vec<_> = row.split('|').map(str::trim).collect();
+        let [_, field, type_, required, default, description, ..] = cells[..] else {
+            panic!("{row}")
+        };
+        assert!(!description.is_empty(), "{field} has no description");
+        let has_value = ["integer", "boolean", "`"]
+            .iter()
+            .any(|start| type_.starts_with(start));
+        if has_value && required == "no" {
+            assert!(!default.is_empty(), "{field} states no default");
+            checked += 1;
+        }
+    }
+    assert!(checked > 30, "found only {checked} fields");
 }
 
 /// Strings in a spec need a maximum length, or the API server rejects CEL rules as too costly.
