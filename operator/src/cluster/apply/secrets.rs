@@ -14,10 +14,8 @@ use crate::cluster::cleanup::delete_issued;
 use crate::cluster::desired::Source;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::ownership::is_ours;
-use crate::cluster::plan::clients_after_trust;
+use crate::cluster::plan::{awaits_lost_authority, clients_after_trust};
 use crate::cluster::view::{Cause, Clients};
-use crate::cluster::wait::Reason;
-use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED};
 use crate::crd::labels::{
     AUTHORITY_ANNOTATION, AUTHORITY_GENERATION_ANNOTATION, AUTHORITY_SINCE_ANNOTATION,
     AUTHORITY_SOURCE_ANNOTATION, PREVIOUS_UNTIL_ANNOTATION, RESTART_CLIENTS_ANNOTATION,
@@ -71,8 +69,7 @@ impl Applier<'_> {
         let mut until = members.filter_map(|(_, leaf)| leaf.not_after).min();
         let mut clients = clients_after_trust(view, authority);
         // The lost Secret is put back. Clients are waiting for its authority, not for an overlap.
-        let told = conditions::get(&view.last_status.conditions, CLIENT_RESTART_NEEDED);
-        if told.is_some_and(|told| told.reason == Reason::AuthorityLost.name())
+        if awaits_lost_authority(view)
             && authority.cause == Cause::Secret
             && clients != Some(Clients::LockedOut)
             && self

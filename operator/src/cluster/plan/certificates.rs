@@ -18,6 +18,8 @@ use crate::cluster::view::{
     Authority, Cause, Clients, Expiry, Leaf, Presence, Response, Slot, Supply, Transport, View,
 };
 use crate::cluster::wait::{Reason, Wait};
+use crate::crd::conditions;
+use crate::crd::conditions::CLIENT_RESTART_NEEDED;
 use crate::crd::labels::RESTART_CLIENTS_ANNOTATION;
 use crate::store::Group;
 
@@ -99,7 +101,8 @@ fn is_recorded(view: &View, authority: &Authority) -> bool {
 }
 
 /// Whether a member that clients know has lost its certificate, and can only get one of an
-/// authority that they have not had the time to load.
+/// authority that they have not had the time to load; or has got back a certificate of an
+/// authority that they may have dropped.
 fn locks_clients_out(view: &View, authority: &Authority) -> bool {
     let is_early = authority.clients.is_some() && view.now < switch_time(view, authority);
     let has_served_tls = |slot: &Slot| {
@@ -120,8 +123,41 @@ fn locks_clients_out(view: &View, authority: &Authority) -> bool {
         let leaf = view.certificates.leaves.get(&Holder::Member(slot.ordinal));
         leaf.is_some_and(|leaf| leaf.certificate.is_none())
     };
-    (authority.is_new || is_early)
-        && (view.slots.values()).any(|slot| lacks_certificate(slot) && has_served_tls(slot))
+    let is_lost = (authority.is_new || is_early)
+        && (view.slots.values()).any(|slot| lacks_certificate(slot) && has_served_tls(slot));
+    is_lost || secrets_went_back(view)
+}
+
+/// Whether the authority and a member's certificate were replaced by earlier copies, and the
+/// authority's Secret does not say so yet. Such copies agree with each other, so only the status
+/// shows it: what the operator issues later also ends later.
+pub fn secrets_went_back(view: &View) -> bool {
+    let (desired, status) = (&view.desired, &view.last_status);
+    let Some(authority) = &view.certificates.authority else {
+        return false;
+    };
+    let ends_earlier = |secret: String, end: Option<i64>| {
+        let recorded = status.certificates.iter().find(|it| it.name == secret);
+        end < recorded.and_then(|it| Some(it.not_after.as_ref()?.0.as_second()))
+    };
+    let mut members = view
+        .certificates
+        .leaves
+        .iter()
+        .filter(|(holder, _)| matches!(holder, Holder::Member(_)));
+    desired.tls.source == Source::Operator
+        && authority.clients != Some(Clients::LockedOut)
+        && authority.not_after.is_some()
+        && ends_earlier(desired.authority_secret(), authority.not_after)
+        && members.any(|(holder, leaf)| ends_earlier(desired.secret(holder), leaf.not_after))
+        && !awaits_lost_authority(view)
+}
+
+/// Whether the last status reported locked-out clients. An earlier authority that appears then is
+/// taken for the one that they still trust.
+pub fn awaits_lost_authority(view: &View) -> bool {
+    let told = conditions::get(&view.last_status.conditions, CLIENT_RESTART_NEEDED);
+    told.is_some_and(|told| told.reason == Reason::AuthorityLost.name())
 }
 
 /// What `TrustAuthority` records about the clients.
@@ -161,9 +197,9 @@ pub fn authority_lost(view: &View) -> Option<Wait> {
     let secret = view.desired.authority_secret();
     (clients == Clients::LockedOut).then(|| {
         Reason::AuthorityLost.because(format!(
-            "Secrets were lost, so members have certificates of a new authority, and clients lose \
-             each member at its next restart: restart the clients to load the new ca.crt, then \
-             run `kubectl annotate secret {secret} {RESTART_CLIENTS_ANNOTATION}-`; \
+            "Secrets were lost or replaced, so members have certificates of a new authority, and \
+             clients lose each member at its next restart: restart the clients to load the new \
+             ca.crt, then run `kubectl annotate secret {secret} {RESTART_CLIENTS_ANNOTATION}-`; \
              no member is updated until then"
         ))
     })

@@ -30,7 +30,10 @@ mod volumes;
 pub use alarms::{has_headroom, has_too_much_data};
 pub use backups::{active_backup, expired_backups, next_backup};
 pub use bucket::bucket_check;
-pub use certificates::{authority_lost, clients_after_trust, expiry_message, switch_time};
+pub use certificates::{
+    authority_lost, awaits_lost_authority, clients_after_trust, expiry_message, secrets_went_back,
+    switch_time,
+};
 pub use defrag::{is_defragmenting, may_retry_defragmentation};
 
 pub use roll::{is_outdated, is_rolled_out};

@@ -17,7 +17,9 @@ use serde_json::json;
 use super::build::inputs::PodInputs;
 use super::build::store_selector;
 use super::desired::names::Holder;
-use super::plan::{Attempt, Decision, Step, is_rolled_out, may_retry_defragmentation};
+use super::plan::{
+    Attempt, Decision, Step, is_rolled_out, may_retry_defragmentation, secrets_went_back,
+};
 use super::version::image_tag;
 use super::view::{Defragmentation, View};
 use crate::clock;
@@ -99,6 +101,10 @@ fn operations(view: &View, decision: &Decision) -> Vec<Operation> {
 
 /// Surplus Secrets stay listed until they are deleted: the operator cannot list Secrets.
 fn record_certificates(status: &mut StoreClusterStatus, view: &View) {
+    // The last list is the only evidence, until a step has recorded it in the Secret.
+    if secrets_went_back(view) {
+        return;
+    }
     let (desired, all) = (&view.desired, &view.certificates);
     let authority = all
         .authority

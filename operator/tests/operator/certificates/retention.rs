@@ -1,5 +1,7 @@
 //! Tests that the authority lasts as long as the data, and that its loss is never silent.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::{acknowledge, converge_undisturbed, goes_on, is_set, metric};
@@ -159,4 +161,51 @@ async fn putting_a_lost_authority_back_lets_its_clients_in_again() {
     world.converge().await;
     assert!(goes_on(&world, &client));
     assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+}
+
+/// Hands back all of these Secrets at once, as Velero or a Git sync would.
+fn hand_back(world: &World, saved: &[Value]) {
+    for secret in saved {
+        world.kube.put(SECRETS, secret.clone());
+    }
+}
+
+/// A store whose Secrets were saved, and whose authority was then deleted.
+async fn saved_before_a_new_authority(change: Value) -> (World, Vec<Value>) {
+    let world = World::replicated(change).await;
+    let names = world.kube.names(SECRETS);
+    let saved = names
+        .iter()
+        .filter_map(|it| world.kube.get(SECRETS, it))
+        .collect();
+    // The ends of certificates are whole seconds.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    world.kube.force_delete(SECRETS, "sample-ca");
+    world.converge().await;
+    (world, saved)
+}
+
+#[tokio::test]
+async fn all_secrets_from_before_a_rotation_are_reported_because_clients_lose_the_members() {
+    let (world, saved) =
+        saved_before_a_new_authority(json!({ "tls": { "overlapSeconds": 0 } })).await;
+    let client = world.credentials("sample-client");
+    hand_back(&world, &saved);
+    world.converge().await;
+    assert!(!goes_on(&world, &client));
+    assert_eq!(world.status_and_reason("Degraded"), "True AuthorityLost");
+    assert!(goes_on(&world, &world.credentials("sample-client")));
+    acknowledge(&world);
+    world.converge().await;
+    assert_eq!(world.status_and_reason("Degraded"), "False AsExpected");
+}
+
+#[tokio::test]
+async fn handing_back_all_secrets_before_the_members_have_switched_ends_a_rotation() {
+    let (world, saved) = saved_before_a_new_authority(json!({})).await;
+    assert!(is_set(&world, "ClientRestartNeeded"));
+    hand_back(&world, &saved);
+    converge_undisturbed(&world).await;
+    world.assert_up_to_date();
+    assert!(!is_set(&world, "ClientRestartNeeded"));
 }
