@@ -1,7 +1,12 @@
 //! Injects faults, edits the spec, and deletes objects or hands them back.
 
+use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::{Holder, Ordinal};
-use ballast_operator::cluster::view::{PodState, Presence};
+use ballast_operator::cluster::view::{Clients, PodState, Presence};
+use ballast_operator::cluster::wait::Reason;
+use ballast_operator::crd::CertificateStatus;
+use ballast_operator::crd::conditions;
+use ballast_operator::crd::conditions::CLIENT_RESTART_NEEDED;
 use ballast_operator::store::{Alarm, AlarmType};
 use rand::prelude::*;
 use serde_json::{Value, json};
@@ -196,9 +201,69 @@ impl World {
         });
     }
 
+    /// Hands back some or all of the Secrets that were saved last, as Velero or a Git sync would.
+    /// Mostly they are saved first, and the authority is replaced in between.
+    fn hand_back_secrets(&mut self) {
+        if self.secrets.saved.is_none() || self.rng.random_ratio(2, 3) {
+            self.log(format_args!("THE SECRETS ARE SAVED"));
+            self.secrets.save();
+            match self.rng.random_range(0..3) {
+                0 => return,
+                1 => self.delete_secrets(),
+                _ => {
+                    self.edit(json!({ "tls": { "authorityGeneration": self.desired.generation } }))
+                }
+            }
+            let end = self.operator.passes + self.rng.random_range(0..80);
+            self.run_until(|world| world.operator.passes >= end);
+        }
+        if self.rng.random() {
+            self.log(format_args!("THE CLIENT RESTARTS"));
+            self.secrets.restart_client();
+        }
+        let is_noticeable = self.status_describes_secrets();
+        let percent = self.pick(&[30, 70, 100]);
+        let (mut names, desired) = (Vec::new(), &self.desired);
+        self.secrets.hand_back(|holder| {
+            let is_chosen = self.rng.random_ratio(percent, 100);
+            if is_chosen {
+                names.push(
+                    holder.map_or_else(|| desired.authority_secret(), |it| desired.secret(it)),
+                );
+            }
+            is_chosen
+        });
+        self.log(format_args!("FAULT old Secrets are handed back: {names:?}"));
+        if !is_noticeable {
+            self.secrets.give_client_what_was_handed_back();
+        }
+    }
+
+    /// Whether the status has the ends of the present certificates, and misses no authority.
+    fn status_describes_secrets(&self) -> bool {
+        let (desired, status) = (&self.desired, &self.status);
+        let is_listed = |name: String, end: i64| {
+            status.certificates.contains(&CertificateStatus {
+                name,
+                not_after: Some(clock::at(end)),
+            })
+        };
+        let told = conditions::get(&status.conditions, CLIENT_RESTART_NEEDED);
+        told.is_none_or(|told| told.reason != Reason::AuthorityLost.name())
+            && self.secrets.authority.is_some_and(|it| {
+                it.clients != Some(Clients::LockedOut)
+                    && is_listed(desired.authority_secret(), it.not_after)
+            })
+            && self
+                .secrets
+                .leaves
+                .iter()
+                .all(|(holder, it)| is_listed(desired.secret(holder), it.not_after))
+    }
+
     /// Makes a move that concerns the whole store.
     fn disturb_store(&mut self) {
-        match self.rng.random_range(0..14) {
+        match self.rng.random_range(0..19) {
             0 => self.fragment(),
             1 => self.exhaust_quota(),
             2 => {
@@ -223,6 +288,7 @@ impl World {
             }
             9 | 10 => self.recreate(),
             11 | 12 => self.delete_secrets(),
+            13..18 => self.hand_back_secrets(),
             _ => self.restore_in_its_place("second.db"),
         }
     }
@@ -239,7 +305,7 @@ impl World {
             .map_or(Ordinal::FIRST, |claim| claim.facts.ordinal);
         let joining = self.claims.iter().find(|claim| claim.disk.applied == 0);
         match (
-            self.rng.random_range(0..112),
+            self.rng.random_range(0..117),
             joining.map(|claim| claim.facts.ordinal),
         ) {
             (0..10, Some(learner)) => {

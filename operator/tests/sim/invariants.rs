@@ -127,11 +127,10 @@ impl World {
             }
             Step::IssueCertificate(holder) => {
                 let signer = self.secrets.authority.unwrap().signer;
-                let switches = self
-                    .secrets
-                    .leaves
-                    .get(holder)
-                    .is_some_and(|old| old.signer != signer);
+                // A copy that was handed back cannot be kept if most Secrets lack its authority.
+                let switches = self.secrets.leaves.get(holder).is_some_and(|old| {
+                    old.signer != signer && old.signer & self.secrets.in_use() != 0
+                });
                 let (now, overlap_secs) = (self.clock.now, self.desired.tls.overlap_secs);
                 let has_clients = |pod: &Pod| pod.facts.marks.serving && pod.files.signer != 0;
                 let mut pods = self.pods.iter();
@@ -364,6 +363,15 @@ impl World {
         ensure(
             self.secrets.authority.is_none_or(|a| a.trust == a.signer),
             "an old authority stays trusted",
+        )?;
+        let client = self.secrets.client_trust;
+        ensure(
+            client == 0
+                || self
+                    .secrets
+                    .authority
+                    .is_none_or(|a| client & a.signer != 0),
+            "a client ends up locked out in silence",
         )?;
         ensure(self.raft.alarms.is_empty(), "an alarm stays raised")
     }

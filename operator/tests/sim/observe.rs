@@ -9,7 +9,8 @@ use ballast_operator::cluster::effective;
 use ballast_operator::cluster::plan::Singleton;
 use ballast_operator::cluster::quorum::min_available;
 use ballast_operator::cluster::view::{
-    Authority, Certificates, Check, CheckState, Leaf, PodState, Presence, Response, Supply, View,
+    Authority, Cause, Certificates, Check, CheckState, Leaf, PodState, Presence, Response, Supply,
+    View,
 };
 use ballast_operator::store::{Group, MemberReport, Progress};
 
@@ -177,13 +178,22 @@ impl World {
                 .authority
                 .filter(|a| a.generation == desired.tls.authority_generation)
                 .map(|a| a.signer);
+            let (recovered, in_use) = (secrets.recovered_trust(), secrets.in_use());
+            let is_trusted = signer.is_some() && in_use == live.trust;
             all.authority = Some(Authority {
-                presence: presence(secrets.authority.map(|_| signer.is_some())),
+                presence: presence(secrets.authority.map(|_| is_trusted)),
                 trust: live.trust.to_string(),
                 extended_at: live.since,
                 overlapping: Some(live.trust) != signer,
-                is_new: signer.is_none(),
+                not_after: signer.map(|_| live.not_after),
+                is_new: signer.is_none() || recovered.is_some_and(|trust| Some(trust) != signer),
+                cause: if secrets.authority.is_some() && signer.is_none() {
+                    Cause::Spec
+                } else {
+                    Cause::Secret
+                },
                 clients: live.clients,
+                previous_until: live.previous_until,
                 ..Authority::default()
             });
             let occupied = view
@@ -192,15 +202,16 @@ impl World {
                 .filter(|s| s.volume.is_some() || s.pod.is_some());
             let members = occupied.map(|slot| Holder::Member(slot.ordinal));
             for holder in members
-                .chain([Holder::Operator])
+                .chain([Holder::Operator, Holder::Backup])
                 .chain(view.has_run().then_some(Holder::Client))
             {
                 let files = secrets.leaves.get(&holder);
+                let usable = files.filter(|f| f.signer & in_use != 0);
                 let leaf = Leaf {
                     presence: presence(files.map(|f| f.trust == live.trust)),
-                    certificate: files.map(|f| f.serial.to_string()),
-                    not_after: files.map(|f| f.not_after),
-                    due: files
+                    certificate: usable.map(|f| f.serial.to_string()),
+                    not_after: usable.map(|f| f.not_after),
+                    due: usable
                         .is_none_or(|f| f.not_after - view.now <= desired.tls.validity_secs / 3),
                     switched_at: files.filter(|f| Some(f.signer) == signer).map(|f| f.since),
                     supply: Supply::Ready,

@@ -187,12 +187,16 @@ impl World {
     pub(crate) fn lose_status(&mut self) {
         take(&mut self.status);
         self.stable = None;
+        self.secrets.give_client_what_was_handed_back();
     }
 
     /// Puts the saved status back, or saves the present one for that.
     pub(crate) fn hand_back_status(&mut self) {
         match self.saved_status.take() {
-            Some(saved) => self.status = *saved,
+            Some(saved) => {
+                self.status = *saved;
+                self.secrets.give_client_what_was_handed_back();
+            }
             None => self.saved_status = Some(Box::new(self.status.clone())),
         }
         self.stable = PodInputs::stable(&self.status).map(Inputs::of);
@@ -239,12 +243,28 @@ fn has_defragmentation_result(view: &View) -> bool {
     )
 }
 
+fn has_unlisted_certificates(view: &View) -> bool {
+    let all = &view.certificates;
+    let ends = all
+        .authority
+        .iter()
+        .map(|it| it.not_after)
+        .chain(all.leaves.values().map(|it| it.not_after));
+    let listed = view
+        .last_status
+        .certificates
+        .iter()
+        .map(|it| it.not_after.as_ref().map(|time| time.0.as_second()));
+    !ends.eq(listed) && all.leaves.values().all(|leaf| leaf.switched_at.is_some())
+}
+
 /// Whether this pass would record something that the planner's progress depends on.
 fn needs_status(view: &View, decision: &Decision) -> bool {
     (view.group.is_some() && view.last_status.cluster_id.is_none())
         || (view.stable_inputs.as_ref() != Some(&view.inputs) && is_rolled_out(view))
         || decision.step.is_maintenance()
         || has_defragmentation_result(view)
+        || has_unlisted_certificates(view)
         || view.largest().is_some_and(|report| {
             let recorded = view.last_status.sizes.as_ref();
             recorded.is_none_or(|sizes| sizes.db_size_in_use != report.db_size_in_use)

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use ballast_operator::cluster::desired::names::Holder;
-use ballast_operator::cluster::plan::clients_after_trust;
-use ballast_operator::cluster::view::{Clients, Presence, View};
+use ballast_operator::cluster::plan::{awaits_lost_authority, clients_after_trust};
+use ballast_operator::cluster::view::{Clients, View};
+
+const AUTHORITY_SECS: i64 = 3650 * 86_400;
 
 #[derive(Clone, Default)]
 pub(crate) struct Secrets {
@@ -13,8 +15,19 @@ pub(crate) struct Secrets {
     /// The authorities that a client has loaded. It restarts only when it is told to. 0 if no
     /// client has started.
     pub client_trust: u64,
+    /// What a backup program or a Git repository holds.
+    pub saved: Option<Box<Saved>>,
+    /// The authorities of all Secrets that were handed back.
+    handed_back: u64,
     authorities_created: u32,
     certificates_issued: u32,
+}
+
+/// A copy of all Secrets.
+#[derive(Clone)]
+pub(crate) struct Saved {
+    authority: Option<AuthoritySecret>,
+    leaves: BTreeMap<Holder, Files>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -22,7 +35,10 @@ pub(crate) struct AuthoritySecret {
     pub generation: i32,
     pub signer: u64,
     pub trust: u64,
+    pub not_after: i64,
     pub since: i64,
+    /// Only where it ends an overlap early: certificates otherwise outlast every history.
+    pub previous_until: Option<i64>,
     pub clients: Option<Clients>,
 }
 
@@ -49,23 +65,79 @@ impl Files {
 }
 
 impl Secrets {
+    /// What the members' own Secrets trust, if the authority's Secret does not account for most of
+    /// their certificates. As in `observe/secrets/authority.rs`.
+    pub(crate) fn recovered_trust(&self) -> Option<u64> {
+        let trust = self.authority.map_or(0, |authority| authority.trust);
+        let inner = || self.leaves.iter().filter(|(holder, _)| !holder.is_client());
+        let covered = inner().filter(|(_, leaf)| leaf.trust == trust || leaf.signer & trust != 0);
+        (trust == 0 || covered.count() * 2 < inner().count())
+            .then(|| inner().fold(0, |all, (_, leaf)| all | leaf.trust))
+    }
+
+    /// The authorities whose certificates the operator takes for usable.
+    pub(crate) fn in_use(&self) -> u64 {
+        self.authority.map_or(0, |authority| authority.trust) | self.recovered_trust().unwrap_or(0)
+    }
+
     /// Creates an authority if the view calls for one, and records what clients must do.
     pub(crate) fn trust_authority(&mut self, view: &View) {
         let seen = view.certificates.authority.as_ref().unwrap();
-        if seen.presence != Presence::Current {
-            let signer = 1 << self.authorities_created;
+        let (old, generation) = (self.authority, view.desired.tls.authority_generation);
+        let kept = old.filter(|old| old.generation == generation);
+        let mut new = kept.unwrap_or_else(|| {
             self.authorities_created += 1;
-            let inner = self.leaves.iter().filter(|(holder, _)| !holder.is_client());
-            let in_use = inner.fold(0, |all, (_, leaf)| all | leaf.trust);
-            self.authority = Some(AuthoritySecret {
-                generation: view.desired.tls.authority_generation,
-                signer,
-                trust: signer | self.authority.map_or(in_use, |old| old.trust),
-                since: view.now,
-                clients: None,
-            });
+            AuthoritySecret {
+                generation,
+                signer: 1 << (self.authorities_created - 1),
+                not_after: view.now + AUTHORITY_SECS + i64::from(self.authorities_created),
+                ..AuthoritySecret::default()
+            }
+        });
+        new.trust = new.signer | self.in_use();
+        new.clients = clients_after_trust(view, seen);
+        let is_put_back = awaits_lost_authority(view)
+            && kept.is_some()
+            && new.clients != Some(Clients::LockedOut);
+        new.clients.take_if(|_| is_put_back);
+        if old.is_none_or(|old| old.trust != new.trust) {
+            (new.since, new.previous_until) = (view.now, is_put_back.then_some(view.now));
         }
-        self.authority.as_mut().unwrap().clients = clients_after_trust(view, seen);
+        self.authority = Some(new);
+    }
+
+    pub(crate) fn save(&mut self) {
+        let (authority, leaves) = (self.authority, self.leaves.clone());
+        self.saved = Some(Box::new(Saved { authority, leaves }));
+    }
+
+    /// Puts saved Secrets in place of the present ones. `is_chosen` gets None for the authority's.
+    pub(crate) fn hand_back(&mut self, mut is_chosen: impl FnMut(Option<&Holder>) -> bool) {
+        let Some(saved) = &self.saved else { return };
+        self.handed_back |= saved.authority.map_or(0, |authority| authority.trust);
+        if is_chosen(None) {
+            self.authority = saved.authority.or(self.authority);
+        }
+        let chosen = saved
+            .leaves
+            .iter()
+            .filter(|(holder, _)| is_chosen(Some(holder)));
+        self.leaves
+            .extend(chosen.map(|(holder, files)| (holder.clone(), *files)));
+    }
+
+    /// Restarts the client, which then trusts only what its Secret has now.
+    pub(crate) fn restart_client(&mut self) {
+        if let Some(files) = self.leaves.get(&Holder::Client) {
+            self.client_trust = files.trust;
+        }
+    }
+
+    /// Where nothing shows the operator that Secrets went back, the user must think of the client.
+    pub(crate) fn give_client_what_was_handed_back(&mut self) {
+        if self.client_trust != 0 {
+            self.client_trust |= self.handed_back;
+        }
     }
 
     pub(crate) fn retire_authority(&mut self) {
@@ -73,7 +145,7 @@ impl Secrets {
         if authority.clients != Some(Clients::LockedOut) && authority.clients.take().is_some() {
             self.client_trust |= authority.signer;
         }
-        authority.trust = authority.signer;
+        (authority.trust, authority.previous_until) = (authority.signer, None);
     }
 
     /// The store no longer uses TLS, and neither do its clients.
