@@ -12,7 +12,7 @@ use ballast_e2e::progress::say;
 use ballast_e2e::servers::members::{Members, Setup};
 use ballast_e2e::servers::store_server::Program;
 use ballast_e2e::wait::{self, Retry};
-use ballast_operator::cluster::names::METRICS_PORT;
+use ballast_operator::cluster::desired::names::{METRICS_PORT, Ordinal};
 use ballast_operator::cluster::view::{PodState, Response};
 use ballast_operator::store::{GrpcStoreClient, MemberReport, StoreClient as _, Target};
 use ballast_testkit::http;
@@ -54,7 +54,7 @@ struct Status {
 impl Status {
     fn of(report: &MemberReport) -> Self {
         Self {
-            has_leader: report.leader != 0,
+            has_leader: report.leader.is_some(),
             learner: report.learner,
             disk_full: report.disk_full,
         }
@@ -88,7 +88,7 @@ fn model_with_learner(defect: Option<Defect>) -> World {
     world
 }
 
-fn modelled(world: &World, ordinal: u32) -> Answers {
+fn modelled(world: &World, ordinal: Ordinal) -> Answers {
     let pod = &world.pods[&ordinal];
     let status = match world.ask(pod) {
         Response::Report(report) => Some(Status::of(&report)),
@@ -183,7 +183,7 @@ impl Real {
     /// Waits until the member answers as the model's does, twice in a row: any member passes
     /// through silence on its way up.
     async fn agrees(&mut self, state: &str, index: usize, world: &World) -> Result<()> {
-        let expected = modelled(world, index as u32);
+        let expected = modelled(world, Ordinal(index as u32));
         let (mut retry, mut agreed) = (Retry::new(state, TIMEOUT), 0);
         while agreed < 2 {
             let real = self.answers(index).await?;
@@ -212,7 +212,7 @@ impl Real {
 async fn too_little_disk_to_defragment(real: &mut Real) -> Result<()> {
     let mut world = model_after(&[]);
     let target = real.target(1)?;
-    ensure!(world.can_defragment(&world.pods[&1]));
+    ensure!(world.can_defragment(&world.pods[&Ordinal(1)]));
     real.client.defragment(&target).await?;
 
     // Both have less room than a copy of their data and the reserve need.
@@ -221,7 +221,7 @@ async fn too_little_disk_to_defragment(real: &mut Real) -> Result<()> {
     disk.ask(&format!("full {}", disk.stats()?.used_bytes + (33 << 20)))?;
     let free = real.client.status(&target).await?.disk_free;
     ensure!(free.is_some_and(|bytes| bytes < 40 << 20), "{free:?}");
-    ensure!(!world.can_defragment(&world.pods[&1]));
+    ensure!(!world.can_defragment(&world.pods[&Ordinal(1)]));
     ensure!(real.client.defragment(&target).await.is_err());
     disk.ask("full max")?;
     real.agrees("after a refused defragmentation", 1, &world)
