@@ -211,7 +211,8 @@ impl World {
                 0 => return,
                 1 => self.delete_secrets(),
                 _ => {
-                    self.edit(json!({ "tls": { "authorityGeneration": self.desired.generation } }))
+                    let generation = self.desired.generation;
+                    self.edit(json!({ "tls": { "authorityGeneration": generation } }));
                 }
             }
             let end = self.operator.passes + self.rng.random_range(0..80);

@@ -91,9 +91,9 @@ impl View {
     /// URLs for a client that balances by itself: each member's port of the client Service.
     ///
     /// A member's own name also resolves while it is a learner, and etcd's client does not retry a
-    /// watch that a learner refuses. It does skip a port that refuses connections, and every member's
-    /// certificate has the Service's name. A single member is reached through the main port, which also
-    /// covers the temporary members of a surge.
+    /// watch that a learner refuses. It does skip a port that refuses connections, and every
+    /// member's certificate has the Service's name. A single member is reached through the main
+    /// port, which also covers the temporary members of a surge.
     pub fn endpoints(&self) -> Vec<String> {
         let (desired, scheme) = (&self.desired, self.client_scheme());
         let published = &self.last_status.endpoints;
