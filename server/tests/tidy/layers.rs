@@ -38,6 +38,27 @@ const STORAGE: Layers = Layers {
         space dirs files error clock",
 };
 
+const OPERATOR: Layers = Layers {
+    folder: "operator/src/",
+    modules: "
+        release run http controller
+        plugin install crdgen
+        backup cluster
+        agent store leader
+        objects pod_state tls
+        crd schedule quantity clock",
+};
+
+const CLUSTER: Layers = Layers {
+    folder: "operator/src/cluster/",
+    modules: "
+        status apply observe cleanup
+        memory effective
+        plan ownership build quorum
+        view validate
+        desired version wait",
+};
+
 const HARNESS: Layers = Layers {
     folder: "e2e/src/",
     modules: "
@@ -47,9 +68,9 @@ const HARNESS: Layers = Layers {
         host markdown progress",
 };
 
-const ALL: [Layers; 3] = [SERVER, STORAGE, HARNESS];
+const ALL: [Layers; 5] = [SERVER, STORAGE, OPERATOR, CLUSTER, HARNESS];
 /// The layers that ARCHITECTURE.md draws.
-const DRAWN: [Layers; 2] = [SERVER, STORAGE];
+const DRAWN: [Layers; 4] = [SERVER, STORAGE, OPERATOR, CLUSTER];
 /// In a drawing, the modules follow a label of this width. Three spaces or more end them.
 const LABEL_COLUMNS: usize = 12;
 
