@@ -3,7 +3,7 @@
 //! Promises: a batch is atomic, and synced when `write` returns. A power cut leaves a prefix of the
 //! batches.
 //!
-//! Not here: what the bytes mean (`schema.rs`), when they are written (`committer.rs`).
+//! Not here: what the bytes mean (`schema.rs`), when they are written (`committer/`).
 //!
 //! etcd: server/storage/backend, without read transactions: revision records never change, so a
 //! reader needs none.

@@ -11,7 +11,7 @@
 //! `Store` is obsolete: it creates no further database, and its owner must reopen the directory.
 //! Until then it reads from the old database, which stays readable while open.
 //!
-//! Not here: the transfer (`server/src/raft/snapshot.rs`), and the log, which now ends before the
+//! Not here: the transfer (`server/src/raft/snapshot/`), and the log, which now ends before the
 //! database (`server/src/raft/open.rs`).
 //!
 //! etcd: applySnapshot in server/etcdserver/server.go, which swaps the backend in place.

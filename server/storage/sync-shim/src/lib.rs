@@ -7,7 +7,7 @@
 //!
 //! Promises: the return value and `errno` are those of `fdatasync`, so a failed sync is visible.
 //! The symbol is linked only if the program refers to this crate (`use ballast_sync_shim as _`);
-//! `backend/sled.rs` counts calls on each open and fails if there are none.
+//! `backend/sled/` counts calls on each open and fails if there are none.
 //!
 //! For tests: `BALLAST_UNSAFE_SLED_AS_PUBLISHED=1` restores the C library's behaviour, so that the
 //! power-cut suite can show the loss. [`fail_from`] makes syncs fail.
