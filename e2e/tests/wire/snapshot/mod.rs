@@ -409,7 +409,7 @@ async fn a_restore_refuses_an_existing_directory() -> Result<()> {
     Ok(())
 }
 
-/// Reported in kubernetes/kubernetes#107457: a restore must not reuse revisions that clients have seen.
+/// A restore must not reuse revisions that clients have seen (kubernetes/kubernetes#107457).
 #[tokio::test]
 async fn a_bumped_restore_cancels_old_watchers_as_compacted() -> Result<()> {
     const BUMP: i64 = 1_000_000;
