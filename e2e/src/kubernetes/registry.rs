@@ -26,7 +26,10 @@ pub fn start(cluster: &Cluster) -> Result<()> {
     });
     let path = cluster.state().join("registry.json");
     fs::write(&path, config.to_string())?;
-    let process = Program::new("registry", tools::prebuilt::docker_registry()?)
+    let registry = tools::prebuilt::docker_registry()?;
+    // It takes every `REGISTRY_*` variable for a setting, also skopeo's `REGISTRY_AUTH_FILE`.
+    let process = Program::new("registry", "/usr/bin/env".into())
+        .arguments(["--ignore-environment", &registry.to_string_lossy()])
         .arguments(["serve", &path.to_string_lossy()])
         .inside(cluster.namespace())
         .start(cluster.state())?;
