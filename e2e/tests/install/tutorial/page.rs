@@ -1,7 +1,7 @@
 //! Reads the commands of a Markdown page, and the outputs that it shows for them.
 //!
 //! A block of `sh` holds commands. A block of `text` after it holds lines that they print, in that
-//! order but not all of them. `…` stands for any text within a line, and a space for any number.
+//! order but not all of them. `...` stands for any text within a line, and a space for any number.
 
 use anyhow::{Context as _, Result, bail, ensure};
 
@@ -69,7 +69,7 @@ fn single_spaced(line: &str) -> String {
 }
 
 fn matches(pattern: &str, line: &str) -> bool {
-    let Some((start, pattern)) = pattern.split_once('…') else {
+    let Some((start, pattern)) = pattern.split_once("...") else {
         return pattern == line;
     };
     line.strip_prefix(start).is_some_and(|rest| {
@@ -79,7 +79,7 @@ fn matches(pattern: &str, line: &str) -> bool {
 
 #[test]
 fn an_output_must_have_the_lines_shown_in_their_order() -> Result<()> {
-    let step = &steps("```sh\nstatus\n```\n\n```text\nReady:  3/3\npod/… met\n```\n")?[0];
+    let step = &steps("```sh\nstatus\n```\n\n```text\nReady:  3/3\npod/... met\n```\n")?[0];
     step.check("Store: a\nReady: 3/3\npod/a-1 condition met\n")?;
     for wrong in [
         "Ready: 2/3\npod/a met",
