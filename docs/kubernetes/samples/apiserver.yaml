@@ -31,7 +31,7 @@ spec:
             - --tls-cert-file=/pki/apiserver.crt
             - --tls-private-key-file=/pki/apiserver.key
             - --service-account-issuer=https://tenant-apiserver.default.svc
-            - --service-account-key-file=/pki/sa.key
+            - --service-account-key-file=/pki/sa.pub
             - --service-account-signing-key-file=/pki/sa.key
             - --service-cluster-ip-range=10.97.0.0/16
           readinessProbe:

@@ -72,7 +72,13 @@ async fn start_tenant(cluster: &Cluster) -> Result<()> {
     }
     let mut secret =
         json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "tenant-pki" } });
-    for file in ["ca.crt", "apiserver.crt", "apiserver.key", "sa.key"] {
+    for file in [
+        "ca.crt",
+        "apiserver.crt",
+        "apiserver.key",
+        "sa.pub",
+        "sa.key",
+    ] {
         secret["stringData"][file] = fs::read_to_string(pki.file(file))?.into();
     }
     addons::apply(&cluster.kubeconfig(0), &secret.to_string())?;
