@@ -74,13 +74,13 @@ enum Kind {
 
 /// An action in progress.
 #[derive(Debug)]
-pub struct Action {
+pub(crate) struct Action {
     pub log: Arc<AuditLog>,
     pub event: Event,
 }
 
 impl Action {
-    pub fn finish(&self, outcome: &Status, took: Duration) {
+    pub(crate) fn finish(&self, outcome: &Status, took: Duration) {
         let duration_seconds = took.as_secs_f64();
         self.log
             .write(Kind::Action { duration_seconds }, &self.event, outcome);
@@ -89,14 +89,14 @@ impl Action {
 
 /// An action that lasts as long as a stream of responses. It is written when this is dropped.
 #[derive(Debug)]
-pub struct StreamedAction {
+pub(crate) struct StreamedAction {
     action: Action,
     began: Instant,
     outcome: Status,
 }
 
 impl StreamedAction {
-    pub fn begin(action: Action) -> Self {
+    pub(crate) fn begin(action: Action) -> Self {
         Self {
             action,
             began: clock::now(),
@@ -105,7 +105,7 @@ impl StreamedAction {
     }
 
     /// Without this call, the line says that the stream was cancelled.
-    pub fn complete(mut self) {
+    pub(crate) fn complete(mut self) {
         self.outcome = Status::ok("");
     }
 }

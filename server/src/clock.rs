@@ -16,13 +16,13 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 const READ_GAP_MAX: Duration = Duration::from_millis(1);
 
 /// Monotonic time from the tokio runtime, so that a simulation can control it.
-pub fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
 /// The total time that the machine has been suspended, during which `now` stands still. `None`
 /// if this thread was preempted while it read the clocks.
-pub fn slept() -> Option<Duration> {
+pub(crate) fn slept() -> Option<Duration> {
     let read = |clock| duration(clock_gettime(clock));
     let before = read(ClockId::Monotonic);
     let with_sleep = read(ClockId::Boottime);
@@ -31,10 +31,10 @@ pub fn slept() -> Option<Duration> {
 }
 
 /// The largest error of [`slept`].
-pub const SLEPT_PRECISION: Duration = READ_GAP_MAX;
+pub(crate) const SLEPT_PRECISION: Duration = READ_GAP_MAX;
 
 /// Wall-clock time. Never used for timeouts or leases.
-pub fn wall() -> SystemTime {
+pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 

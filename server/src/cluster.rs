@@ -20,6 +20,10 @@ use crate::version::Version;
 
 /// The members and the cluster version.
 #[derive(Debug)]
+#[expect(
+    clippy::struct_field_names,
+    reason = "`id` would not say which of the two"
+)]
 pub struct Cluster {
     pub cluster_id: ClusterId,
     /// This member.
@@ -181,12 +185,12 @@ fn by_id(members: Vec<Member>) -> BTreeMap<MemberId, Member> {
 
 /// Whether the member has ever run, which it shows by publishing its client URLs. It may then have
 /// voted and acknowledged entries, so it must not return with the same id and an empty disk.
-pub fn has_run(member: &Member) -> bool {
+pub(crate) fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }
 
 /// The founding members, with the names the flags give them.
-pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Vec<Member> {
+pub(crate) fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Vec<Member> {
     let founder = |(name, urls): (&String, &Vec<Url>)| {
         let peer_urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
         Member {
@@ -200,14 +204,14 @@ pub fn founders(initial_cluster: &BTreeMap<String, Vec<Url>>, token: &str) -> Ve
 }
 
 /// Derives a founding member's id from its sorted peer URLs and the cluster token.
-pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
+pub(crate) fn member_id(peer_urls: &[String], token: &str) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
     MemberId(sha1_prefix(format!("{}{token}", urls.concat()).as_bytes()))
 }
 
 /// Derives the cluster id from the founding members' ids. Without `salt` it is the one of etcd.
-pub fn cluster_id(founders: &[Member], salt: &[u64]) -> ClusterId {
+pub(crate) fn cluster_id(founders: &[Member], salt: &[u64]) -> ClusterId {
     let mut ids: Vec<u64> = founders.iter().map(|member| member.id).collect();
     ids.extend(salt);
     ids.sort_unstable();

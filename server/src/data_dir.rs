@@ -16,15 +16,15 @@ use ballast_storage::{StorageError, dirs};
 use rustix::fs::{FlockOperation, flock};
 
 /// Only the owner may read the store.
-pub const DIR_MODE: u32 = 0o700;
+pub(crate) const DIR_MODE: u32 = 0o700;
 
 /// The staging directory of a restore, renamed to `member` when it is complete.
-pub const RESTORING: &str = "member.restoring";
+pub(crate) const RESTORING: &str = "member.restoring";
 /// The directory of a mirror, renamed to `member` by the cut-over.
-pub const MIRRORING: &str = "member.mirroring";
+pub(crate) const MIRRORING: &str = "member.mirroring";
 
 /// Whether the directory has no data: it is missing, empty, or holds only an interrupted restore.
-pub fn is_free(dir: &Path) -> bool {
+pub(crate) fn is_free(dir: &Path) -> bool {
     match fs::read_dir(dir) {
         Ok(entries) => entries.into_iter().all(|entry| {
             // A freshly formatted volume has lost+found.
@@ -39,7 +39,7 @@ pub fn is_free(dir: &Path) -> bool {
 
 /// Why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
+pub(crate) enum DataDirError {
     #[error("{op} {path}: {source}")]
     Io {
         op: &'static str,
@@ -63,7 +63,7 @@ pub enum DataDirError {
 
 /// A locked data directory.
 #[derive(Debug)]
-pub struct DataDir {
+pub(crate) struct DataDir {
     pub db: PathBuf,
     pub wal: PathBuf,
     /// Closing the file releases the lock.
@@ -72,7 +72,7 @@ pub struct DataDir {
 
 impl DataDir {
     /// Creates the directory if necessary and locks it.
-    pub fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
+    pub(crate) fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         let member = dir.join("member");
         foreign::check_data_dir(dir)?;
         if dir.join(RESTORING).exists() && !member.exists() {
@@ -111,13 +111,13 @@ impl DataDir {
     }
 
     /// The file that `context/data_limit.rs` keeps.
-    pub fn quota_baseline(&self) -> PathBuf {
+    pub(crate) fn quota_baseline(&self) -> PathBuf {
         self.db.with_file_name("quota-baseline")
     }
 
     /// Creates an empty file where etcd has its database. Some start scripts remove a member from
     /// its cluster if that file is missing.
-    pub fn create_snap_db_placeholder(&self) -> Result<(), DataDirError> {
+    pub(crate) fn create_snap_db_placeholder(&self) -> Result<(), DataDirError> {
         let snap = self.db.with_file_name("snap");
         dirs::make(&snap, DIR_MODE)?;
         let path = snap.join("db");

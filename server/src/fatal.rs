@@ -66,20 +66,20 @@ impl From<Exit> for ExitCode {
 }
 
 /// Calls [`stop_on_damage`], unless the error only says that the store has already stopped.
-pub fn stop_on_storage_error(error: &StorageError) {
+pub(crate) fn stop_on_storage_error(error: &StorageError) {
     if !matches!(error, StorageError::Stopped { .. }) {
         stop_on_damage(error);
     }
 }
 
 /// Logs a storage failure and exits, before anything is acknowledged on top of damaged data.
-pub fn stop_on_damage(error: &StorageError) -> ! {
+pub(crate) fn stop_on_damage(error: &StorageError) -> ! {
     tracing::error!(error = %error, "storage failed; stopping this member");
     std::process::exit(Exit::from(error.cause()).status().into());
 }
 
 /// Exits because the cluster version has risen above what this build supports.
-pub fn stop_as_too_old(error: TooOld) -> ! {
+pub(crate) fn stop_as_too_old(error: TooOld) -> ! {
     tracing::error!(%error, "stopping this member");
     std::process::exit(1);
 }

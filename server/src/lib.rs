@@ -2,44 +2,46 @@
 //!
 //! A put passes through `rpc -> context -> raft -> apply -> storage`, and its events reach clients
 //! through `watch`. ARCHITECTURE.md draws the layers, and `tests/tidy` enforces them.
+//!
+//! A module is public only if the binary or a test uses it, so that the compiler finds dead code.
 
 pub mod apply;
-pub mod audit;
-pub mod auth;
+mod audit;
+mod auth;
 pub mod bootstrap;
 pub mod caller;
 pub mod cli;
 mod client;
-pub mod clock;
-pub mod cluster;
-pub mod command;
+mod clock;
+mod cluster;
+mod command;
 pub mod config;
 pub mod context;
-pub mod data_dir;
-pub mod defrag;
-pub mod fatal;
-pub mod gateway;
-pub mod http;
-pub mod insight;
+mod data_dir;
+mod defrag;
+mod fatal;
+mod gateway;
+mod http;
+mod insight;
 pub mod jobs;
 pub mod lease;
-pub mod logging;
-pub mod metrics;
+mod logging;
+mod metrics;
 mod migrate;
 pub mod net;
-pub mod node;
+mod node;
 mod offline;
 pub mod peer;
 pub mod raft;
 pub mod replica;
 pub mod rpc;
-pub mod serve;
+mod serve;
 mod signals;
-pub mod spans;
-pub mod spool;
-pub mod tasks;
-pub mod test_seams;
-pub mod text_file;
+mod spans;
+mod spool;
+mod tasks;
+mod test_seams;
+mod text_file;
 pub mod tls;
-pub mod version;
+mod version;
 pub mod watch;

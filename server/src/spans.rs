@@ -25,7 +25,7 @@ use pb::request_op::Request;
 use crate::command::Command;
 
 /// The sampling rate at which every call is traced: rates are per million.
-pub const SAMPLING_RATE_MAX: i64 = 1_000_000;
+pub(crate) const SAMPLING_RATE_MAX: i64 = 1_000_000;
 /// How long shutdown waits for the collector.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 /// Keys in attributes are cut to this length.
@@ -47,12 +47,12 @@ static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 /// Exports spans until it is stopped.
 #[derive(Debug)]
-pub struct Exporter(SdkTracerProvider);
+pub(crate) struct Exporter(SdkTracerProvider);
 
 impl Exporter {
     /// Must be called within a runtime. Requests never wait for the collector: spans that it does
     /// not accept are dropped.
-    pub fn start(tracing: &Tracing) -> Result<Self, String> {
+    pub(crate) fn start(tracing: &Tracing) -> Result<Self, String> {
         let exporter = SpanExporter::builder()
             .with_tonic()
             .with_endpoint(format!("http://{}", tracing.address))
@@ -81,7 +81,7 @@ impl Exporter {
     }
 
     /// Flushes pending spans. Blocks.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         if let Err(error) = self.0.shutdown_with_timeout(SHUTDOWN_MAX) {
             tracing::debug!(error = %error, "failed to flush spans at shutdown");
         }
@@ -102,10 +102,14 @@ impl Extractor for Headers<'_> {
 
 /// The span of a sampled call.
 #[derive(Debug)]
-pub struct CallSpan(Context);
+pub(crate) struct CallSpan(Context);
 
 impl CallSpan {
-    pub fn begin(headers: &HeaderMap, service: &'static str, method: &'static str) -> Option<Self> {
+    pub(crate) fn begin(
+        headers: &HeaderMap,
+        service: &'static str,
+        method: &'static str,
+    ) -> Option<Self> {
         let tracer = TRACER.get()?;
         let parent = TraceContextPropagator::new().extract(&Headers(headers));
         let builder = tracer
@@ -121,7 +125,7 @@ impl CallSpan {
     }
 
     /// Starts the span of the store operation, which ends when it is dropped.
-    pub fn child(&self, describe: impl FnOnce() -> Description) -> Option<Child> {
+    pub(crate) fn child(&self, describe: impl FnOnce() -> Description) -> Option<Child> {
         let tracer = TRACER.get()?;
         let (name, attributes) = describe();
         let builder = tracer.span_builder(name).with_attributes(attributes);
@@ -129,7 +133,7 @@ impl CallSpan {
         Some(Child(self.0.with_span(span)))
     }
 
-    pub fn end(&self, code: tonic::Code) {
+    pub(crate) fn end(&self, code: tonic::Code) {
         let span = self.0.span();
         span.set_attribute(KeyValue::new(
             "rpc.grpc.status_code",
@@ -152,7 +156,7 @@ impl CallSpan {
 
 /// A span within a call.
 #[derive(Debug)]
-pub struct Child(Context);
+pub(crate) struct Child(Context);
 
 impl Drop for Child {
     fn drop(&mut self) {
@@ -161,14 +165,14 @@ impl Drop for Child {
 }
 
 /// A span's name and attributes, the same as etcd's.
-pub type Description = (&'static str, Vec<KeyValue>);
+pub(crate) type Description = (&'static str, Vec<KeyValue>);
 
 fn bytes(name: &'static str, value: &[u8]) -> KeyValue {
     let shown = &value[..value.len().min(KEY_BYTES_MAX)];
     KeyValue::new(name, String::from_utf8_lossy(shown).into_owned())
 }
 
-pub fn range(request: &pb::RangeRequest) -> Description {
+pub(crate) fn range(request: &pb::RangeRequest) -> Description {
     let attributes = vec![
         bytes("range_begin", &request.key),
         bytes("range_end", &request.range_end),
@@ -180,13 +184,13 @@ pub fn range(request: &pb::RangeRequest) -> Description {
     ("range", attributes)
 }
 
-pub fn range_stream(request: &pb::RangeRequest) -> Description {
+pub(crate) fn range_stream(request: &pb::RangeRequest) -> Description {
     let (_, mut attributes) = range(request);
     attributes.truncate(5);
     ("range_streaming", attributes)
 }
 
-pub fn txn(request: &pb::TxnRequest, read_only: bool) -> Description {
+pub(crate) fn txn(request: &pb::TxnRequest, read_only: bool) -> Description {
     let first = request.success.first().and_then(|op| op.request.as_ref());
     let (key, kind, lease): (&[u8], _, _) = match first {
         Some(Request::RequestPut(put)) => (&put.key[..], "put", put.lease),
@@ -209,11 +213,11 @@ pub fn txn(request: &pb::TxnRequest, read_only: bool) -> Description {
     ("txn", attributes)
 }
 
-pub fn lease_renew(id: LeaseId) -> Description {
+pub(crate) fn lease_renew(id: LeaseId) -> Description {
     ("lease_renew", vec![KeyValue::new("id", id.0)])
 }
 
-pub fn proposal(request: &pb::InternalRaftRequest) -> Description {
+pub(crate) fn proposal(request: &pb::InternalRaftRequest) -> Description {
     let command = Command::of(request);
     match command {
         Command::Put(put) => ("put", vec![bytes("key", &put.key)]),

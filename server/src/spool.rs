@@ -28,7 +28,7 @@ use tonic::Status;
 use crate::tasks::blocking;
 
 /// The snapshot is aborted if the reader takes no chunk for this long.
-pub const STALL_MAX: Duration = Duration::from_mins(1);
+pub(crate) const STALL_MAX: Duration = Duration::from_mins(1);
 /// How long a compaction waits for the reader before the file is used.
 const COMPACTION_WAIT: Duration = Duration::from_secs(20);
 /// How long a compaction waits when the disk has no space for the file.
@@ -69,7 +69,7 @@ impl From<RelayError> for Status {
 
 /// Returns the reader's channel and the future that feeds it. When the future ends or is dropped,
 /// it drops `source`, which releases the store.
-pub fn relay<M: Message + Default>(
+pub(crate) fn relay<M: Message + Default>(
     store: Arc<Store>,
     source: mpsc::Receiver<M>,
 ) -> (

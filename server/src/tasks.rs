@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Tasks that are cancelled and awaited together.
 #[derive(Debug)]
-pub struct Group {
+pub(crate) struct Group {
     pub stop: CancellationToken,
     pub tasks: Tasks,
     all: All,
@@ -29,7 +29,7 @@ impl Default for Group {
 
 impl Group {
     /// Cancels all tasks. Returns false if some are still running after `timeout`.
-    pub async fn end(mut self, timeout: Duration) -> bool {
+    pub(crate) async fn end(mut self, timeout: Duration) -> bool {
         self.stop.cancel();
         drop(self.tasks);
         let ended = tokio::time::timeout(timeout, self.all.ended()).await;
@@ -39,7 +39,7 @@ impl Group {
 
 /// Spawns tasks that [`All::ended`] waits for. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Tasks {
+pub(crate) struct Tasks {
     /// Held by each task until it ends.
     open: mpsc::Sender<()>,
 }
@@ -54,7 +54,7 @@ fn tasks() -> (Tasks, All) {
 }
 
 impl Tasks {
-    pub fn spawn<F>(&self, task: F)
+    pub(crate) fn spawn<F>(&self, task: F)
     where
         F: Future + Send + 'static,
         F::Output: Send,
@@ -77,12 +77,12 @@ impl All {
 /// A low-priority thread that runs jobs one at a time, and ends when this handle is dropped. In a
 /// simulation jobs run inline, as with [`blocking`].
 #[derive(Debug)]
-pub struct BackgroundThread(Option<std::sync::mpsc::Sender<Job>>);
+pub(crate) struct BackgroundThread(Option<std::sync::mpsc::Sender<Job>>);
 
 type Job = Box<dyn FnOnce(&mut Throttle) + Send>;
 
 impl BackgroundThread {
-    pub fn new(name: &str) -> io::Result<Self> {
+    pub(crate) fn new(name: &str) -> io::Result<Self> {
         if is_simulated() {
             return Ok(Self(None));
         }
@@ -100,7 +100,7 @@ impl BackgroundThread {
     }
 
     /// Runs one job and returns its result. A long job should pause through its argument.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Throttle) -> T + Send + 'static,
     ) -> io::Result<T> {
@@ -124,7 +124,7 @@ fn is_simulated() -> bool {
 
 /// Runs blocking work on tokio's blocking pool. A single-threaded runtime means a simulation, where
 /// the work runs inline: a real thread would make runs impossible to repeat.
-pub async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     if is_simulated() {

@@ -13,13 +13,13 @@ fn has_http2_debug(value: &str) -> bool {
 }
 
 /// `BALLAST_PRETEND_VERSION` makes a build report another version, for tests of rolling upgrades.
-pub fn pretended_version() -> Option<String> {
+pub(crate) fn pretended_version() -> Option<String> {
     std::env::var("BALLAST_PRETEND_VERSION").ok()
 }
 
 /// With `GODEBUG=http2debug=2`, prints a call's authority as Go's HTTP/2 server does. etcd's tests
 /// read that line to see what clients send.
-pub fn print_authority(uri: &Uri) {
+pub(crate) fn print_authority(uri: &Uri) {
     if !*HTTP2_DEBUG {
         return;
     }

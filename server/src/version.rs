@@ -80,7 +80,7 @@ impl fmt::Display for Version {
 }
 
 /// True when `target` is the minor version just below `from`.
-pub fn is_downgrade(from: Version, target: Version) -> bool {
+pub(crate) fn is_downgrade(from: Version, target: Version) -> bool {
     from.one_down() == Some(target)
 }
 

@@ -28,7 +28,7 @@ const RECORD_FETCH_BYTES: u64 = 1024;
 
 /// A request, or a part of a transaction.
 #[derive(Clone, Copy, Debug)]
-pub enum Part<'a> {
+pub(crate) enum Part<'a> {
     Compare(&'a pb::Compare),
     Range(&'a pb::RangeRequest),
     Put(&'a pb::PutRequest),
@@ -38,7 +38,7 @@ pub enum Part<'a> {
 
 /// How much of the store a request can reach, whatever the store holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub(crate) enum Reach {
     NoValue,
     OneValue,
     Many,
@@ -46,7 +46,7 @@ pub enum Reach {
 
 impl<'a> Part<'a> {
     /// None for a command that names no keys.
-    pub fn of(command: Command<'a>) -> Option<Self> {
+    pub(crate) fn of(command: Command<'a>) -> Option<Self> {
         match command {
             Command::Put(put) => Some(Self::Put(put)),
             Command::DeleteRange(delete) => Some(Self::Delete(delete)),
@@ -56,7 +56,7 @@ impl<'a> Part<'a> {
     }
 
     /// Adds up `cost` along the most expensive path. `cost` is not called for transactions.
-    pub fn sum(self, cost: &mut impl FnMut(Self) -> u64) -> u64 {
+    pub(crate) fn sum(self, cost: &mut impl FnMut(Self) -> u64) -> u64 {
         let Self::Txn(txn) = self else {
             return cost(self);
         };
@@ -74,7 +74,7 @@ impl<'a> Part<'a> {
         compares + branch(&txn.success).max(branch(&txn.failure))
     }
 
-    pub fn reach(self) -> Reach {
+    pub(crate) fn reach(self) -> Reach {
         match self.sum(&mut |part| match part.span() {
             Some((_, [])) => 1,
             Some(_) => 2,
@@ -109,7 +109,7 @@ impl<'a> Part<'a> {
 
     /// The size of everything that the request reaches, with its history. Takes O(log n) for each
     /// part, and shows that most requests need none of the estimates below.
-    pub fn reached_bytes(self, view: &View) -> u64 {
+    pub(crate) fn reached_bytes(self, view: &View) -> u64 {
         self.sum(&mut |part| {
             let counts = part.counts(view);
             counts.bytes + u64::from(counts.all) * RECORD_FETCH_BYTES
@@ -118,7 +118,7 @@ impl<'a> Part<'a> {
 
     /// The work that neither the response nor the written records account for, beyond that of
     /// reading the whole store once.
-    pub fn repeated_work(self, view: &View) -> u64 {
+    pub(crate) fn repeated_work(self, view: &View) -> u64 {
         let fetch = |of: Counts| of.live_bytes + u64::from(of.live) * RECORD_FETCH_BYTES;
         let work = self.sum(&mut |part| match part {
             Self::Compare(it) if is_of_value(it) => fetch(part.counts(view)),
@@ -133,7 +133,7 @@ impl<'a> Part<'a> {
     }
 
     /// What every member holds until the write is in its database. Stops counting above `limit`.
-    pub fn written_bytes(self, view: &View, limit: u64) -> u64 {
+    pub(crate) fn written_bytes(self, view: &View, limit: u64) -> u64 {
         self.sum_up_to(limit, |part| match part {
             Self::Put(put) if put.ignore_value => part.counts(view).live_bytes * WRITTEN_COPIES,
             Self::Delete(delete) => {
@@ -145,7 +145,7 @@ impl<'a> Part<'a> {
     }
 
     /// The keys and values of the response. Stops counting above `limit`.
-    pub fn response_bytes(self, view: &View, limit: u64) -> u64 {
+    pub(crate) fn response_bytes(self, view: &View, limit: u64) -> u64 {
         self.sum_up_to(limit, |part| {
             let bytes = match part {
                 Self::Range(range) => range::bytes(view, range),
@@ -178,6 +178,6 @@ fn is_of_value(compare: &pb::Compare) -> bool {
 }
 
 /// What every member holds to delete `keys` keys, whose lengths add up to `key_bytes`.
-pub fn deletion_bytes(keys: usize, key_bytes: usize) -> u64 {
+pub(crate) fn deletion_bytes(keys: usize, key_bytes: usize) -> u64 {
     keys as u64 * DELETED_KEY_BYTES + key_bytes as u64 * WRITTEN_COPIES
 }

@@ -7,15 +7,15 @@
 //!
 //! etcd: server/etcdserver/apply.
 
-pub mod alarm;
+pub(crate) mod alarm;
 mod cluster;
-pub mod demand;
+pub(crate) mod demand;
 mod kv;
 mod lease;
-pub mod quota;
-pub mod range;
-pub mod txn;
-pub mod waiters;
+pub(crate) mod quota;
+pub(crate) mod range;
+pub(crate) mod txn;
+pub(crate) mod waiters;
 
 use std::sync::Arc;
 

@@ -14,14 +14,14 @@ use crate::command::Command;
 /// etcd's estimate for a key's metadata.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 /// etcd's estimate for a lease.
-pub const LEASE_COST_BYTES: u64 = 64;
+pub(crate) const LEASE_COST_BYTES: u64 = 64;
 
-pub fn put_cost(request: &pb::PutRequest) -> u64 {
+pub(crate) fn put_cost(request: &pb::PutRequest) -> u64 {
     KEY_OVERHEAD_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
 /// The cost of the more expensive branch; 0 for a transaction without puts.
-pub fn txn_cost(request: &pb::TxnRequest) -> u64 {
+pub(crate) fn txn_cost(request: &pb::TxnRequest) -> u64 {
     ops_cost(&request.success).max(ops_cost(&request.failure))
 }
 
@@ -36,7 +36,7 @@ fn ops_cost(ops: &[pb::RequestOp]) -> u64 {
 }
 
 /// Refuses a command that an active alarm forbids.
-pub fn check_alarms(alarms: &Alarms, command: Command<'_>) -> Result<(), ApplyError> {
+pub(crate) fn check_alarms(alarms: &Alarms, command: Command<'_>) -> Result<(), ApplyError> {
     let out_of_space = match command {
         Command::Put(_) | Command::LeaseGrant(_) => alarms.no_space(),
         Command::Txn(txn) => alarms.no_space() && txn_cost(txn) > 0,

@@ -14,7 +14,7 @@ use ballast_storage::mvcc::{RangeOptions, RangeResult, View, WriteTxn};
 use pb::range_request::{SortOrder, SortTarget};
 
 /// A view, or a transaction that sees its own writes.
-pub trait Ranged {
+pub(crate) trait Ranged {
     fn range_raw(
         &self,
         key: &[u8],
@@ -46,7 +46,7 @@ impl Ranged for WriteTxn<'_> {
 }
 
 /// Answers a range; the header holds the revision only.
-pub fn range(
+pub(crate) fn range(
     source: &impl Ranged,
     request: &pb::RangeRequest,
 ) -> Result<pb::RangeResponse, ReadError> {
@@ -54,7 +54,7 @@ pub fn range(
 }
 
 /// Like [`range`], but fails with `TooLarge` rather than read more than `bytes_max` (0: no limit).
-pub fn range_within(
+pub(crate) fn range_within(
     source: &impl Ranged,
     request: &pb::RangeRequest,
     bytes_max: u64,
@@ -130,13 +130,13 @@ fn options(request: &pb::RangeRequest) -> RangeOptions {
 }
 
 /// True when the request wants keys in the store's own order, ascending.
-pub fn is_default_order(request: &pb::RangeRequest) -> bool {
+pub(crate) fn is_default_order(request: &pb::RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_target == SortTarget::Key as i32
             && request.sort_order == SortOrder::Ascend as i32)
 }
 
-pub fn has_revision_filters(request: &pb::RangeRequest) -> bool {
+pub(crate) fn has_revision_filters(request: &pb::RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
         || request.min_create_revision != 0

@@ -22,7 +22,7 @@ use super::{ApplyError, Failure, kv, range};
 use crate::lease::Lessor;
 
 /// True when the transaction holds only ranges at every depth, so that it needs no log entry.
-pub fn is_read_only(request: &pb::TxnRequest) -> bool {
+pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
     ops(request).all(|op| match &op.request {
         Some(Request::RequestRange(_)) => true,
         Some(Request::RequestTxn(txn)) => is_read_only(txn),
@@ -31,7 +31,7 @@ pub fn is_read_only(request: &pb::TxnRequest) -> bool {
 }
 
 /// The number of compares and operations at every depth.
-pub fn operations(request: &pb::TxnRequest) -> usize {
+pub(crate) fn operations(request: &pb::TxnRequest) -> usize {
     let inner = ops(request).map(|op| match &op.request {
         Some(Request::RequestTxn(txn)) => 1 + operations(txn),
         _ => 1,
@@ -40,7 +40,7 @@ pub fn operations(request: &pb::TxnRequest) -> usize {
 }
 
 /// True when every operation is a serializable range. As in etcd, a nested transaction is not.
-pub fn is_serializable(request: &pb::TxnRequest) -> bool {
+pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
     ops(request)
         .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
 }
@@ -51,7 +51,7 @@ fn ops(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RequestOp> {
 
 /// A read-only transaction whose compares and checks have passed on one view.
 #[derive(Debug)]
-pub struct Read<'a> {
+pub(crate) struct Read<'a> {
     view: &'a View,
     request: &'a pb::TxnRequest,
     path: Path,
@@ -59,7 +59,7 @@ pub struct Read<'a> {
 }
 
 impl<'a> Read<'a> {
-    pub fn new(view: &'a View, request: &'a pb::TxnRequest) -> Result<Self, Failure> {
+    pub(crate) fn new(view: &'a View, request: &'a pb::TxnRequest) -> Result<Self, Failure> {
         let path = choose(view, request)?;
         let mut ranges = Vec::new();
         path.collect_ranges(request, &mut ranges);
@@ -75,7 +75,7 @@ impl<'a> Read<'a> {
     }
 
     /// The size of the response. None if the ranges other than the largest exceed `others_max`.
-    pub fn bytes(&self, others_max: u64) -> Result<Option<u64>, Failure> {
+    pub(crate) fn bytes(&self, others_max: u64) -> Result<Option<u64>, Failure> {
         let (mut total, mut largest) = (0, 0);
         for range in &self.ranges {
             let bytes = range::bytes(self.view, range)?;
@@ -88,7 +88,7 @@ impl<'a> Read<'a> {
         Ok(Some(total))
     }
 
-    pub fn response(&self) -> Result<pb::TxnResponse, Failure> {
+    pub(crate) fn response(&self) -> Result<pb::TxnResponse, Failure> {
         let mut response = respond(self.request, &self.path, &mut |request| {
             let Request::RequestRange(range) = request else {
                 unreachable!("the transaction is read-only");
@@ -104,7 +104,7 @@ impl<'a> Read<'a> {
 }
 
 /// Applies a transaction; `view` is the state before it.
-pub fn apply(
+pub(crate) fn apply(
     view: &View,
     txn: &mut WriteTxn<'_>,
     lessor: &Lessor,

@@ -59,7 +59,7 @@ fn id_of(request: &pb::InternalRaftRequest) -> u64 {
 
 /// Admits the reads of one entry.
 #[derive(Debug)]
-pub struct Reads<'a> {
+pub(crate) struct Reads<'a> {
     /// Taken at the first read. Most entries have none, and need no lookup.
     waiters: Option<&'a Waiters>,
     id: u64,
@@ -67,7 +67,7 @@ pub struct Reads<'a> {
 }
 
 impl<'a> Reads<'a> {
-    pub fn of(waiters: &'a Waiters, request: &pb::InternalRaftRequest) -> Self {
+    pub(crate) fn of(waiters: &'a Waiters, request: &pb::InternalRaftRequest) -> Self {
         Self {
             waiters: Some(waiters),
             id: id_of(request),

@@ -23,7 +23,7 @@ use crate::command::AuthCommand;
 /// The user that must exist while authentication is enabled, and the role that may do everything.
 pub(super) const ROOT: &str = "root";
 /// The auth revision of a store that never had a user or a role.
-pub const FIRST_REVISION: u64 = 1;
+pub(crate) const FIRST_REVISION: u64 = 1;
 
 /// All users and roles.
 #[derive(Debug)]

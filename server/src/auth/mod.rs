@@ -14,11 +14,11 @@
 
 mod accounts;
 mod check;
-pub mod jwt;
+pub(crate) mod jwt;
 mod key_set;
-pub mod password;
+pub(crate) mod password;
 mod principal;
-pub mod tokens;
+pub(crate) mod tokens;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,9 +33,9 @@ use crate::clock;
 use crate::command::{AuthCommand, Command};
 use crate::lease::Lessor;
 use crate::metrics::AUTH_REVISION;
-pub use accounts::{Accounts, FIRST_REVISION};
-pub use check::{Access, Need};
-pub use principal::{Principal, TokenUser};
+pub(crate) use accounts::{Accounts, FIRST_REVISION};
+pub(crate) use check::{Access, Need};
+pub(crate) use principal::{Principal, TokenUser};
 use tokens::SimpleTokens;
 
 /// The auth revision and the switch in one number, which every change of either raises.

@@ -16,15 +16,15 @@ const TOKEN_CHARS: usize = 32;
 /// The bound on tokens. A sweep keeps half as many at most: those that were used last.
 const TOKENS_MAX: usize = 100_000;
 
-pub fn generate() -> String {
+pub(crate) fn generate() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), TOKEN_CHARS)
 }
 
-pub fn digest(token: &[u8]) -> String {
+pub(crate) fn digest(token: &[u8]) -> String {
     hex::encode(Sha256::digest(token))
 }
 
-pub fn unix_millis(time: SystemTime) -> u64 {
+pub(crate) fn unix_millis(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH);
     since.unwrap_or_default().as_millis() as u64
 }

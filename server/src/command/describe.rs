@@ -15,7 +15,7 @@ use pb::request_op::Request;
 use super::Command;
 
 /// A longer description is cut and ends in "...".
-pub const DESCRIPTION_BYTES_MAX: usize = 4096;
+pub(crate) const DESCRIPTION_BYTES_MAX: usize = 4096;
 
 /// A text that stops growing at its bound.
 struct Line(String);
@@ -70,7 +70,7 @@ fn line(describe: impl FnOnce(&mut Line)) -> String {
 }
 
 /// Describes a replicated command.
-pub fn proposal(request: &pb::InternalRaftRequest) -> String {
+pub(crate) fn proposal(request: &pb::InternalRaftRequest) -> String {
     line(|out| {
         if let Some(header) = &request.header {
             out.add(format_args!("header:<ID:{} > ", header.id));
@@ -110,26 +110,26 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> String {
     })
 }
 
-pub fn range(request: &pb::RangeRequest) -> String {
+pub(crate) fn range(request: &pb::RangeRequest) -> String {
     line(|out| add_range(out, request))
 }
 
-pub fn keys(key: &[u8], range_end: &[u8]) -> String {
+pub(crate) fn keys(key: &[u8], range_end: &[u8]) -> String {
     line(|out| {
         out.bytes("key", key);
         out.bytes("range_end", range_end);
     })
 }
 
-pub fn put(request: &pb::PutRequest) -> String {
+pub(crate) fn put(request: &pb::PutRequest) -> String {
     line(|out| add_put(out, request))
 }
 
-pub fn delete_range(request: &pb::DeleteRangeRequest) -> String {
+pub(crate) fn delete_range(request: &pb::DeleteRangeRequest) -> String {
     line(|out| add_delete(out, request))
 }
 
-pub fn txn(request: &pb::TxnRequest) -> String {
+pub(crate) fn txn(request: &pb::TxnRequest) -> String {
     line(|out| add_txn(out, request))
 }
 

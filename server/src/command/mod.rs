@@ -5,11 +5,11 @@
 //! not compile until each of them handles it. The log's decoder refuses `Unknown`.
 
 mod auth;
-pub mod describe;
+pub(crate) mod describe;
 
 use ballast_api::{etcdserverpb as pb, membershippb};
 
-pub use auth::AuthCommand;
+pub(crate) use auth::AuthCommand;
 
 /// A command of the log.
 #[derive(Clone, Copy, Debug)]

@@ -30,7 +30,7 @@ impl Default for AutoDefrag {
 }
 
 /// None for `off`.
-pub fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
+pub(crate) fn parse(text: &str) -> Result<Option<AutoDefrag>, String> {
     if text.trim() == "off" {
         return Ok(None);
     }

@@ -26,7 +26,7 @@ pub enum ShareBy {
 }
 
 /// None for `off`.
-pub fn parse(text: &str) -> Result<Option<ClientShare>, String> {
+pub(crate) fn parse(text: &str) -> Result<Option<ClientShare>, String> {
     let mut share = ClientShare {
         slots: 32,
         by: ShareBy::Client,

@@ -47,17 +47,18 @@ const fn gate(name: &'static str, stage: Stage, default: bool) -> Gate {
     }
 }
 
-pub const INITIAL_CORRUPT_CHECK: Gate = gate("InitialCorruptCheck", Stage::Alpha, false);
-pub const COMPACT_HASH_CHECK: Gate = gate("CompactHashCheck", Stage::Alpha, false);
+pub(crate) const INITIAL_CORRUPT_CHECK: Gate = gate("InitialCorruptCheck", Stage::Alpha, false);
+pub(crate) const COMPACT_HASH_CHECK: Gate = gate("CompactHashCheck", Stage::Alpha, false);
 /// The only default that differs from etcd's.
-pub const LEASE_CHECKPOINT: Gate = gate("LeaseCheckpoint", Stage::Alpha, true);
-pub const LEASE_CHECKPOINT_PERSIST: Gate = gate("LeaseCheckpointPersist", Stage::Alpha, false);
-pub const SET_MEMBER_LOCAL_ADDR: Gate = gate("SetMemberLocalAddr", Stage::Alpha, false);
-pub const ALL_ALPHA: Gate = gate("AllAlpha", Stage::Alpha, false);
-pub const ALL_BETA: Gate = gate("AllBeta", Stage::Beta, false);
+pub(crate) const LEASE_CHECKPOINT: Gate = gate("LeaseCheckpoint", Stage::Alpha, true);
+pub(crate) const LEASE_CHECKPOINT_PERSIST: Gate =
+    gate("LeaseCheckpointPersist", Stage::Alpha, false);
+pub(crate) const SET_MEMBER_LOCAL_ADDR: Gate = gate("SetMemberLocalAddr", Stage::Alpha, false);
+pub(crate) const ALL_ALPHA: Gate = gate("AllAlpha", Stage::Alpha, false);
+pub(crate) const ALL_BETA: Gate = gate("AllBeta", Stage::Beta, false);
 
 /// All gates. Those without a constant are accepted but have no effect.
-pub const GATES: &[Gate] = &[
+pub(crate) const GATES: &[Gate] = &[
     gate("StopGRPCServiceOnDefrag", Stage::Alpha, false),
     INITIAL_CORRUPT_CHECK,
     COMPACT_HASH_CHECK,
@@ -72,7 +73,7 @@ pub const GATES: &[Gate] = &[
 ];
 
 /// Parses `Name=true,Other=false` and returns all enabled gates, defaults included.
-pub fn parse(text: &str) -> Result<Vec<Gate>, String> {
+pub(crate) fn parse(text: &str) -> Result<Vec<Gate>, String> {
     let mut given = HashMap::new();
     let parts = text.split(',').map(str::trim);
     for part in parts.filter(|part| !part.is_empty()) {

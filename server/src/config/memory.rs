@@ -15,32 +15,32 @@ const NO_LIMIT: u64 = 1 << 60;
 
 /// The default of `--value-cache-bytes`. More than 192 MiB gains little, because misses are served
 /// from the page cache.
-pub fn value_cache_default(limit: u64) -> u64 {
+pub(crate) fn value_cache_default(limit: u64) -> u64 {
     (limit / 8).clamp(64 * MIB, 192 * MIB)
 }
 
 /// The default of `--response-memory-bytes`, the budget for large in-flight responses.
-pub fn response_budget_default(limit: u64) -> u64 {
+pub(crate) fn response_budget_default(limit: u64) -> u64 {
     (limit / 4).clamp(64 * MIB, 4096 * MIB)
 }
 
 /// The default of `--write-memory-bytes`. A member holds one such write at a time.
-pub fn write_default(limit: u64) -> u64 {
+pub(crate) fn write_default(limit: u64) -> u64 {
     (limit / 4).max(32 * MIB)
 }
 
 /// The default of `--connection-memory-bytes`. The floor is high, because exceeding it disconnects.
-pub fn connection_budget_default(limit: u64) -> u64 {
+pub(crate) fn connection_budget_default(limit: u64) -> u64 {
     (limit / 4).clamp(256 * MIB, 4096 * MIB)
 }
 
 /// The default of `--max-client-connections`: a quarter of the memory, at 64 KiB each.
-pub fn connections_default(limit: u64) -> u64 {
+pub(crate) fn connections_default(limit: u64) -> u64 {
     (limit / 4 / (64 * 1024)).max(2048)
 }
 
 /// Bytes that this process may use.
-pub fn limit() -> u64 {
+pub(crate) fn limit() -> u64 {
     let ulimits = [Resource::Data, Resource::As].into_iter();
     let ulimits = ulimits.filter_map(|resource| getrlimit(resource).current);
     // These count reserved address space, which is about twice the memory in use.

@@ -7,21 +7,21 @@
 
 mod advertise;
 pub mod auth;
-pub mod auto_defrag;
-pub mod client_share;
+pub(crate) mod auto_defrag;
+pub(crate) mod client_share;
 mod default_route;
-pub mod discovery;
+pub(crate) mod discovery;
 mod file;
 pub mod flags;
-pub mod gates;
+pub(crate) mod gates;
 pub mod initial_cluster;
-pub mod memory;
+pub(crate) mod memory;
 pub mod options;
 mod sources;
 pub(crate) mod syntax;
-pub mod tls;
+pub(crate) mod tls;
 mod validate;
-pub mod values;
+pub(crate) mod values;
 mod yaml;
 
 use std::ffi::OsString;

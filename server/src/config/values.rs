@@ -138,7 +138,7 @@ impl Values {
 }
 
 /// Checks that `value` has the flag's form.
-pub fn check(flag: &Flag, value: &str) -> Result<(), String> {
+pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
     let parse_error = || "parse error".to_owned();
     match flag.form {
         Form::Text => Ok(()),

@@ -27,7 +27,7 @@ use crate::apply::waiters::Room;
 use crate::clock;
 
 /// A response up to this size takes no permit.
-pub const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
+pub(crate) const SMALL_RESPONSE_BYTES: u64 = 1 << 20;
 /// A response is in memory twice: as values and as encoded bytes.
 const COPIES: u64 = 2;
 /// How long a read waits for its turn before it is refused.
@@ -153,7 +153,7 @@ pub struct Share(#[expect(dead_code, reason = "held, not read")] Arc<OwnedSemaph
 
 /// A response body that holds its share until the client has read it.
 #[derive(Debug)]
-pub struct HeldBody {
+pub(crate) struct HeldBody {
     held: Arc<Mutex<Held>>,
 }
 
@@ -170,7 +170,7 @@ struct Held {
 
 impl HeldBody {
     /// Must be called within a runtime.
-    pub fn new(source: Body, share: Share) -> Self {
+    pub(crate) fn new(source: Body, share: Share) -> Self {
         Self::with_stall_timeout(source, share, STALL_MAX)
     }
 

@@ -31,7 +31,7 @@ static SLOW: Limit<SLOW_LINES_PER_SECOND_MAX> = Limit::new();
 
 /// The details logged for a slow request. As in etcd, -1 means not counted.
 #[derive(Clone, Debug)]
-pub struct Stats {
+pub(crate) struct Stats {
     pub request_count: i64,
     pub request_bytes: i64,
     pub response_count: i64,
@@ -54,7 +54,7 @@ impl Default for Stats {
 
 /// A call in progress.
 #[derive(Debug)]
-pub struct Call {
+pub(crate) struct Call {
     method: &'static Method,
     remote: Option<SocketAddr>,
     started: Instant,
@@ -66,7 +66,7 @@ pub struct Call {
 }
 
 impl Call {
-    pub fn begin(
+    pub(crate) fn begin(
         method: &'static Method,
         headers: &HeaderMap,
         remote: Option<SocketAddr>,
@@ -85,28 +85,28 @@ impl Call {
     }
 
     /// Starts a child span, if the call is being traced.
-    pub fn child(&self, describe: impl FnOnce() -> Description) -> Option<Child> {
+    pub(crate) fn child(&self, describe: impl FnOnce() -> Description) -> Option<Child> {
         self.span.as_ref()?.child(describe)
     }
 
     /// Exempts time that the client asked to wait from the warning about slow requests.
-    pub fn expect_wait(&mut self, time: Duration) {
+    pub(crate) fn expect_wait(&mut self, time: Duration) {
         self.slow_after = self.slow_after.saturating_add(time);
     }
 
-    pub fn is_slow(&self, now: Instant) -> bool {
+    pub(crate) fn is_slow(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.started) > self.slow_after
     }
 
     /// Attaches `stats` if the call is already slow; otherwise `stats` is not called.
-    pub fn note(&mut self, now: Instant, stats: impl FnOnce() -> Stats) {
+    pub(crate) fn note(&mut self, now: Instant, stats: impl FnOnce() -> Stats) {
         if self.is_slow(now) {
             self.stats = Some(Box::new(stats()));
         }
     }
 
     /// Makes the call write `action` to the audit log when it ends.
-    pub fn audit(&mut self, action: Action) {
+    pub(crate) fn audit(&mut self, action: Action) {
         self.action = Some(Box::new(action));
     }
 
@@ -158,26 +158,26 @@ thread_local! {
 }
 
 /// Runs `use_it` on the current call. `None` outside a handler.
-pub fn with<T>(use_it: impl FnOnce(&mut Call) -> T) -> Option<T> {
+pub(crate) fn with<T>(use_it: impl FnOnce(&mut Call) -> T) -> Option<T> {
     CURRENT.with(|current| current.borrow_mut().as_mut().map(use_it))
 }
 
 /// Starts a child span of the current call, if it is being traced.
-pub fn child(describe: impl FnOnce() -> Description) -> Option<Child> {
+pub(crate) fn child(describe: impl FnOnce() -> Description) -> Option<Child> {
     with(|call| call.child(describe)).flatten()
 }
 
 type Inner = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// The future of a call's handler. If it is dropped early, the call counts as cancelled.
-pub struct Handling {
+pub(crate) struct Handling {
     inner: Inner,
     /// `None` for an unknown method, and after the call has ended.
     call: Option<Call>,
 }
 
 impl Handling {
-    pub fn new(inner: Inner, call: Option<Call>) -> Self {
+    pub(crate) fn new(inner: Inner, call: Option<Call>) -> Self {
         Self { inner, call }
     }
 }
@@ -237,7 +237,7 @@ impl Future for Handling {
 
 /// Makes the body of a large response hold its share of the budget. The share also stays in the
 /// extensions until the headers are sent, so a layer that re-encodes the body can call this again.
-pub fn within_budget(response: Response<Body>) -> Response<Body> {
+pub(crate) fn within_budget(response: Response<Body>) -> Response<Body> {
     match response.extensions().get::<Share>().cloned() {
         Some(share) => response.map(|body| Body::new(HeldBody::new(body, share))),
         None => response,

@@ -2,16 +2,16 @@
 
 mod admit;
 mod authorize;
-pub mod budget;
-pub mod call;
+pub(crate) mod budget;
+pub(crate) mod call;
 mod data_limit;
-pub mod fair_share;
-pub mod header;
+pub(crate) mod fair_share;
+pub(crate) mod header;
 mod limits;
-pub mod propose;
-pub mod read;
+pub(crate) mod propose;
+pub(crate) mod read;
 mod request_ids;
-pub mod status;
+pub(crate) mod status;
 
 use std::sync::Arc;
 

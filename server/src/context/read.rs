@@ -23,7 +23,7 @@ use crate::{clock, spans};
 const INLINE_KEYS_MAX: i64 = 256;
 
 /// A response, with its share of the memory budget if it is large.
-pub type Answered<T> = Result<(T, Option<Share>), Status>;
+pub(crate) type Answered<T> = Result<(T, Option<Share>), Status>;
 
 impl Context {
     /// Serves a range, behind the read barrier unless it is serializable.

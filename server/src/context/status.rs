@@ -9,7 +9,7 @@ use tonic::Status;
 use crate::apply::{ApplyError, Failure};
 use crate::raft::{ProposeError, RaftNode};
 
-pub fn from_propose(error: ProposeError) -> Status {
+pub(crate) fn from_propose(error: ProposeError) -> Status {
     match error {
         ProposeError::NoLeader => Error::NoLeader.into(),
         ProposeError::Timeout => Error::Timeout.into(),
@@ -26,14 +26,14 @@ pub fn from_propose(error: ProposeError) -> Status {
 }
 
 /// The error for a request that timed out waiting for the leader (etcd: waitLeader).
-pub fn waited_for_leader(raft: &RaftNode) -> Status {
+pub(crate) fn waited_for_leader(raft: &RaftNode) -> Status {
     match raft.status().leader {
         None => Error::NoLeader.into(),
         Some(_) => Error::Timeout.into(),
     }
 }
 
-pub fn from_apply(error: &ApplyError) -> Status {
+pub(crate) fn from_apply(error: &ApplyError) -> Status {
     match error {
         ApplyError::Mvcc(error) => from_mvcc(*error),
         ApplyError::LeaseNotFound => Error::LeaseNotFound.into(),
@@ -46,7 +46,7 @@ pub fn from_apply(error: &ApplyError) -> Status {
     }
 }
 
-pub fn from_mvcc(error: MvccError) -> Status {
+pub(crate) fn from_mvcc(error: MvccError) -> Status {
     match error {
         MvccError::Compacted { .. } => Error::Compacted.into(),
         MvccError::FutureRevision { .. } => Error::FutureRev.into(),
@@ -54,7 +54,7 @@ pub fn from_mvcc(error: MvccError) -> Status {
 }
 
 /// Converts a read error. A storage failure stops the member instead of reaching the client.
-pub fn from_read(error: ReadError) -> Status {
+pub(crate) fn from_read(error: ReadError) -> Status {
     match error {
         ReadError::Mvcc(error) => from_mvcc(error),
         ReadError::Storage(error) => crate::fatal::stop_on_damage(&error),
@@ -62,7 +62,7 @@ pub fn from_read(error: ReadError) -> Status {
     }
 }
 
-pub fn from_failure(error: Failure) -> Status {
+pub(crate) fn from_failure(error: Failure) -> Status {
     match error {
         Failure::Refused(error) => from_apply(&error),
         Failure::Fatal(error) => crate::fatal::stop_on_damage(&error),

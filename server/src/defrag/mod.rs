@@ -281,7 +281,7 @@ impl Defragmenter {
 }
 
 /// Defragments when the rule holds or the quota is near, until `stop`.
-pub async fn run_automatically(
+pub(crate) async fn run_automatically(
     defragmenter: Arc<Defragmenter>,
     rule: Option<AutoDefrag>,
     stop: CancellationToken,

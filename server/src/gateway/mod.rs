@@ -17,7 +17,7 @@ mod numbers;
 mod objects;
 mod routes;
 mod shape;
-pub mod websocket;
+pub(crate) mod websocket;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use crate::rpc::wire::deadline::{self, TIMEOUT};
 use crate::rpc::wire::messages::{Part, Reader, recode};
 use encoder::{Encoder, PIECE_BYTES};
 use objects::Objects;
-pub use routes::covers;
+pub(crate) use routes::covers;
 
 /// A JSON request may be this many times the gRPC size limit, to allow for base64, field names and
 /// indentation.
@@ -47,13 +47,13 @@ const JSON_EXPANSION_MAX: usize = 4;
 
 /// The gateway to a member's services. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Gateway {
+pub(crate) struct Gateway {
     grpc: Arc<Mux>,
     json_bytes_max: usize,
 }
 
 impl Gateway {
-    pub fn new(grpc: Arc<Mux>) -> Self {
+    pub(crate) fn new(grpc: Arc<Mux>) -> Self {
         let json_bytes_max = grpc.message_bytes_max().saturating_mul(JSON_EXPANSION_MAX);
         Self {
             grpc,
@@ -62,7 +62,7 @@ impl Gateway {
     }
 
     /// Handles a request whose path the gateway [`covers`].
-    pub async fn answer(&self, request: Request<Body>, caller: &Caller) -> Response<Body> {
+    pub(crate) async fn answer(&self, request: Request<Body>, caller: &Caller) -> Response<Body> {
         let answered = self.call(request, caller).await;
         answered.unwrap_or_else(|status| refusal(&status))
     }
@@ -228,7 +228,7 @@ impl JsonResponses {
 }
 
 /// Builds the gateway's JSON response for an error.
-pub fn refusal(status: &Status) -> Response<Body> {
+pub(crate) fn refusal(status: &Status) -> Response<Body> {
     full_response(status.code(), json::error(status).into())
 }
 

@@ -92,7 +92,7 @@ static ROUTES: LazyLock<HashMap<&str, Route>> = LazyLock::new(|| {
 });
 
 /// Whether the path belongs to the gateway, even if the response is "Not Found".
-pub fn covers(path: &str) -> bool {
+pub(crate) fn covers(path: &str) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 

@@ -34,19 +34,19 @@ const READ_BUFFER_BYTES: usize = 4096;
 const CONTROL_HEADER_BYTES: usize = 6;
 
 /// Serves the WebSocket. The connection's task runs it once hyper has released the socket.
-pub type Session = BoxFuture<'static, ()>;
+pub(crate) type Session = BoxFuture<'static, ()>;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 type Outbound = Mutex<SplitSink<Socket, Message>>;
 
 /// Whether the request asks for an upgrade to WebSocket.
-pub fn is_requested<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_requested<B>(request: &Request<B>) -> bool {
     let upgrade = request.headers().get(UPGRADE);
     upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Returns the handshake response and the session to run after it is sent.
-pub fn accept(
+pub(crate) fn accept(
     gateway: Gateway,
     mut request: Request<()>,
     caller: Caller,

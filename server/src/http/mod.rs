@@ -5,7 +5,7 @@
 mod access;
 mod health;
 mod metrics;
-pub mod pprof;
+pub(crate) mod pprof;
 
 use std::sync::Arc;
 use std::time::Duration;

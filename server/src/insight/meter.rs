@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 /// Concurrent measurements of one kind. Each adds a hash lookup to every write.
-pub const METERS_MAX: usize = 8;
+pub(crate) const METERS_MAX: usize = 8;
 const NAMES_MAX: usize = 4096;
 /// What a write weighs besides its bytes, so that a name with many small writes counts as heavy.
 const WRITE_WEIGHT_BYTES: u64 = 1024;

@@ -6,8 +6,8 @@
 //! Not here: sizes by prefix (`ballast_storage::mvcc::usage`), the handlers (`rpc/insight/`).
 
 mod describe;
-pub mod feed;
-pub mod meter;
+pub(crate) mod feed;
+pub(crate) mod meter;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use crate::context::Context;
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until `stop`.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let both = async { tokio::join!(wake_watch_streams(&context), report_old_members(&context)) };
     stop.run_until_cancelled(both).await;
 }

@@ -28,7 +28,7 @@ const STEPS: u32 = 10;
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
 
 /// Compacts by `rule` until `stop` is cancelled.
-pub async fn run(context: Arc<Context>, rule: AutoCompaction, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, rule: AutoCompaction, stop: CancellationToken) {
     let Some(mut schedule) = Schedule::new(rule, clock::now()) else {
         return;
     };

@@ -43,7 +43,11 @@ fn decide(
 }
 
 /// Runs while this member leads, until `stop`. If `check_downgrades` is 0, downgrades never finish.
-pub async fn run(context: Arc<Context>, check_downgrades: Duration, stop: CancellationToken) {
+pub(crate) async fn run(
+    context: Arc<Context>,
+    check_downgrades: Duration,
+    stop: CancellationToken,
+) {
     let mut since_check = Duration::ZERO;
     let mut changes = context.raft.changes();
     let mut led = false;
@@ -117,7 +121,7 @@ async fn update(context: &Context, versions: &[Option<Version>]) {
 }
 
 /// Proposes a cluster version.
-pub async fn set(context: &Context, next: Version) {
+pub(crate) async fn set(context: &Context, next: Version) {
     let from = context.cluster.version();
     let request = pb::InternalRaftRequest {
         header: Some(context.ids.header()),
@@ -149,7 +153,7 @@ async fn end_downgrade(context: &Context, versions: &[Option<Version>]) {
 }
 
 /// Proposes a downgrade to `target`, or cancels the downgrade for `None`.
-pub async fn set_downgrade(
+pub(crate) async fn set_downgrade(
     context: &Context,
     target: Option<Version>,
 ) -> Result<(), crate::raft::ProposeError> {

@@ -30,14 +30,14 @@ const UNDECIDED: MemberId = MemberId(0);
 
 /// One member's hash, or the reason why it gave none.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub(crate) struct Answer {
     pub member_id: MemberId,
     pub hash: Result<PeerHash, String>,
 }
 
 /// A member's hash at the revision it was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerHash {
+pub(crate) struct PeerHash {
     pub hash: u32,
     pub compact_revision: i64,
     /// The member's latest revision.
@@ -78,7 +78,12 @@ fn compare_hashes(hashes: &[(MemberId, u32)], members: usize) -> Verdict {
 }
 
 /// Asks the members for their hash at a revision, all at once.
-pub async fn ask(peers: &Peers, ids: &[MemberId], revision: i64, timeout: Duration) -> Vec<Answer> {
+pub(crate) async fn ask(
+    peers: &Peers,
+    ids: &[MemberId],
+    revision: i64,
+    timeout: Duration,
+) -> Vec<Answer> {
     let asked = ids.iter().map(|&member_id| async move {
         let hash = match peers.client(member_id, Purpose::Forward) {
             None => Err("no peer URL is known for the member".to_owned()),
@@ -113,7 +118,7 @@ fn peer_hash(answer: pb::HashKvResponse) -> PeerHash {
 }
 
 /// Counts the members, `id` included, that have the same hash as member `id`.
-pub fn agreeing_with(id: MemberId, answers: &[Answer]) -> usize {
+pub(crate) fn agreeing_with(id: MemberId, answers: &[Answer]) -> usize {
     let of = |answer: &Answer| {
         let hash = answer.hash.as_ref().ok()?;
         Some((hash.hash, hash.compact_revision))
@@ -149,7 +154,7 @@ fn comparable(own_id: MemberId, own: &HashKv, answers: &[Answer]) -> Vec<(Member
 }
 
 /// Refuses to start with data that the other members contradict. Unreachable members do not count.
-pub async fn check_at_start(
+pub(crate) async fn check_at_start(
     own_id: MemberId,
     store: &Arc<Store>,
     peers: &Peers,
@@ -200,7 +205,7 @@ pub async fn check_at_start(
 }
 
 /// Runs the periodic and the compaction checks while this member leads, until `stop`.
-pub async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, checks: CorruptionChecks, stop: CancellationToken) {
     if let Some(interval) = checks.periodic_interval {
         tracing::info!(
             local_member_id = %context.cluster.member_id,

@@ -23,7 +23,7 @@ const REVOKES_IN_FLIGHT_MAX: usize = 16;
 const CHECKPOINTS_PER_ENTRY_MAX: usize = 1000;
 
 /// Promotes and demotes the lessor as leadership changes, until `stop`.
-pub async fn follow_leadership(
+pub(crate) async fn follow_leadership(
     lessor: Arc<Lessor>,
     raft: Arc<RaftNode>,
     extend: Duration,
@@ -57,7 +57,7 @@ pub async fn follow_leadership(
 }
 
 /// Proposes revocations while this node leads, until `stop`.
-pub async fn revoke_expired(
+pub(crate) async fn revoke_expired(
     lessor: Arc<Lessor>,
     raft: Arc<RaftNode>,
     ids: Arc<RequestIds>,
@@ -106,7 +106,7 @@ pub async fn revoke_expired(
 }
 
 /// Proposes checkpoints of the remaining TTLs while this member leads, until `stop`.
-pub async fn checkpoint_remaining(
+pub(crate) async fn checkpoint_remaining(
     lessor: Arc<Lessor>,
     raft: Arc<RaftNode>,
     ids: Arc<RequestIds>,

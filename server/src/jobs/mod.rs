@@ -1,8 +1,8 @@
 //! Background loops that need the whole member. `node.rs` starts and cancels them.
 
-pub mod auth;
-pub mod auto_compaction;
-pub mod cluster_version;
-pub mod corruption_check;
-pub mod lease_expiry;
+pub(crate) mod auth;
+pub(crate) mod auto_compaction;
+pub(crate) mod cluster_version;
+pub(crate) mod corruption_check;
+pub(crate) mod lease_expiry;
 pub mod membership;

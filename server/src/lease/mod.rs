@@ -7,7 +7,7 @@
 //! etcd: server/lease.
 
 mod keys;
-pub mod lessor;
+pub(crate) mod lessor;
 
 pub use keys::LeaseKeys;
 pub use lessor::{Lessor, Renewal};

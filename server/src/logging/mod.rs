@@ -5,7 +5,7 @@
 //! etcd: client/pkg/logutil.
 
 mod journal;
-pub mod output;
+pub(crate) mod output;
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -24,7 +24,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry, reload};
 
 use crate::clock;
-pub use output::{Outputs, Rotation, Target};
+pub(crate) use output::{Outputs, Rotation, Target};
 
 /// `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ const LEVELS: [(&str, LevelFilter); 4] = [
 ];
 
 /// Parses a `--log-level`. The levels above "error" are treated as "error".
-pub fn level_of(name: &str) -> Option<LevelFilter> {
+pub(crate) fn level_of(name: &str) -> Option<LevelFilter> {
     if matches!(name, "dpanic" | "panic" | "fatal") {
         return Some(LevelFilter::ERROR);
     }
@@ -58,18 +58,18 @@ pub fn level_of(name: &str) -> Option<LevelFilter> {
     found.map(|(_, level)| *level)
 }
 
-pub fn level_name(level: LevelFilter) -> &'static str {
+pub(crate) fn level_name(level: LevelFilter) -> &'static str {
     let found = LEVELS.iter().find(|(_, known)| *known == level);
     found.map_or("error", |(name, _)| name)
 }
 
 /// The current log level.
-pub fn level() -> LevelFilter {
+pub(crate) fn level() -> LevelFilter {
     LEVELS[usize::from(LEVEL.load(Ordering::Relaxed))].1
 }
 
 /// Changes the log level at run time.
-pub fn set_level(level: LevelFilter) {
+pub(crate) fn set_level(level: LevelFilter) {
     let at = LEVELS.iter().position(|(_, known)| *known == level);
     LEVEL.store(at.unwrap_or_default() as u8, Ordering::Relaxed);
     reload_filter();
@@ -77,7 +77,7 @@ pub fn set_level(level: LevelFilter) {
 
 /// Call this before stopping openraft, which logs an error for every call that the shutdown
 /// interrupts. A real failure is still reported by the result of the shutdown.
-pub fn silence_openraft() {
+pub(crate) fn silence_openraft() {
     OPENRAFT_SILENCED.store(true, Ordering::Relaxed);
     reload_filter();
 }
@@ -107,7 +107,7 @@ fn filter(level: LevelFilter, silenced: bool) -> Targets {
 
 /// A rate limit for one kind of log line, which counts the lines that it suppresses.
 #[derive(Debug)]
-pub struct Limit<const PER_SECOND_MAX: u32>(Mutex<Window>);
+pub(crate) struct Limit<const PER_SECOND_MAX: u32>(Mutex<Window>);
 
 #[derive(Debug)]
 struct Window {
@@ -117,7 +117,7 @@ struct Window {
 }
 
 impl<const PER_SECOND_MAX: u32> Limit<PER_SECOND_MAX> {
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(Mutex::new(Window {
             began: None,
             passed: 0,
@@ -127,7 +127,7 @@ impl<const PER_SECOND_MAX: u32> Limit<PER_SECOND_MAX> {
 
     /// Returns None to suppress the line, or else the number of lines suppressed since the last one
     /// that passed.
-    pub fn pass(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
         let mut window = self.0.lock();
         let is_new = window
             .began
@@ -153,7 +153,7 @@ impl<const PER_SECOND_MAX: u32> Default for Limit<PER_SECOND_MAX> {
 
 /// Writes each control character as `\u00XX`, so that a terminal does not obey it. One line of JSON
 /// keeps its meaning: serde_json leaves U+007F to U+009F as they are, and only within strings.
-pub fn escape_controls(text: String) -> String {
+pub(crate) fn escape_controls(text: String) -> String {
     if !text.contains(char::is_control) {
         return text;
     }
@@ -173,12 +173,12 @@ fn json(value: impl Into<Value>) -> String {
 }
 
 /// Logs to stderr with the default level and format, for commands that have no log flags.
-pub fn start_default() {
+pub(crate) fn start_default() {
     start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
 }
 
 /// Installs the global logger. A second call has no effect.
-pub fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
+pub(crate) fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
     let colour = format == LogFormat::Console && output.are_terminals();
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(output)

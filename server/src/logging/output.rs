@@ -94,7 +94,7 @@ impl Rotation {
 
 /// The open log outputs. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Outputs(Arc<Vec<Sink>>);
+pub(crate) struct Outputs(Arc<Vec<Sink>>);
 
 #[derive(Debug)]
 enum Sink {
@@ -116,7 +116,7 @@ pub(crate) struct LogFile {
 }
 
 impl Outputs {
-    pub fn stderr() -> Self {
+    pub(crate) fn stderr() -> Self {
         Self(Arc::new(vec![Sink::Stderr]))
     }
 
@@ -130,7 +130,7 @@ impl Outputs {
     }
 
     /// Files are opened for appending.
-    pub fn open(targets: &[Target], rotation: Option<Rotation>) -> io::Result<Self> {
+    pub(crate) fn open(targets: &[Target], rotation: Option<Rotation>) -> io::Result<Self> {
         let open = |target: &Target| {
             Ok(match target {
                 Target::Stderr => Sink::Stderr,
@@ -148,7 +148,7 @@ impl Outputs {
 
 /// Writes lines of one level to all outputs.
 #[derive(Debug)]
-pub struct Lines<'a> {
+pub(crate) struct Lines<'a> {
     sinks: &'a [Sink],
     level: Level,
 }

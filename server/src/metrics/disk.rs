@@ -19,7 +19,7 @@ const SLOW_SYNC_LINES_PER_SECOND_MAX: u32 = 5;
 
 macro_rules! histograms {
     ($($name:ident = $metric:literal, $help:literal, $first:literal, $count:literal;)*) => {
-        $(pub static $name: LazyLock<Histogram> = LazyLock::new(|| {
+        $(pub(crate) static $name: LazyLock<Histogram> = LazyLock::new(|| {
             let buckets = exponential_buckets($first, 2.0, $count).expect("the numbers are constants");
             let options = HistogramOpts::new($metric, $help).buckets(buckets);
             let histogram = Histogram::with_opts(options).expect("names are constants");
@@ -86,7 +86,7 @@ fn milliseconds(took: Duration, histogram: &Histogram) {
 
 /// Times the WAL's writes and syncs, and logs slow syncs.
 #[derive(Debug, Default)]
-pub struct WalMetrics {
+pub(crate) struct WalMetrics {
     slow: Limit<SLOW_SYNC_LINES_PER_SECOND_MAX>,
 }
 
@@ -117,7 +117,7 @@ impl WalObserver for WalMetrics {
 
 /// Records the timings that the store's threads report.
 #[derive(Debug)]
-pub struct StoreMetrics;
+pub(crate) struct StoreMetrics;
 
 impl StoreObserver for StoreMetrics {
     fn committed(&self, took: Duration) {

@@ -21,7 +21,7 @@ use crate::net::grpc_frames::FrameFollower;
 
 /// The streaming type of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Unary,
     ServerStream,
     BidiStream,
@@ -155,7 +155,7 @@ const STREAMS: [(&str, Kind); 6] = [
 
 /// One method with its series.
 #[derive(Debug)]
-pub struct Method {
+pub(crate) struct Method {
     pub service: &'static str,
     pub name: &'static str,
     pub kind: Kind,
@@ -167,7 +167,7 @@ pub struct Method {
 }
 
 impl Method {
-    pub fn handled(&self, code: Code, took: Duration) {
+    pub(crate) fn handled(&self, code: Code, took: Duration) {
         self.handled[code as usize].inc();
         if let Some(handling) = self.handling.get() {
             handling.observe(took.as_secs_f64());
@@ -258,13 +258,13 @@ static METHODS: LazyLock<Vec<Vec<Method>>> = LazyLock::new(|| {
 });
 
 /// Looks up a method. `None` if the server does not have it.
-pub fn method(service: &str, name: &str) -> Option<&'static Method> {
+pub(crate) fn method(service: &str, name: &str) -> Option<&'static Method> {
     let at = SERVICES.iter().position(|(known, _)| *known == service)?;
     METHODS[at].iter().find(|method| method.name == name)
 }
 
 /// The page `/debug/requests`: for each method in use, its active calls and its status codes.
-pub fn summary() -> String {
+pub(crate) fn summary() -> String {
     let mut page = String::from("gRPC calls since the start, by method\n");
     for method in METHODS
         .iter()
@@ -304,7 +304,7 @@ pub(super) fn start(extensive: bool) {
     }
 }
 
-pub static RECEIVED_BYTES: LazyLock<IntCounter> = LazyLock::new(|| {
+pub(crate) static RECEIVED_BYTES: LazyLock<IntCounter> = LazyLock::new(|| {
     super::counter(
         "etcd_network_client_grpc_received_bytes_total",
         "The total number of bytes received from grpc clients.",
@@ -329,14 +329,14 @@ pub(super) fn collect_sent_bytes() {
 }
 
 /// The gRPC status in these headers or trailers, if there is one.
-pub fn code_in(headers: &HeaderMap) -> Option<Code> {
+pub(crate) fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers
         .get("grpc-status")
         .map(|value| Code::from_bytes(value.as_bytes()))
 }
 
 /// The body of a streaming call: counts its messages, and the call when it ends.
-pub struct CountedBody<E: FnMut(Code) + Unpin> {
+pub(crate) struct CountedBody<E: FnMut(Code) + Unpin> {
     inner: Body,
     method: &'static Method,
     follower: FrameFollower,
@@ -346,7 +346,7 @@ pub struct CountedBody<E: FnMut(Code) + Unpin> {
 }
 
 impl<E: FnMut(Code) + Unpin> CountedBody<E> {
-    pub fn new(inner: Body, method: &'static Method, end: E) -> Self {
+    pub(crate) fn new(inner: Body, method: &'static Method, end: E) -> Self {
         Self {
             inner,
             method,

@@ -5,10 +5,10 @@
 //! `http/metrics.rs`. `e2e/expected/etcd-metrics.txt` lists etcd's metrics that are missing, and
 //! why.
 
-pub mod disk;
-pub mod grpc;
-pub mod peer;
-pub mod timed;
+pub(crate) mod disk;
+pub(crate) mod grpc;
+pub(crate) mod peer;
+pub(crate) mod timed;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -71,14 +71,14 @@ pub(crate) fn gauges_of(name: &str, help: &str, labels: &[&str]) -> GaugeVec {
 
 macro_rules! counters {
     ($($name:ident = $metric:literal, $help:literal;)*) => {
-        $(pub static $name: LazyLock<IntCounter> = LazyLock::new(|| counter($metric, $help));)*
+        $(pub(crate) static $name: LazyLock<IntCounter> = LazyLock::new(|| counter($metric, $help));)*
         fn touch_counters() { $(LazyLock::force(&$name);)* }
     };
 }
 
 macro_rules! gauges {
     ($($name:ident = $metric:literal, $help:literal;)*) => {
-        $(pub static $name: LazyLock<IntGauge> = LazyLock::new(|| gauge($metric, $help));)*
+        $(pub(crate) static $name: LazyLock<IntGauge> = LazyLock::new(|| gauge($metric, $help));)*
         fn touch_gauges() { $(LazyLock::force(&$name);)* }
     };
 }
@@ -114,7 +114,7 @@ gauges! {
     FD_LIMIT = "os_fd_limit", "The file descriptor limit.";
 }
 
-pub static LEASE_TTLS: LazyLock<Histogram> = LazyLock::new(|| {
+pub(crate) static LEASE_TTLS: LazyLock<Histogram> = LazyLock::new(|| {
     let buckets = exponential_buckets(1.0, 2.0, 24).expect("the numbers are constants");
     let options = HistogramOpts::new(
         "etcd_debugging_lease_ttl_total",
@@ -215,7 +215,7 @@ impl Clients {
 }
 
 /// Counts a call by its client's version.
-pub fn count_client(headers: &HeaderMap, method: Option<&Method>) {
+pub(crate) fn count_client(headers: &HeaderMap, method: Option<&Method>) {
     if let Some(method) = method {
         let version = headers.get("client-api-version");
         let kind = usize::from(method.kind != Kind::Unary);
@@ -224,7 +224,7 @@ pub fn count_client(headers: &HeaderMap, method: Option<&Method>) {
 }
 
 /// Moves `etcd_cluster_version` from `before` to `now`, both in the form "3.7".
-pub fn cluster_version(before: Option<&str>, now: &str) {
+pub(crate) fn cluster_version(before: Option<&str>, now: &str) {
     if let Some(before) = before {
         CLUSTER_VERSIONS.with_label_values(&[before]).set(0.0);
     }
@@ -233,14 +233,14 @@ pub fn cluster_version(before: Option<&str>, now: &str) {
 
 /// One series of `etcd_server_feature_enabled`.
 #[derive(Clone, Copy, Debug)]
-pub struct GateState {
+pub(crate) struct GateState {
     pub name: &'static str,
     pub stage: &'static str,
     pub enabled: bool,
 }
 
 /// Registers all metrics, so that a scrape shows those still at zero, and sets the constant ones.
-pub fn start(member_id: MemberId, extensive: bool, feature_gates: &[GateState]) {
+pub(crate) fn start(member_id: MemberId, extensive: bool, feature_gates: &[GateState]) {
     touch_counters();
     touch_gauges();
     LazyLock::force(&LEASE_TTLS);
@@ -299,14 +299,14 @@ fn add_or_keep(metric: impl Collector + 'static) {
 }
 
 /// Registers metrics that another module defines, unless they are already registered.
-pub fn register(add: impl FnOnce(&Registry) -> prometheus::Result<()>) {
+pub(crate) fn register(add: impl FnOnce(&Registry) -> prometheus::Result<()>) {
     if let Err(error) = add(&REGISTRY) {
         tracing::debug!(error = %error, "metrics are registered already");
     }
 }
 
 /// Counts and logs a request that took longer than `--warning-apply-duration`.
-pub fn slow_apply(
+pub(crate) fn slow_apply(
     now: Instant,
     took: Duration,
     expected: Duration,
@@ -329,16 +329,16 @@ pub fn slow_apply(
     }
 }
 
-pub fn count_defrag(cause: &str, ok: bool) {
+pub(crate) fn count_defrag(cause: &str, ok: bool) {
     let outcome = if ok { "done" } else { "failed" };
     DEFRAGS.with_label_values(&[cause, outcome]).inc();
 }
 
-pub fn leader_changed() {
+pub(crate) fn leader_changed() {
     LEADER_CHANGES.inc();
 }
 
-pub fn count_health_check(kind: &str, name: &str, ok: bool) {
+pub(crate) fn count_health_check(kind: &str, name: &str, ok: bool) {
     HEALTH_CHECK
         .with_label_values(&[kind, name])
         .set(if ok { 1.0 } else { 0.0 });
@@ -347,7 +347,7 @@ pub fn count_health_check(kind: &str, name: &str, ok: bool) {
 }
 
 /// All metrics in Prometheus's text format.
-pub fn encode() -> Vec<u8> {
+pub(crate) fn encode() -> Vec<u8> {
     grpc::collect_sent_bytes();
     let mut text = Vec::new();
     if let Err(error) = TextEncoder::new().encode(&REGISTRY.gather(), &mut text) {
@@ -357,7 +357,7 @@ pub fn encode() -> Vec<u8> {
 }
 
 #[cfg(test)]
-pub fn gather_family(name: &str) -> Vec<prometheus::proto::Metric> {
+pub(crate) fn gather_family(name: &str) -> Vec<prometheus::proto::Metric> {
     let families = REGISTRY.gather();
     let found = families.iter().find(|family| family.name() == name);
     found.map_or_else(Vec::new, |family| family.get_metric().to_vec())

@@ -151,7 +151,7 @@ static SNAPSHOTS_RECEIVED: LazyLock<Snapshots> = LazyLock::new(|| Snapshots {
 });
 
 /// Tracks one snapshot transfer. It counts as failed unless [`Self::done`] is called.
-pub struct SnapshotTimer {
+pub(crate) struct SnapshotTimer {
     counted: &'static Snapshots,
     peer: String,
     began: Instant,
@@ -159,11 +159,11 @@ pub struct SnapshotTimer {
 }
 
 impl SnapshotTimer {
-    pub fn sending(peer: MemberId) -> Self {
+    pub(crate) fn sending(peer: MemberId) -> Self {
         Self::new(&SNAPSHOTS_SENT, peer)
     }
 
-    pub fn receiving(peer: MemberId) -> Self {
+    pub(crate) fn receiving(peer: MemberId) -> Self {
         Self::new(&SNAPSHOTS_RECEIVED, peer)
     }
 
@@ -178,7 +178,7 @@ impl SnapshotTimer {
         }
     }
 
-    pub fn done(mut self) {
+    pub(crate) fn done(mut self) {
         self.done = true;
         let took = clock::now() - self.began;
         let peer = self.peer.as_str();
@@ -200,7 +200,7 @@ impl Drop for SnapshotTimer {
 
 /// One peer's series, looked up once.
 #[derive(Debug)]
-pub struct PeerMetrics {
+pub(crate) struct PeerMetrics {
     active: IntGauge,
     disconnected: IntCounter,
     sent: IntCounter,
@@ -210,7 +210,7 @@ pub struct PeerMetrics {
 }
 
 impl PeerMetrics {
-    pub fn new(local: MemberId, remote: MemberId) -> Self {
+    pub(crate) fn new(local: MemberId, remote: MemberId) -> Self {
         let (local, remote) = (local.to_string(), remote.to_string());
         let both = [local.as_str(), remote.as_str()];
         let remote = [remote.as_str()];
@@ -224,34 +224,34 @@ impl PeerMetrics {
         }
     }
 
-    pub fn became_active(&self) {
+    pub(crate) fn became_active(&self) {
         self.active.set(1);
     }
 
-    pub fn became_inactive(&self) {
+    pub(crate) fn became_inactive(&self) {
         self.active.set(0);
         self.disconnected.inc();
     }
 
-    pub fn sent(&self, bytes: usize) {
+    pub(crate) fn sent(&self, bytes: usize) {
         self.sent.inc_by(bytes as u64);
     }
 
-    pub fn received(&self, bytes: usize) {
+    pub(crate) fn received(&self, bytes: usize) {
         self.received.inc_by(bytes as u64);
     }
 
-    pub fn send_failed(&self) {
+    pub(crate) fn send_failed(&self) {
         self.failures.inc();
     }
 
-    pub fn answered_in(&self, took: Duration) {
+    pub(crate) fn answered_in(&self, took: Duration) {
         self.round_trips.observe(took.as_secs_f64());
     }
 }
 
 /// Sets `etcd_network_known_peers`: 1 for each member, this one included, and 0 for removed ones.
-pub fn set_members(local: MemberId, members: &[MemberId], removed: &[MemberId]) {
+pub(crate) fn set_members(local: MemberId, members: &[MemberId], removed: &[MemberId]) {
     let local = local.to_string();
     for (ids, known) in [(members, 1), (removed, 0)] {
         for id in ids {
@@ -263,6 +263,6 @@ pub fn set_members(local: MemberId, members: &[MemberId], removed: &[MemberId]) 
     }
 }
 
-pub fn promotion_failed(reason: &str) {
+pub(crate) fn promotion_failed(reason: &str) {
     PROMOTIONS_FAILED.with_label_values(&[reason]).inc();
 }

@@ -88,17 +88,17 @@ static RANGES: LazyLock<ByOp> = LazyLock::new(|| {
 });
 
 /// Records the time from a request's validation to its result.
-pub fn requested(op: Op, success: bool, took: Duration) {
+pub(crate) fn requested(op: Op, success: bool, took: Duration) {
     REQUESTS.observe(op, success, took);
 }
 
 /// Records the time that applying one command took.
-pub fn applied(op: Op, success: bool, took: Duration) {
+pub(crate) fn applied(op: Op, success: bool, took: Duration) {
     APPLIES.observe(op, success, took);
 }
 
 /// Records the time of a range, without its read barrier.
-pub fn ranged(success: bool, took: Duration) {
+pub(crate) fn ranged(success: bool, took: Duration) {
     RANGES.observe(Op::Range, success, took);
 }
 

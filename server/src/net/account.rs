@@ -28,7 +28,7 @@ const UNIT_BYTES: usize = 32 * 1024;
 
 /// The accounts of all client connections.
 #[derive(Debug)]
-pub struct MemoryAccounts {
+pub(crate) struct MemoryAccounts {
     bytes_max: usize,
     receive_timeout: Duration,
     units: AtomicUsize,
@@ -60,7 +60,7 @@ pub struct Charge {
 }
 
 impl MemoryAccounts {
-    pub fn new(bytes_max: usize, receive_timeout: Duration) -> Arc<Self> {
+    pub(crate) fn new(bytes_max: usize, receive_timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
             receive_timeout,
@@ -70,7 +70,7 @@ impl MemoryAccounts {
         })
     }
 
-    pub fn open(self: &Arc<Self>) -> Account {
+    pub(crate) fn open(self: &Arc<Self>) -> Account {
         let state = Arc::new(State {
             all: Arc::clone(self),
             id: self.next_id.fetch_add(1, Relaxed),
@@ -84,7 +84,7 @@ impl MemoryAccounts {
     }
 
     /// The sum of all charges.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.states()
             .iter()
             .map(|state| state.bytes.load(Relaxed))

@@ -29,7 +29,7 @@ const BLOCKED_READ_BYTES_MAX: usize = 256 * 1024;
 
 /// A stream with buffered writes. Clones share the stream: hyper has one and [`drive`] another.
 #[derive(Debug)]
-pub struct CoalescingWriter<S>(Arc<Mutex<Inner<S>>>);
+pub(crate) struct CoalescingWriter<S>(Arc<Mutex<Inner<S>>>);
 
 impl<S> Clone for CoalescingWriter<S> {
     fn clone(&self) -> Self {
@@ -50,7 +50,7 @@ struct Inner<S> {
 }
 
 /// Runs a connection over `stream`, and sends the buffer after each poll.
-pub async fn drive<S, T, E>(
+pub(crate) async fn drive<S, T, E>(
     stream: CoalescingWriter<S>,
     connection: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E>
@@ -79,7 +79,7 @@ where
 }
 
 impl<S> CoalescingWriter<S> {
-    pub fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             stream,
             out: Vec::new(),

@@ -19,7 +19,7 @@ const FILES_RESERVED: u64 = 150;
 
 /// A limit on open connections. Clones share it across listeners.
 #[derive(Clone, Debug)]
-pub struct ConnectionLimit {
+pub(crate) struct ConnectionLimit {
     free: Arc<Semaphore>,
     max: usize,
 }
@@ -29,14 +29,14 @@ pub struct ConnectionLimit {
 #[error(
     "the limit of open files is {limit} and must be above {FILES_RESERVED}: set it higher (ulimit -n)"
 )]
-pub struct TooFewFiles {
+pub(crate) struct TooFewFiles {
     limit: u64,
 }
 
 impl ConnectionLimit {
     /// At most `max`, and the file descriptor limit less the reserve. First raises the soft limit
     /// to the hard limit, as Go programs do.
-    pub fn for_clients(max: usize) -> Result<Self, TooFewFiles> {
+    pub(crate) fn for_clients(max: usize) -> Result<Self, TooFewFiles> {
         let limits = getrlimit(Resource::Nofile);
         let highest = Rlimit {
             current: limits.maximum,
@@ -56,7 +56,7 @@ impl ConnectionLimit {
     }
 
     /// No limit, for peer connections.
-    pub fn unbounded() -> Self {
+    pub(crate) fn unbounded() -> Self {
         Self::new(Semaphore::MAX_PERMITS)
     }
 

@@ -4,11 +4,11 @@ use bytes::Buf;
 use http::header::CONTENT_TYPE;
 use http::{Request, Version};
 
-pub const FRAME_HEADER_BYTES: usize = 5;
+pub(crate) const FRAME_HEADER_BYTES: usize = 5;
 
 /// Tracks the messages of a gRPC body across arbitrary chunk boundaries.
 #[derive(Clone, Debug, Default)]
-pub struct FrameFollower {
+pub(crate) struct FrameFollower {
     /// Bytes of the current message still to come.
     message_left: usize,
     /// The partly received frame header.
@@ -17,12 +17,12 @@ pub struct FrameFollower {
 }
 
 impl FrameFollower {
-    pub fn is_between_messages(&self) -> bool {
+    pub(crate) fn is_between_messages(&self) -> bool {
         self.message_left == 0 && self.header_len == 0
     }
 
     /// Calls `on_message` with the length of each message whose header ends in `data`.
-    pub fn follow(&mut self, data: &[u8], mut on_message: impl FnMut(usize)) {
+    pub(crate) fn follow(&mut self, data: &[u8], mut on_message: impl FnMut(usize)) {
         let followed = self.try_follow(data, |length| {
             on_message(length);
             Ok::<(), std::convert::Infallible>(())
@@ -31,7 +31,7 @@ impl FrameFollower {
     }
 
     /// Like [`Self::follow`], but stops at the first error from `on_message`.
-    pub fn try_follow<E>(
+    pub(crate) fn try_follow<E>(
         &mut self,
         mut data: &[u8],
         mut on_message: impl FnMut(usize) -> Result<(), E>,

@@ -52,7 +52,7 @@ impl ReceiveTimer {
 
 /// A request body that is timed and charged to its connection.
 #[derive(Debug)]
-pub struct ReceivedBody {
+pub(crate) struct ReceivedBody {
     body: Incoming,
     /// Set for a stream of gRPC messages, which are timed and charged one by one.
     messages: Option<FrameFollower>,
@@ -61,7 +61,7 @@ pub struct ReceivedBody {
 }
 
 impl ReceivedBody {
-    pub fn new(body: Incoming, account: &Account, is_stream: bool) -> Self {
+    pub(crate) fn new(body: Incoming, account: &Account, is_stream: bool) -> Self {
         Self {
             body,
             messages: is_stream.then(FrameFollower::default),

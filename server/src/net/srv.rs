@@ -12,14 +12,14 @@ use super::url::Url;
 
 /// The names of one service's records, with and without TLS.
 #[derive(Debug)]
-pub struct Services {
+pub(crate) struct Services {
     secure: Name,
     plain: Name,
 }
 
 impl Services {
     /// `suffix` distinguishes clusters in one domain, and may be empty.
-    pub fn new(service: &str, suffix: &str, domain: &str) -> Result<Self, String> {
+    pub(crate) fn new(service: &str, suffix: &str, domain: &str) -> Result<Self, String> {
         let dash = if suffix.is_empty() { "" } else { "-" };
         let name = |ssl| {
             let name = format!("_{service}{ssl}{dash}{suffix}._tcp.{domain}");
@@ -33,7 +33,7 @@ impl Services {
     }
 
     /// Returns the URL of each record, sorted. Fails if either query does.
-    pub async fn look_up(&self) -> Result<Vec<String>, String> {
+    pub(crate) async fn look_up(&self) -> Result<Vec<String>, String> {
         // A new resolver each time, because a resolver caches negative answers.
         let resolver = TokioResolver::builder_tokio().and_then(ResolverBuilder::build);
         let resolver = resolver.map_err(|error| format!("/etc/resolv.conf: {error}"))?;
@@ -70,7 +70,7 @@ impl fmt::Display for Services {
 }
 
 /// Whether the host of a URL from [`Services::look_up`] is `domain` or a name below it.
-pub fn is_within(url: &Url, domain: &str) -> bool {
+pub(crate) fn is_within(url: &Url, domain: &str) -> bool {
     let host = format!(".{}", url.host().unwrap_or_default());
     let domain = domain.trim_end_matches('.').to_ascii_lowercase();
     host.ends_with(&format!(".{domain}"))

@@ -43,7 +43,7 @@ const PEERS_DRAIN: Duration = Duration::from_millis(200);
 
 /// Why a member does not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub(crate) enum StartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
@@ -74,7 +74,7 @@ pub enum StartError {
 
 /// A running member.
 #[derive(Debug)]
-pub struct Node {
+pub(crate) struct Node {
     context: Arc<Context>,
     serving: Group,
     /// Serves peers. It stops after `serving`, because client requests may still depend on peers.
@@ -86,7 +86,7 @@ pub struct Node {
 
 impl Node {
     /// Opens the data and starts the member. Returns once it serves clients.
-    pub async fn start(config: Config) -> Result<Self, StartError> {
+    pub(crate) async fn start(config: Config) -> Result<Self, StartError> {
         let connection_limit = ConnectionLimit::for_clients(config.client_limits.connections_max)?;
         let listeners = Listeners::bind(&config)?;
         let spans = config.tracing.as_ref().map(Exporter::start).transpose();
@@ -165,7 +165,7 @@ impl Node {
     }
 
     /// Resolves when the member cannot go on, and says why.
-    pub async fn failed(&self) -> End {
+    pub(crate) async fn failed(&self) -> End {
         self.context.raft.failed().await
     }
 
@@ -267,7 +267,7 @@ impl Node {
     }
 
     /// Hands over leadership, drains requests, and flushes everything to disk.
-    pub async fn stop(mut self) -> Result<(), StorageError> {
+    pub(crate) async fn stop(mut self) -> Result<(), StorageError> {
         tracing::info!("stopping");
         self.context.raft.hand_over().await;
         self.context.raft.fail_requests_if_removed();

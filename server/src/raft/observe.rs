@@ -26,13 +26,13 @@ impl ApplyObserver for Unobserved {}
 
 /// Records the duration and success of each apply, and logs the slow ones.
 #[derive(Debug)]
-pub struct ApplyMetrics {
+pub(crate) struct ApplyMetrics {
     /// `--warning-apply-duration`.
     slow_after: Duration,
 }
 
 impl ApplyMetrics {
-    pub fn new(slow_after: Duration) -> Self {
+    pub(crate) fn new(slow_after: Duration) -> Self {
         Self { slow_after }
     }
 }

@@ -35,7 +35,7 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The Lease service.
 #[derive(Clone, Debug)]
-pub struct LeaseService {
+pub(crate) struct LeaseService {
     pub context: Arc<Context>,
 }
 

@@ -9,18 +9,18 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc.
 
-pub mod auth;
-pub mod cluster;
+pub(crate) mod auth;
+pub(crate) mod cluster;
 mod insight;
 pub mod kv;
-pub mod lease;
+pub(crate) mod lease;
 mod locks;
-pub mod maintenance;
-pub mod mux;
+pub(crate) mod maintenance;
+pub(crate) mod mux;
 pub mod peer;
 mod quota;
 mod reflection;
-pub mod watch;
+pub(crate) mod watch;
 pub mod wire;
 
 use ballast_api::error::Error;

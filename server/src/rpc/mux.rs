@@ -50,11 +50,11 @@ const LEARNER_METHODS: [&str; 3] = [
 ];
 
 /// A request body, straight from the connection or recoded from gzip or JSON.
-pub type RequestBody = http_body_util::Either<ReceivedBody, Body>;
+pub(crate) type RequestBody = http_body_util::Either<ReceivedBody, Body>;
 
 /// All gRPC services for clients.
 #[derive(Debug)]
-pub struct Mux {
+pub(crate) struct Mux {
     kv: KvService,
     watch: WatchService,
     lease: LeaseService,
@@ -72,7 +72,7 @@ pub struct Mux {
 }
 
 impl Mux {
-    pub fn new(context: &Arc<Context>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
         let share = || Arc::clone(context);
         let any = usize::MAX;
         Self {
@@ -98,17 +98,17 @@ impl Mux {
         }
     }
 
-    pub fn message_bytes_max(&self) -> usize {
+    pub(crate) fn message_bytes_max(&self) -> usize {
         self.message_bytes_max
     }
 
     /// Refuses a method or an HTTP path that is outside the scope of the caller's certificate.
-    pub fn deny(&self, caller: &Caller, method: &str) -> Status {
+    pub(crate) fn deny(&self, caller: &Caller, method: &str) -> Status {
         let refusal = Error::PermissionDenied.into();
         self.context.deny(caller, method, refusal, String::new)
     }
 
-    pub fn answer(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
+    pub(crate) fn answer(&self, mut request: Request<RequestBody>, caller: &Caller) -> Handling {
         match gzip::take_encoding(request.headers_mut()) {
             Ok(false) => self.answer_plain(request, caller),
             Ok(true) => {

@@ -31,7 +31,7 @@ use crate::tasks::Tasks;
 use authority::AnyAuthority;
 use charged::ChargedBody;
 use route::Client;
-pub use route::{Routes, Served};
+pub(crate) use route::{Routes, Served};
 
 /// The headers of one HTTP/2 request: grpc-go's limit.
 const METADATA_BYTES_MAX: u32 = 16 * 1024 * 1024;
@@ -56,14 +56,14 @@ const OVER_LIMIT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// An open listener.
 #[derive(Debug)]
-pub enum Listener {
+pub(crate) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
 /// Settings of every connection.
 #[derive(Clone, Copy, Debug)]
-pub struct ConnectionSettings {
+pub(crate) struct ConnectionSettings {
     pub concurrent_streams_max: u32,
     pub keepalive_interval: Option<Duration>,
     pub keepalive_timeout: Duration,
@@ -72,7 +72,7 @@ pub struct ConnectionSettings {
 }
 
 impl Listener {
-    pub fn bind(url: &Url, config: &Config) -> std::io::Result<Self> {
+    pub(crate) fn bind(url: &Url, config: &Config) -> std::io::Result<Self> {
         let endpoint = url
             .endpoint()
             .map_err(|why| std::io::Error::new(std::io::ErrorKind::InvalidInput, why))?;
@@ -83,7 +83,7 @@ impl Listener {
     }
 
     /// Accepts connections within `limit` until `stop`, and spawns a task for each.
-    pub async fn serve(
+    pub(crate) async fn serve(
         self,
         served: Served,
         security: Security,

@@ -33,7 +33,7 @@ type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// The services of a listener.
 #[derive(Clone, Debug)]
-pub enum Served {
+pub(crate) enum Served {
     /// gRPC, and HTTP unless it has listeners of its own.
     Grpc(Arc<Routes>),
     HttpOnly(Arc<Routes>, Endpoints),
@@ -43,7 +43,7 @@ pub enum Served {
 
 /// The handlers for client requests.
 #[derive(Debug)]
-pub struct Routes {
+pub(crate) struct Routes {
     grpc: Arc<Mux>,
     http: Arc<Http>,
     accounts: Arc<MemoryAccounts>,
@@ -70,7 +70,7 @@ pub(super) struct Client {
 }
 
 impl Routes {
-    pub fn new(context: &Arc<Context>, http: &Arc<Http>, config: &Config) -> Arc<Self> {
+    pub(crate) fn new(context: &Arc<Context>, http: &Arc<Http>, config: &Config) -> Arc<Self> {
         let grpc = Arc::new(Mux::new(context));
         let split = !config.listen_client_http_urls.is_empty();
         let tls = &config.client_tls;

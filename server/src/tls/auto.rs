@@ -24,7 +24,7 @@ const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// Returns the paths of the certificate and the key, generating them for `hosts` if either is
 /// missing.
-pub fn files(dir: &Path, hosts: &[String], years: u64) -> io::Result<(PathBuf, PathBuf)> {
+pub(crate) fn files(dir: &Path, hosts: &[String], years: u64) -> io::Result<(PathBuf, PathBuf)> {
     let (cert_file, key_file) = (dir.join("cert.pem"), dir.join("key.pem"));
     // A crash during an earlier attempt may have left an empty file.
     let is_written = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);

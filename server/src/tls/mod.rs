@@ -12,15 +12,15 @@
 //!
 //! etcd: client/pkg/transport/listener.go, client/pkg/tlsutil.
 
-pub mod auto;
+pub(crate) mod auto;
 mod chain;
-pub mod digests;
+pub(crate) mod digests;
 mod keys;
-pub mod names;
-pub mod options;
+pub(crate) mod names;
+pub(crate) mod options;
 pub(crate) mod pem;
 mod revoked;
-pub mod suites;
+pub(crate) mod suites;
 mod verify;
 
 use std::io;

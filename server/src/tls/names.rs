@@ -13,7 +13,7 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Cert
 
 /// The names in a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub(crate) struct Names {
     pub common_name: Option<String>,
     pub addresses: Vec<IpAddr>,
     pub hosts: Vec<String>,
@@ -21,7 +21,7 @@ pub struct Names {
 
 impl Names {
     /// None if the certificate is malformed.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         // Go uses the last common name if there are several.
         let common_name = parsed.subject().iter_common_name().last();
@@ -46,7 +46,7 @@ impl Names {
 
     /// Go's `VerifyHostname`: only alternative names count, and a wildcard stands for exactly one
     /// label.
-    pub fn is_valid_for(&self, host: &str) -> bool {
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return self.addresses.contains(&address.to_canonical());
         }
@@ -61,7 +61,7 @@ impl Names {
     }
 
     /// Checks that the certificate may be presented from the address `remote`.
-    pub async fn check(&self, remote: IpAddr) -> Result<(), String> {
+    pub(crate) async fn check(&self, remote: IpAddr) -> Result<(), String> {
         let remote = remote.to_canonical();
         let anywhere = self.addresses.is_empty() && self.hosts.is_empty();
         if anywhere || self.addresses.contains(&remote) {

@@ -81,7 +81,7 @@ const UNSUPPORTED_SUITES: [&str; 16] = [
 ];
 
 /// Parses the values of the three flags. Errors use etcd's texts where it has them.
-pub fn versions(
+pub(crate) fn versions(
     min: &str,
     max: &str,
     suites: &str,

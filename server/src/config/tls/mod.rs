@@ -136,7 +136,7 @@ fn check_auto(options: &TlsOptions) -> Result<(), String> {
 }
 
 /// Returns the client options and the peer options.
-pub fn from_values(
+pub(crate) fn from_values(
     values: &Values,
     warnings: &mut Vec<String>,
 ) -> Result<(TlsOptions, TlsOptions), String> {
@@ -170,7 +170,7 @@ pub fn from_values(
 }
 
 /// Reads the common names of the maintenance and backup certificates.
-pub fn limited_names(values: &Values) -> Result<LimitedNames, String> {
+pub(crate) fn limited_names(values: &Values) -> Result<LimitedNames, String> {
     let verifies =
         values.path(flags::TRUSTED_CA_FILE).is_some() || values.bool(flags::CLIENT_CERT_AUTH);
     let names = |flag: &Flag| {
@@ -200,7 +200,7 @@ pub fn limited_names(values: &Values) -> Result<LimitedNames, String> {
 }
 
 /// Checks that every https URL has a certificate. The messages are etcd's.
-pub fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<(), String> {
+pub(crate) fn check_urls(config: &Config, warnings: &mut Vec<String>) -> Result<(), String> {
     let (client, peer) = (&config.client_tls, &config.peer_tls);
     for url in (config.listen_client_urls.iter()).chain(&config.listen_client_http_urls) {
         if url.is_secure() && !client.can_serve() {

@@ -24,7 +24,7 @@ use super::Context;
 use crate::caller::Caller;
 use crate::config::client_share::{ClientShare, ShareBy};
 use crate::metrics::{SHARE_DELAYED, SHARE_REFUSED};
-pub use work::Work;
+pub(crate) use work::Work;
 
 /// A request takes one more slot for each such amount that it sends, reads or deletes.
 const SLOT_BYTES: u64 = 16 << 10;
@@ -35,7 +35,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// The shares that have requests.
 #[derive(Debug)]
-pub struct FairShares {
+pub(crate) struct FairShares {
     config: ClientShare,
     wait_max: Duration,
     /// Turns a share's name into its ID. It is keyed, so a client cannot aim for a collision.

@@ -18,7 +18,7 @@ use pprof::{ProfilerGuard, ProfilerGuardBuilder, Report};
 use super::{Http, Reply, reply, text};
 use format::{Builder, Frame};
 
-pub const PATH: &str = "/debug/pprof";
+pub(crate) const PATH: &str = "/debug/pprof";
 
 const SAMPLES_PER_SECOND: u16 = 100;
 const SECONDS_DEFAULT: u64 = 30;
@@ -34,7 +34,7 @@ static SAMPLER: Mutex<Option<ProfilerGuard<'static>>> = Mutex::new(None);
 
 /// Runs `exec` with no CPU profile running. The sampler's timer would survive an exec but its
 /// handler would not, so the next signal would kill the process.
-pub fn without_sampler<T>(exec: impl FnOnce() -> T) -> T {
+pub(crate) fn without_sampler<T>(exec: impl FnOnce() -> T) -> T {
     let mut sampler = SAMPLER.lock();
     *sampler = None;
     exec()

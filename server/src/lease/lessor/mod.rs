@@ -26,9 +26,9 @@ use super::{GrantError, LeaseKeys};
 use crate::clock;
 
 /// etcd's limit, about 285 years.
-pub const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
+pub(crate) const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
 /// etcd's rate limit for revoking expired leases.
-pub const REVOKES_PER_SECOND_MAX: usize = 1000;
+pub(crate) const REVOKES_PER_SECOND_MAX: usize = 1000;
 /// If an expired lease still exists after this time, its revocation is proposed again.
 const REVOKE_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Timers that a heap may hold beyond two per lease before the stale ones are dropped.

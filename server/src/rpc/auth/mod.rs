@@ -22,7 +22,7 @@ use crate::context::{Context, status};
 
 /// The Auth service.
 #[derive(Clone, Debug)]
-pub struct AuthService {
+pub(crate) struct AuthService {
     pub context: Arc<Context>,
 }
 

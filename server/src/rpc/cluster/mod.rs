@@ -20,7 +20,7 @@ use crate::context::{Context, status};
 
 /// The Cluster service.
 #[derive(Clone, Debug)]
-pub struct ClusterService {
+pub(crate) struct ClusterService {
     pub context: Arc<Context>,
 }
 

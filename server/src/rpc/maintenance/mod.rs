@@ -28,7 +28,7 @@ use crate::version::{self, Version};
 
 /// The Maintenance service.
 #[derive(Clone, Debug)]
-pub struct MaintenanceService {
+pub(crate) struct MaintenanceService {
     pub context: Arc<Context>,
 }
 

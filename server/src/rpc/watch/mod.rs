@@ -45,7 +45,7 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The Watch service.
 #[derive(Clone, Debug)]
-pub struct WatchService {
+pub(crate) struct WatchService {
     shared: Arc<Shared>,
 }
 
@@ -60,7 +60,7 @@ struct Shared {
 }
 
 impl WatchService {
-    pub fn new(context: &Arc<context::Context>) -> Self {
+    pub(crate) fn new(context: &Arc<context::Context>) -> Self {
         let ids = HeaderIds {
             cluster_id: context.cluster.cluster_id,
             member_id: context.cluster.member_id,

@@ -17,10 +17,10 @@ use super::ResponseFuture;
 use super::messages::status_frame;
 use crate::clock;
 
-pub static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+pub(crate) static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Parses a number and a unit, such as `250m`.
-pub fn parse(value: &HeaderValue) -> Option<Duration> {
+pub(crate) fn parse(value: &HeaderValue) -> Option<Duration> {
     let (unit, count) = value.as_bytes().split_last()?;
     let count = u64::from(str::from_utf8(count).ok()?.parse::<u32>().ok()?);
     Some(match unit {

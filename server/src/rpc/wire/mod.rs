@@ -3,7 +3,7 @@
 //! - `messages.rs` frames messages, and `direct.rs` serves KV and Lease calls with it.
 //! - `gzip.rs`, `limit.rs`, `deadline.rs` and `require_leader.rs` apply to every client call.
 
-pub mod deadline;
+pub(crate) mod deadline;
 pub(super) mod direct;
 pub(super) mod gzip;
 pub(super) mod limit;
