@@ -330,15 +330,6 @@ impl Peers {
             .filter(|(_, peer)| peer.supports_auth == Some(false));
         old.map(|(id, _)| *id).collect()
     }
-
-    /// The number of reachable peers.
-    pub fn active(&self) -> usize {
-        let known = self.known.read();
-        known
-            .values()
-            .filter(|peer| peer.active_since.is_some())
-            .count()
-    }
 }
 
 #[cfg(test)]
@@ -356,13 +347,14 @@ mod tests {
         };
         let dial = Dial::new(None, Duration::from_secs(1));
         let peers = Peers::new(identity, dial);
+        let is_active = || peers.active_since(MemberId(3)).is_some();
         peers.set(MemberId(3), &["http://127.0.0.1:1".to_owned()]);
         peers.record_request(MemberId(3));
-        assert_eq!(peers.active(), 1);
+        assert!(is_active());
         peers.record_failure(MemberId(3), &"refused");
         peers.record_request(MemberId(3));
-        assert_eq!(peers.active(), 0);
+        assert!(!is_active());
         peers.record_reply(MemberId(3));
-        assert_eq!(peers.active(), 1);
+        assert!(is_active());
     }
 }
