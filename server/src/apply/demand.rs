@@ -86,6 +86,12 @@ impl<'a> Part<'a> {
         }
     }
 
+    /// Whether either branch, at any depth, deletes a range.
+    pub(crate) fn deletes_range(self) -> bool {
+        self.sum(&mut |part| matches!(part, Self::Delete(it) if !it.range_end.is_empty()).into())
+            > 0
+    }
+
     /// The key and the range end, unless the part only looks up one key in the index.
     fn span(self) -> Option<(&'a [u8], &'a [u8])> {
         let (key, end, reads): (_, &[u8], _) = match self {

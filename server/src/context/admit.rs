@@ -1,7 +1,8 @@
 //! Refuses a request that would exhaust the members' memory or keep them busy for long.
 //!
 //! Promises: a refused write was not proposed. The estimates come from this member's newest view,
-//! so writes that are applied in the meantime can add to them.
+//! which for the delete of a range has every acknowledged write. Writes that are in flight at the
+//! same time can add to them.
 //!
 //! Not here: the estimates (`apply/demand.rs`), the space quota (`rpc/quota.rs`).
 //!
@@ -23,6 +24,10 @@ const REPEATED_WORK_BYTES_MAX: u64 = 1 << 30;
 impl Context {
     /// Admits a write that reaches many keys, and waits for room for its response.
     pub(super) async fn admit_write(&self, write: Part<'_>) -> Result<Arc<Reservation>, Status> {
+        // A member that lags would miss the keys that every member must then delete.
+        if write.deletes_range() {
+            self.catch_up().await?;
+        }
         let mut response_bytes = 0;
         if write.reached_bytes(&self.store.view()) > SMALL_RESPONSE_BYTES {
             let _permit = self.large_ranges.acquire().await?;

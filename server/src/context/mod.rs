@@ -31,7 +31,7 @@ use crate::context::header::Headers;
 use crate::defrag::Defragmenter;
 use crate::insight::Insight;
 use crate::lease::Lessor;
-use crate::raft::RaftNode;
+use crate::raft::{ProposeError, RaftNode};
 use crate::replica::Replica;
 use crate::tls::Tls;
 use crate::watch::Hub;
@@ -119,6 +119,19 @@ impl Context {
             rules,
             watch,
             client_tls,
+        })
+    }
+
+    /// Waits for the read barrier in a request that etcd would only propose. Without a leader it
+    /// fails as a proposal would.
+    pub(crate) async fn catch_up(&self) -> Result<(), Status> {
+        self.raft.read_barrier().await.map_err(|error| {
+            let leaderless = error == ProposeError::Timeout && self.raft.status().leader.is_none();
+            status::from_propose(if leaderless {
+                ProposeError::NeverProposed
+            } else {
+                error
+            })
         })
     }
 

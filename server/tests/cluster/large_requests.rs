@@ -1,4 +1,6 @@
-//! Tests that a large response costs memory only on the member that sends it.
+//! Tests that a large request or response does not exhaust the members that did not receive it.
+
+use std::time::Duration;
 
 use ballast_api::etcdserverpb as pb;
 use ballast_testkit::client::refused;
@@ -70,4 +72,53 @@ async fn other_members_and_a_replay_check_the_ranges_of_a_write_but_do_not_build
         let peak = peak_mib(member);
         assert!(peak < before + 60, "from {before} to {peak} MiB");
     }
+}
+
+#[tokio::test]
+async fn a_follower_that_lags_refuses_a_delete_of_too_many_keys() {
+    let cluster = Cluster::start(3, &["--write-memory-bytes=2097152"]).await;
+    let leader = cluster.leader().await;
+    let [leader, follower] = [leader, (leader + 1) % 3].map(|index| &cluster.members[index]);
+    let count = pb::RangeRequest {
+        key: "k/".into(),
+        range_end: "k0".into(),
+        count_only: true,
+        ..Default::default()
+    };
+    // Connects before the pause.
+    let mut kv = follower.kv();
+    kv.range(count.clone()).await.unwrap();
+    follower.pause();
+    let mut writer = leader.kv();
+    for batch in 0..60 {
+        let put = |number| pb::RequestOp {
+            request: Some(Request::RequestPut(pb::PutRequest {
+                key: format!("k/{batch}/{number}").into(),
+                ..Default::default()
+            })),
+        };
+        let puts = pb::TxnRequest {
+            success: (0..100).map(put).collect(),
+            ..Default::default()
+        };
+        writer.txn(puts).await.unwrap();
+    }
+
+    let delete = pb::DeleteRangeRequest {
+        key: count.key.clone(),
+        range_end: count.range_end.clone(),
+        prev_kv: false,
+    };
+    let (deleted, ()) = tokio::join!(kv.delete_range(delete), async {
+        // Lets the request reach the follower's socket.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        follower.resume();
+    });
+    let refusal = deleted.unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+    assert!(
+        refusal.message().contains("--write-memory-bytes"),
+        "{refusal}"
+    );
+    assert_eq!(writer.range(count).await.unwrap().into_inner().count, 6000);
 }

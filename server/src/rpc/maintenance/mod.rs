@@ -23,7 +23,6 @@ use crate::context::{Context, status};
 use crate::defrag::Cause;
 use crate::jobs::cluster_version;
 use crate::metrics::disk as metrics;
-use crate::raft::ProposeError;
 use crate::version::{self, Version};
 
 /// The Maintenance service.
@@ -41,17 +40,8 @@ impl Maintenance for MaintenanceService {
         let (caller, request) = Caller::split(request)?;
         if request.action == AlarmAction::Get as i32 {
             self.context.authorize(&caller, Need::Login).await?;
-            // etcd sends this through the log; a read barrier is equivalent. Without a leader,
-            // return the error that a proposal would.
-            let raft = &self.context.raft;
-            raft.read_barrier().await.map_err(|error| {
-                let leaderless = error == ProposeError::Timeout && raft.status().leader.is_none();
-                status::from_propose(if leaderless {
-                    ProposeError::NeverProposed
-                } else {
-                    error
-                })
-            })?;
+            // etcd sends this through the log; a read barrier is equivalent.
+            self.context.catch_up().await?;
             return Ok(Response::new(pb::AlarmResponse {
                 header: Some(
                     self.context
