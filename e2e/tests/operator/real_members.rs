@@ -302,9 +302,13 @@ fn the_members_of_the_model_answer_as_real_members_do() -> Result<()> {
             real.members.move_leader(0).await.map(Some)
         })
         .await?;
-        for key in 0..100 {
+        // The large values make the snapshot slow. The small ones take their place in the log: the
+        // leader probes a learner with the entries that it has kept, and large ones would time out
+        // on the slow link before the snapshot begins.
+        for key in 0..250 {
+            let bytes = if key < 100 { 60_000 } else { 1 };
             wait::wait_for("a write", TIMEOUT, || async {
-                real.put(key, 60_000).await.map(Some)
+                real.put(key, bytes).await.map(Some)
             })
             .await?;
         }
