@@ -179,7 +179,7 @@ impl World {
         .await
     }
 
-    /// Waits until `wanted` accepts the StoreCluster, and returns its status.
+    /// Waits for a status that describes the current spec and that `wanted` accepts.
     async fn wait_status(
         &self,
         name: &str,
@@ -190,8 +190,10 @@ impl World {
         let clusters = operator::api(self.client.clone(), "StoreCluster");
         wait_for(what, deadline, || async {
             let object = clusters.get(name).await?;
-            ensure!(wanted(&object), "{}", object.data["status"]);
-            Ok(Some(object.data["status"].clone()))
+            let status = &object.data["status"];
+            let is_current = status["observedGeneration"].as_i64() == object.metadata.generation;
+            ensure!(is_current && wanted(&object), "{status}");
+            Ok(Some(status.clone()))
         })
         .await
     }
@@ -308,13 +310,12 @@ async fn an_emptied_store_is_defragmented(world: &World) -> Result<()> {
         "the database went from {before} to {after} bytes"
     );
     let events: Api<Event> = Api::namespaced(world.client.clone(), "default");
-    let received = events.list(&ListParams::default()).await?;
-    ensure!(
-        received
-            .iter()
-            .any(|e| e.reason.as_deref() == Some("Defragmented")),
-        "no Defragmented event was published"
-    );
+    wait_for("the event Defragmented", MINUTE, || async {
+        let received = events.list(&ListParams::default()).await?;
+        let mut reasons = received.iter().map(|event| event.reason.as_deref());
+        Ok(reasons.any(|r| r == Some("Defragmented")).then_some(()))
+    })
+    .await?;
     ensure!(
         count(&mut kv, "keep/", "keep0").await? == 100,
         "the defragmentation lost keys"
@@ -322,12 +323,14 @@ async fn an_emptied_store_is_defragmented(world: &World) -> Result<()> {
     Ok(())
 }
 
+fn runs_with(store: &DynamicObject, quota_mib: i64) -> bool {
+    condition(store, "Ready", "True") && store.data["status"]["sizes"]["quota"] == quota_mib << 20
+}
+
 async fn a_full_quota_shows_as_no_space_and_is_not_lowered(world: &World) -> Result<()> {
     world.patch(json!({ "quota": "8Mi" })).await?;
     let what = "the store runs with the lower quota";
-    let runs_lower = |object: &DynamicObject| {
-        condition(object, "Ready", "True") && object.data["status"]["sizes"]["quota"] == 8 << 20
-    };
+    let runs_lower = |object: &DynamicObject| runs_with(object, 8);
     world
         .wait_status("life", what, 2 * MINUTE, runs_lower)
         .await?;
@@ -362,9 +365,10 @@ async fn a_full_quota_shows_as_no_space_and_is_not_lowered(world: &World) -> Res
     world.wait_status("life", what, MINUTE, runs_lower).await?;
 
     world.patch(json!({ "quota": "128Mi" })).await?;
+    // The operator may end the alarm before it has restarted the member with the new quota.
     world
         .wait_status("life", "NOSPACE is disarmed", 2 * MINUTE, |object| {
-            condition(object, "NoSpace", "False") && condition(object, "Ready", "True")
+            runs_with(object, 128) && condition(object, "NoSpace", "False")
         })
         .await?;
     wait_for("writes are accepted again", MINUTE, || async {
