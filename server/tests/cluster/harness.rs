@@ -368,15 +368,16 @@ impl Cluster {
             peer_ur_ls: vec![self.members[index].peer_url()],
             is_learner: true,
         };
-        let added = eventually("a learner", || async {
-            self.members[0]
-                .cluster()
-                .member_add(request.clone())
-                .await
-                .ok()
+        let id = eventually("a learner", || async {
+            // An attempt that timed out may have taken effect, so the list decides.
+            let mut cluster = self.members[0].cluster();
+            let _ = cluster.member_add(request.clone()).await;
+            let all = pb::MemberListRequest { linearizable: true };
+            let listed = cluster.member_list(all).await.ok()?.into_inner().members;
+            let added = listed.iter().find(|m| m.peer_ur_ls == request.peer_ur_ls);
+            added.map(|member| member.id)
         })
         .await;
-        let id = added.into_inner().member.unwrap().id;
         self.run(index, "existing");
         let request = pb::MemberPromoteRequest { id };
         eventually("a promotion", || async {

@@ -151,7 +151,8 @@ async fn without_fsync_nothing_is_synced_while_writing() {
         metric(&http_get(&server, "/metrics").await.1, count) - before
     };
     assert!(syncs(&[]).await >= 50.0);
-    assert!(syncs(&["--unsafe-no-fsync"]).await < 1.0);
+    // The mark that the start wrote is synced when the log is first idle, which may be in between.
+    assert!(syncs(&["--unsafe-no-fsync"]).await <= 1.0);
 }
 
 #[tokio::test]
