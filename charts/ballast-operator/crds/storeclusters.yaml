@@ -1068,7 +1068,7 @@ spec:
                 description: |-
                   Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
                   share of the volume. Up to `45%` always leaves room to defragment. If the volume is too
-                  small for the default, 60% is used.
+                  small for the default, 60% of it is used.
                 maxLength: 32
                 x-kubernetes-int-or-string: true
                 x-kubernetes-validations:

@@ -138,7 +138,7 @@ pub struct StoreClusterSpec {
 
     /// Database size at which the store refuses writes (NOSPACE): a size below the volume's, or a
     /// share of the volume. Up to `45%` always leaves room to defragment. If the volume is too
-    /// small for the default, 60% is used.
+    /// small for the default, 60% of it is used.
     #[serde(default = "default_quota")]
     #[schemars(schema_with = "size_schema")]
     #[x_kube(validation = quota_rule())]
