@@ -107,7 +107,8 @@ check: lint ## format, lints, unit and integration tests: minutes
 # The suites have `test = false`, so --all-targets leaves them out.
 lint: packages
 	cargo fmt --all --check
-	cargo clippy --workspace --locked --profile $(CHECK_PROFILE) --all-targets --test '*' -- -D warnings
+	cargo clippy --workspace --locked --profile $(CHECK_PROFILE) --all-targets -- -D warnings
+	cargo clippy --workspace --locked --profile $(CHECK_PROFILE) --test '*' -- -D warnings
 	./.ci/deny
 	./.ci/layers
 

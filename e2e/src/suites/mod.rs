@@ -184,16 +184,19 @@ impl Runner {
 
     fn run_one(&self, suite: &Suite) -> Result<Outcome> {
         let (name, log) = (suite.name, self.log_of(suite.name));
-        let mut command = self.programs.command(suite)?;
-        if let Some(path) = &log {
-            say(&format!("== {name} has started: {}", path.display()));
-            let file = File::create(path).with_context(|| path.display().to_string())?;
-            command.stdout(file.try_clone()?).stderr(file);
-        } else {
-            say(&format!("== {name}"));
+        let output = log.as_ref().map(File::create).transpose()?;
+        match &log {
+            Some(path) => say(&format!("== {name} has started: {}", path.display())),
+            None => say(&format!("== {name}")),
         }
         let start = wait::now();
-        let result = self.phases.time(name, || run_to_end(suite, command));
+        let result = self.phases.time(name, || {
+            let mut command = self.programs.command(suite)?;
+            if let Some(file) = output {
+                command.stdout(file.try_clone()?).stderr(file);
+            }
+            run_to_end(suite, command)
+        });
         let secs = start.elapsed().as_secs();
         let verdict = match &result {
             Ok(()) => "passed".to_owned(),

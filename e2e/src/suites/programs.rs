@@ -44,7 +44,10 @@ impl Programs {
                 Start::Tests(place) => {
                     targets.push(format!("--test={}", target_and_module(place).0));
                 }
-                Start::Make("test-cargo") => targets.push("--tests".to_owned()),
+                // With `--tests` cargo would ignore the programs that are named beside it.
+                Start::Make("test-cargo") => {
+                    targets.extend(["--lib", "--bins", "--test=*"].map(str::to_owned));
+                }
                 Start::Make(_) | Start::Subcommand(_) => {}
             }
         }
