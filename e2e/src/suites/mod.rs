@@ -1,12 +1,13 @@
 //! Runs the tests of a tier, two suites at a time, and prints where the time went.
 //!
 //! Promises: at most one suite has a Kubernetes at a time, and the long suites, whose bounds are
-//! tight, run alone. A suite that exceeds its timeout is killed with its process group and counts
-//! as failed. With `--full`, a suite that passed on the same working tree is skipped, so an
+//! tight, run alone. At its timeout or at Ctrl-C, a suite is killed with its process group and
+//! counts as failed. With `--full`, a suite that passed on the same working tree is skipped, so an
 //! interrupted run resumes.
 //!
 //! Not here: the suites themselves (`e2e/tests`, `upstream`).
 
+mod interrupt;
 mod list;
 mod phases;
 mod programs;
@@ -109,6 +110,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
 
     let programs = prepare(&suites, &phases).inspect_err(|_| say(&phases.table()))?;
+    interrupt::catch()?;
     let jobs = args.jobs.get().min(suites.len());
     let runner = Runner {
         logs: (jobs > 1).then_some(logs),
@@ -120,6 +122,7 @@ pub fn run(args: &Args) -> Result<()> {
     let (long, short) = suites.iter().partition(|suite| suite.tier == Tier::Long);
     outcomes.extend(runner.run_all(short, jobs)?);
     outcomes.extend(runner.run_all(long, 1)?);
+    ensure!(!interrupt::has_come(), "interrupted");
 
     if let Some(path) = &args.report {
         fs::write(path, record::report(&runner.tree, &outcomes))
@@ -167,7 +170,8 @@ impl Runner {
         let queue = Mutex::new(suites);
         let work = |job: usize| -> Result<Vec<Outcome>> {
             let next = || take_next(&mut queue.lock().expect("no holder panics"), job);
-            std::iter::from_fn(next).map(|s| self.run_one(s)).collect()
+            let suites = std::iter::from_fn(next).take_while(|_| !interrupt::has_come());
+            suites.map(|suite| self.run_one(suite)).collect()
         };
         std::thread::scope(|scope| {
             let jobs: Vec<_> = (0..jobs).map(|n| scope.spawn(move || work(n))).collect();
@@ -242,7 +246,7 @@ fn take_next<'a>(queue: &mut Vec<&'a Suite>, job: usize) -> Option<&'a Suite> {
 fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
     let mut child = command.stdin(Stdio::null()).process_group(0).spawn()?;
     let deadline = wait::now() + Duration::from_secs(suite.timeout_secs);
-    while wait::now() < deadline {
+    while wait::now() < deadline && !interrupt::has_come() {
         if let Some(status) = child.try_wait()? {
             ensure!(status.success(), "{status}");
             return Ok(());
@@ -255,6 +259,7 @@ fn run_to_end(suite: &Suite, mut command: Command) -> Result<()> {
     if suite.group.starts_kubernetes() {
         remove_clusters();
     }
+    ensure!(!interrupt::has_come(), "interrupted");
     bail!("timed out")
 }
 
