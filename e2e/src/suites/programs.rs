@@ -18,6 +18,8 @@ pub(super) struct Programs {
     profile: String,
     /// By the name of their cargo target.
     tests: BTreeMap<String, PathBuf>,
+    /// What the suites get as `BALLAST_BIN`, if this run has chosen it.
+    server: Option<PathBuf>,
 }
 
 impl Programs {
@@ -33,7 +35,26 @@ impl Programs {
             profile: profile.to_owned(),
             harness,
             tests: BTreeMap::new(),
+            server: None,
         })
+    }
+
+    /// Builds what the suites test unless `BALLAST_BIN` names other programs.
+    ///
+    /// Beside the quick harness, only the server is a release build. The operator waits for the
+    /// network, and a second build of it and its dependencies would take a tenth of CI's time.
+    pub(super) fn build_products(&mut self) -> Result<()> {
+        let is_quick = self.profile == "quick";
+        let target = if is_quick {
+            "build-mixed"
+        } else {
+            "build-release"
+        };
+        let status = make(target).status().context("start make")?;
+        ensure!(status.success(), "the release build failed");
+        let quick = self.harness.parent().filter(|_| is_quick);
+        self.server = quick.map(|quick| quick.with_file_name("mixed").join("ballast"));
+        Ok(())
     }
 
     /// Builds the tests that these suites run.
@@ -93,6 +114,7 @@ impl Programs {
         };
         // An error's chain of causes says more than its backtrace, which would bury it.
         command.env("RUST_LIB_BACKTRACE", "0");
+        command.envs(self.server.iter().map(|server| ("BALLAST_BIN", server)));
         command.envs(suite.environment.iter().copied());
         Ok(command)
     }
@@ -116,13 +138,6 @@ impl Programs {
         tests.current_dir(paths::repository().join("e2e"));
         Ok(tests)
     }
-}
-
-/// Builds what the suites test unless `BALLAST_BIN` names other programs.
-pub(super) fn build_release() -> Result<()> {
-    let status = make("build-release").status().context("start make")?;
-    ensure!(status.success(), "the release build failed");
-    Ok(())
 }
 
 fn target_and_module(place: &str) -> (String, &str) {
