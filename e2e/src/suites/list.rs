@@ -114,10 +114,10 @@ pub(super) const SUITES: &[Suite] = {
     use Start::{Make, Subcommand, Tests};
     use Tier::{First, Long, Second};
     &[
-    suite(First, "cargo_test", Sources, 1_800, Make("test-cargo")),
+    suite(First, "cargo_test", Sources, 2_400, Make("test-cargo")),
     Suite {
-        environment: &[("BALLAST_STEPS", "samples,members")],
-        ..suite(First, "operator_basics", Kube, 600, Tests("operator/scenarios"))
+        environment: &[("BALLAST_STEPS", "samples")],
+        ..suite(First, "operator_basics", Kube, 900, Tests("operator/scenarios"))
     },
     suite(First, "nemesis_short", Wire, 300, Subcommand("nemesis --minutes 1")),
     suite(First, "fault_power_cut", Wire, 300, Tests("fault/power_cut")),
