@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use protox::prost_reflect::prost::Message;
 
 const FILES: &[&str] = &[
+    "proto/archive.proto",
     "proto/auth.proto",
     "proto/authpb.proto",
     "proto/cluster.proto",

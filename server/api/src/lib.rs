@@ -45,7 +45,7 @@ macro_rules! generated {
 /// Ballast's own API.
 pub mod ballast {
     generated!(
-        /// The `Insight` service and its messages.
+        /// The services `Insight` and `Archive`, and their messages.
         v1 in "ballast"
     );
 }
