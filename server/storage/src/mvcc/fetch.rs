@@ -234,7 +234,7 @@ impl RecordScan {
             end: record_key(Revision::new(until, 0)),
             chunk: Vec::new().into_iter(),
             contiguous: false,
-            done: false,
+            done: from.main >= until,
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod compact;
 mod completeness;
+mod cursor;
 mod defrag;
 mod fetch;
 mod hash;
@@ -32,6 +33,7 @@ mod values;
 mod write;
 
 pub use crate::schema::FORMAT_VERSION;
+pub use cursor::{Cursor, DATA_TABLES, Pin, Row};
 pub use pages::{PageStream, Pages};
 pub use restore::{RestoreOptions, RestoreReport, restore};
 pub use snapshot::SnapshotStream;

@@ -24,6 +24,7 @@ use crate::check::diagnose;
 use crate::committer::{Committer, Limits, decode_position};
 use crate::error::StorageError;
 use crate::mvcc::compact::{CompactJob, CompactQueue};
+use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::index_file::{self, Entry};
 use crate::mvcc::key_index::KeyIndex;
@@ -111,6 +112,7 @@ impl Store {
             small: Mutex::new(found.small),
             live_bytes: AtomicI64::new(index.live_bytes),
             holds: Arc::default(),
+            cursors: Cursors::new(compact_revision),
             compact_queue: CompactQueue::default(),
             sorter: Sorter::default(),
             hashes: StoredHashes::new(found.finished),

@@ -295,6 +295,10 @@ impl Entries {
         self.pinned.keyspace.revision
     }
 
+    fn compact_revision(&self) -> i64 {
+        self.pinned.keyspace.compact_revision
+    }
+
     pub(super) fn applied(&self) -> LogPosition {
         self.pinned.applied
     }
@@ -313,6 +317,11 @@ impl SnapshotStream {
     /// The revision that the snapshot is at.
     pub fn revision(&self) -> i64 {
         self.entries.revision()
+    }
+
+    /// -1 if nothing was ever compacted.
+    pub fn compact_revision(&self) -> i64 {
+        self.entries.compact_revision()
     }
 
     /// The last log entry that the snapshot includes.

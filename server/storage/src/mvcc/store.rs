@@ -31,6 +31,7 @@ use crate::backend::{Closed, EngineKind, EngineSize};
 use crate::committer::{Committer, FlushCall};
 use crate::error::StorageError;
 use crate::mvcc::compact::CompactQueue;
+use crate::mvcc::cursor::Cursors;
 use crate::mvcc::hash::StoredHashes;
 use crate::mvcc::hold::Holds;
 use crate::mvcc::key_index::KeyIndex;
@@ -133,6 +134,7 @@ pub(super) struct Shared {
     pub(super) live_bytes: AtomicI64,
     /// Readers that protect records from compaction.
     pub(super) holds: Arc<Holds>,
+    pub(super) cursors: Cursors,
     pub(super) compact_queue: CompactQueue,
     pub(super) sorter: Sorter,
     pub(super) hashes: StoredHashes,

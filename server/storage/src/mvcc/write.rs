@@ -302,6 +302,7 @@ impl<'a> WriteTxn<'a> {
             .map(|record| (record.revision, Arc::clone(&record.kv)))
             .collect();
         let live_bytes = self.live_bytes + shared.apply_small(&self.ops);
+        shared.cursors.note(&self.ops);
         shared.live_bytes.fetch_add(live_bytes, Ordering::Relaxed);
         let bytes = self
             .records

@@ -27,6 +27,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::backend::Batch;
 use crate::background::{self, Priority};
 use crate::error::StorageError;
+use crate::mvcc::cursor;
 use crate::mvcc::hash::STORED_MAX;
 use crate::mvcc::store::{Keyspace, Shared};
 use crate::mvcc::sweep::{Garbage, Sweep};
@@ -49,6 +50,8 @@ const STEPS_PER_SYNC: usize = 8;
 /// The limit on queued jobs. An older job's hash would be evicted at once, so it is merged into its
 /// successor.
 const JOBS_MAX: usize = STORED_MAX + 1;
+/// How often a compaction looks whether the cursors have passed it.
+const CURSOR_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A handle to wait for a scheduled compaction.
 #[derive(Clone, Debug)]
@@ -286,6 +289,7 @@ impl Shared {
         self.committer
             .observer()
             .index_compacted(index_started.elapsed());
+        self.wait_for_cursors(newest.revision)?;
         let records = garbage.len();
         sums.0.extend(self.committer.take_sums().0);
         let hashes: Vec<_> = background::run("compaction", Priority::Lowest, || {
@@ -309,6 +313,15 @@ impl Shared {
             hash = hashes.last().map(|stored| stored.hash),
             "finished scheduled compaction"
         );
+        Ok(())
+    }
+
+    /// Gives the cursors time to read the records up to `revision`.
+    fn wait_for_cursors(&self, revision: i64) -> Result<(), StorageError> {
+        let until = crate::clock::now() + cursor::WAIT_MAX;
+        while !self.cursors.release(revision, crate::clock::now() >= until) {
+            self.pause_compaction(CURSOR_POLL_INTERVAL)?;
+        }
         Ok(())
     }
 
