@@ -1,0 +1,176 @@
+//! Reads a failed request to a bucket: what happened, and whether it may pass.
+
+use std::error::Error;
+use std::time::Duration;
+use std::{io, iter};
+
+use object_store::client::HttpError;
+
+use super::advice::Adviser;
+
+pub(super) type Failure = Box<dyn Error + Send + Sync>;
+pub(super) type Outcome<T = ()> = Result<T, Failure>;
+
+/// Codes that Amazon's clients repeat, or whose documentation says to, whatever their status.
+const PASSING_CODES: [&str; 10] = [
+    "BadDigest",
+    "BandwidthLimitExceeded",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "InternalError",
+    "OperationAborted",
+    "PriorRequestNotComplete",
+    "RequestLimitExceeded",
+    "RequestTimeout",
+    "SlowDown",
+];
+const BAD_CERTIFICATE: &str = "invalid peer certificate";
+/// What rustls says of a server that does not speak TLS.
+const NOT_TLS: &str = "received corrupt message";
+/// How services speak of an object that a retention policy protects, in lower case.
+const LOCKED: [&str; 3] = ["object lock", "worm protected", "immutable"];
+/// Limit on what an error quotes of a response.
+const SUMMARY_CHARS_MAX: usize = 800;
+
+/// A failure, as one sentence with the URI, the cause and, if possible, what to correct.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("cannot {what} {uri}: {why}")]
+pub struct BucketError {
+    what: &'static str,
+    uri: String,
+    why: String,
+    is_refusal: bool,
+    is_too_large: bool,
+}
+
+impl BucketError {
+    pub(super) fn new(
+        what: &'static str,
+        uri: String,
+        failure: &Failure,
+        adviser: Option<&Adviser>,
+    ) -> Self {
+        let cause = Cause::of(failure);
+        let advice = adviser.and_then(|adviser| adviser.advice(&cause));
+        let advice = advice.map(|text| format!("; {text}"));
+        Self {
+            what,
+            uri,
+            why: cause.summary() + &advice.unwrap_or_default(),
+            is_refusal: cause.is_refusal(),
+            is_too_large: failure.is::<TooLarge>(),
+        }
+    }
+
+    /// Whether a permission or a retention policy, such as Object Lock, forbade the request.
+    pub fn is_refusal(&self) -> bool {
+        self.is_refusal
+    }
+
+    /// Whether the object was longer than `Bucket::get` was to accept.
+    pub fn is_too_large(&self) -> bool {
+        self.is_too_large
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("no response within {0:?}")]
+pub(super) struct Silence(pub Duration);
+
+#[derive(Debug, thiserror::Error)]
+#[error("it has {bytes} bytes, but such an object has at most {bytes_max}")]
+pub(super) struct TooLarge {
+    pub bytes: u64,
+    pub bytes_max: u64,
+}
+
+/// The root cause of a failure. The library has the response only in its text.
+pub(super) struct Cause {
+    text: String,
+    /// No complete response arrived.
+    pub is_transport: bool,
+    is_not_found: bool,
+    is_precondition: bool,
+    io: Option<io::ErrorKind>,
+}
+
+impl Cause {
+    pub(super) fn of(failure: &Failure) -> Self {
+        let error: &(dyn Error + 'static) = failure.as_ref();
+        let causes = || iter::successors(Some(error), |&error| error.source());
+        let own = error.downcast_ref::<object_store::Error>();
+        let io = causes().find_map(<dyn Error>::downcast_ref::<io::Error>);
+        Self {
+            text: causes().last().unwrap_or(error).to_string(),
+            is_transport: causes().any(|cause| cause.is::<HttpError>() || cause.is::<Silence>()),
+            is_not_found: matches!(own, Some(object_store::Error::NotFound { .. })),
+            is_precondition: matches!(own, Some(object_store::Error::Precondition { .. })),
+            io: io.map(io::Error::kind),
+        }
+    }
+
+    pub(super) fn has(&self, words: &str) -> bool {
+        self.text.contains(words)
+    }
+
+    /// The first line of an element of the response. Azure's further lines identify the request.
+    fn element(&self, name: &str) -> Option<&str> {
+        let (_, rest) = self.text.split_once(&format!("<{name}>"))?;
+        rest.split_once('<')?.0.lines().next()
+    }
+
+    pub(super) fn code(&self) -> &str {
+        self.element("Code").unwrap_or_default()
+    }
+
+    pub(super) fn status(&self) -> Option<u16> {
+        // Azure deletes through a batch, whose parts have their own status.
+        let (_, rest) =
+            (self.text.split_once("status code: ")).or_else(|| self.text.rsplit_once("(code: "))?;
+        rest.get(..3)?.parse().ok()
+    }
+
+    pub(super) fn is_missing_bucket(&self) -> bool {
+        matches!(self.code(), "NoSuchBucket" | "ContainerNotFound")
+            || self.has("container does not exist")
+    }
+
+    pub(super) fn is_missing_object(&self) -> bool {
+        self.is_not_found && !self.is_missing_bucket()
+    }
+
+    pub(super) fn is_changed_object(&self) -> bool {
+        self.is_precondition
+    }
+
+    fn is_refusal(&self) -> bool {
+        let text = self.text.to_ascii_lowercase();
+        match self.status() {
+            Some(403) => true,
+            Some(_) => LOCKED.iter().any(|words| text.contains(words)),
+            None => !self.is_transport && self.io == Some(io::ErrorKind::PermissionDenied),
+        }
+    }
+
+    pub(super) fn may_pass(&self) -> bool {
+        if self.is_transport {
+            return !self.has(BAD_CERTIFICATE) && !self.has(NOT_TLS);
+        }
+        matches!(self.status(), Some(408 | 429 | 500 | 502..))
+            || PASSING_CODES.contains(&self.code())
+            || self.code().contains("Throttl")
+    }
+
+    /// Of a response's body, only the code and the message. The rest may name the access key, and
+    /// the error ends up in a status.
+    pub(super) fn summary(&self) -> String {
+        let summary = match (self.element("Code"), self.element("Message"), self.status()) {
+            (Some(code), Some(message), _) => format!("{code}: {message}"),
+            (Some(code), ..) => code.to_owned(),
+            (None, _, Some(status)) => format!("HTTP status {status}"),
+            (None, _, None) => self.text.clone(),
+        };
+        let summary = summary.trim().trim_end_matches('.');
+        summary.chars().take(SUMMARY_CHARS_MAX).collect()
+    }
+}

@@ -1,0 +1,506 @@
+//! Reads and writes the objects of a bucket or a directory, in bounded memory.
+//!
+//! Promises: an object appears only when it is complete. No request waits for ever. A failure that
+//! may pass is repeated, and any other names the setting to correct. A missing bucket is an error,
+//! and never looks like a missing object.
+
+mod advice;
+mod client;
+mod error;
+mod location;
+mod retry;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use jiff::Timestamp;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::local::LocalFileSystem;
+use object_store::multipart::MultipartStore;
+use object_store::path::Path as Key;
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt};
+
+use self::advice::Adviser;
+pub use self::error::BucketError;
+use self::error::{Cause, Failure, Outcome, TooLarge};
+pub use self::location::Location;
+use self::location::Place;
+use self::retry::{Backoff, SILENCE_MAX, patiently, time_to_send, within};
+pub use self::settings::{AZURE_KEYS, CA_KEY, GCS_KEYS, PROXY_KEYS, S3_KEYS, Settings};
+pub use self::upload::Upload;
+
+/// How long failures are repeated unless the caller says otherwise. A user waits for the error.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The longest that a download tries an endpoint which has never answered.
+const FIRST_CONTACT: Duration = Duration::from_secs(30);
+const CHECK_CONTENT: &[u8] = b"Ballast tests its access with this object. It may be deleted.\n";
+
+/// An object in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Relative to the folder of the `Bucket` that listed it.
+    pub key: String,
+    pub bytes: u64,
+    /// By the bucket's own clock.
+    pub modified: Timestamp,
+}
+
+/// A folder of a bucket, or a directory. Keys are relative to it, and separated by `/`.
+#[derive(Clone)]
+pub struct Bucket {
+    backend: Arc<Backend>,
+    /// Empty, or ends with a slash.
+    folder: String,
+    patience: Duration,
+}
+
+/// What the clouds' clients can do besides: repeat one part of an upload, or one page of a listing.
+trait Service: ObjectStore + MultipartStore + PaginatedListStore {}
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> Service for T {}
+
+struct Backend {
+    store: Arc<dyn ObjectStore>,
+    /// The URI of the empty key, with a final slash.
+    root: String,
+    remote: Option<(Arc<dyn Service>, Adviser)>,
+    directory: Option<PathBuf>,
+}
+
+/// Whether a bucket can hold an object with this key.
+pub fn is_valid_key(key: &str) -> bool {
+    Key::parse(key).is_ok_and(|key| !key.as_ref().is_empty())
+}
+
+impl Bucket {
+    /// Sends no request. A directory must exist.
+    ///
+    /// `secrets` has one file for each key of the Secrets that `settings` name. Without `settings`
+    /// the service's standard variables apply, and a file that is named like one counts as it.
+    pub fn open(
+        location: &Location,
+        settings: Option<&Settings>,
+        secrets: &Path,
+    ) -> Result<Self, BucketError> {
+        let opened = match location.place() {
+            Place::Directory(path) => open_directory(path).map(|backend| Self::new(backend, "")),
+            Place::Bucket { kind, name, folder } => client::build(*kind, name, settings, secrets)
+                .map(|(service, adviser)| {
+                    let backend = Backend {
+                        store: service.clone(),
+                        root: format!("{}://{name}/", kind.scheme()),
+                        remote: Some((service, adviser)),
+                        directory: None,
+                    };
+                    Self::new(backend, folder)
+                }),
+        };
+        opened.map_err(|error| BucketError::new("access", location.to_string(), &error, None))
+    }
+
+    /// Like `open`, but makes a missing directory, which only its owner may read.
+    pub fn create(
+        location: &Location,
+        settings: Option<&Settings>,
+        secrets: &Path,
+    ) -> Result<Self, BucketError> {
+        if let Place::Directory(path) = location.place() {
+            create_directory(path).map_err(|error| {
+                BucketError::new("create", location.to_string(), &error.into(), None)
+            })?;
+        }
+        Self::open(location, settings, secrets)
+    }
+
+    /// A bucket in any store, such as one in memory that fails on demand.
+    pub fn in_store(store: Arc<dyn ObjectStore>) -> Self {
+        let backend = Backend {
+            store,
+            root: "memory://".to_owned(),
+            remote: None,
+            directory: None,
+        };
+        Self::new(backend, "")
+    }
+
+    fn new(backend: Backend, folder: &str) -> Self {
+        Self {
+            backend: Arc::new(backend),
+            folder: with_final_slash(folder),
+            patience: PATIENCE,
+        }
+    }
+
+    /// A folder below this one.
+    #[must_use]
+    pub fn folder(&self, name: &str) -> Self {
+        Self {
+            folder: self.folder.clone() + &with_final_slash(name),
+            ..self.clone()
+        }
+    }
+
+    /// Sets how long a failure that may pass is repeated. Zero means one attempt.
+    #[must_use]
+    pub fn with_patience(&self, patience: Duration) -> Self {
+        Self {
+            patience,
+            ..self.clone()
+        }
+    }
+
+    /// The URI of an object, or of the folder if `key` is empty.
+    pub fn uri(&self, key: &str) -> String {
+        let mut uri = format!("{}{}{key}", self.backend.root, self.folder);
+        if uri.ends_with('/') && !uri.ends_with("//") && uri != "/" {
+            uri.pop();
+        }
+        uri
+    }
+
+    pub async fn put(&self, key: &str, content: Bytes) -> Result<(), BucketError> {
+        self.write(key, content).await.map(drop)
+    }
+
+    /// Returns the object's version, if the bucket keeps versions.
+    async fn write(&self, key: &str, content: Bytes) -> Result<Option<String>, BucketError> {
+        self.run("write", key, async {
+            let (path, limit) = (self.path(key)?, time_to_send(content.len()));
+            let put = || within(limit, self.store().put(&path, content.clone().into()));
+            Ok(patiently(self.patience, put).await?.version)
+        })
+        .await
+    }
+
+    /// The whole object, or None if it does not exist. A longer one than `bytes_max` is an error.
+    pub async fn get(&self, key: &str, bytes_max: u64) -> Result<Option<Bytes>, BucketError> {
+        let mut content = Vec::new();
+        let sink = |chunk: &[u8]| {
+            content.extend_from_slice(chunk);
+            Ok(())
+        };
+        let received = self.receive(key, bytes_max, sink);
+        let found = self.run("read", key, received).await?;
+        Ok(found.then(|| content.into()))
+    }
+
+    /// Passes the object to `sink`, each byte once and in order. Returns whether it exists.
+    ///
+    /// It resumes where it broke off, for as long as it makes progress.
+    pub async fn download(
+        &self,
+        key: &str,
+        sink: impl FnMut(&[u8]) -> io::Result<()> + Send,
+    ) -> Result<bool, BucketError> {
+        let received = self.receive(key, u64::MAX, sink);
+        self.run("download", key, received).await
+    }
+
+    async fn receive(
+        &self,
+        key: &str,
+        bytes_max: u64,
+        mut sink: impl FnMut(&[u8]) -> io::Result<()> + Send,
+    ) -> Outcome<bool> {
+        let mut download = Download {
+            path: self.path(key)?,
+            bytes_max,
+            received: 0,
+            first: None,
+        };
+        let (mut backoff, mut limit) = (Backoff::start(), self.patience.min(FIRST_CONTACT));
+        loop {
+            let before = download.received;
+            let Err(error) = download.resume(self.store(), &mut sink).await else {
+                return Ok(true);
+            };
+            let cause = Cause::of(&error);
+            if cause.is_missing_object() && download.received == 0 {
+                return Ok(false);
+            }
+            if cause.is_changed_object() {
+                return Err("the object was replaced during the download".into());
+            }
+            if download.first.is_some() || !cause.is_transport {
+                limit = self.patience;
+            }
+            if download.received > before {
+                backoff = Backoff::start();
+            }
+            backoff.pause(error, limit).await?;
+        }
+    }
+
+    /// The length of the object, or None if it does not exist. The response has no body, so a
+    /// missing bucket looks the same.
+    pub async fn size(&self, key: &str) -> Result<Option<u64>, BucketError> {
+        self.run("read", key, async {
+            unless_missing(self.length(&self.path(key)?).await)
+        })
+        .await
+    }
+
+    async fn length(&self, path: &Key) -> Outcome<u64> {
+        let head = || within(SILENCE_MAX, self.store().head(path));
+        Ok(patiently(self.patience, head).await?.size)
+    }
+
+    /// What `keep` makes of the objects anywhere below `folder` whose keys sort after `after`, in
+    /// any order. `after` is a whole key, like those of the result.
+    pub async fn list<T: Send>(
+        &self,
+        folder: &str,
+        after: Option<&str>,
+        keep: impl Fn(Listed) -> Option<T> + Send + Sync,
+    ) -> Result<Vec<T>, BucketError> {
+        self.run("list", folder, async {
+            let path = self.path(folder)?;
+            let offset = after.map(|key| self.path(key)).transpose()?;
+            let list = || async {
+                let mut objects = match &offset {
+                    Some(offset) => self.store().list_with_offset(Some(&path), offset),
+                    None => self.store().list(Some(&path)),
+                };
+                let mut kept = Vec::new();
+                while let Some(object) = within(SILENCE_MAX, objects.try_next()).await? {
+                    // Some services ignore the offset.
+                    let is_after = |listed: &Listed| after.is_none_or(|key| *listed.key > *key);
+                    kept.extend(self.listed(&object).filter(is_after).and_then(&keep));
+                }
+                Ok(kept)
+            };
+            patiently(self.patience, list).await
+        })
+        .await
+    }
+
+    /// The names of the folders directly in `folder`, and its objects.
+    pub async fn children(&self, folder: &str) -> Result<(Vec<String>, Vec<Listed>), BucketError> {
+        self.run("list", folder, async {
+            let path = self.path(folder)?;
+            let (mut folders, mut objects, mut token) = (Vec::new(), Vec::new(), None);
+            loop {
+                let page = || within(SILENCE_MAX, self.page(&path, token.clone()));
+                let (page, next) = patiently(self.patience, page).await?;
+                let names = page.common_prefixes.iter().filter_map(Key::filename);
+                folders.extend(names.map(str::to_owned));
+                objects.extend(page.objects.iter().filter_map(|object| self.listed(object)));
+                token = next;
+                if token.is_none() {
+                    return Ok((folders, objects));
+                }
+            }
+        })
+        .await
+    }
+
+    /// One page of a folder's children, and the token of the next.
+    async fn page(
+        &self,
+        folder: &Key,
+        page_token: Option<String>,
+    ) -> object_store::Result<(object_store::ListResult, Option<String>)> {
+        let Some(service) = self.service() else {
+            return Ok((self.store().list_with_delimiter(Some(folder)).await?, None));
+        };
+        let prefix = Some(with_final_slash(folder.as_ref())).filter(|text| !text.is_empty());
+        let options = PaginatedListOptions {
+            delimiter: Some("/".into()),
+            page_token,
+            ..PaginatedListOptions::default()
+        };
+        let page = service.list_paginated(prefix.as_deref(), options).await?;
+        let next = page.page_token.filter(|token| !token.is_empty());
+        Ok((page.result, next))
+    }
+
+    /// A missing object is not an error.
+    pub async fn delete(&self, key: &str) -> Result<(), BucketError> {
+        self.run("delete", key, async {
+            let path = self.path(key)?;
+            let delete = || within(SILENCE_MAX, self.store().delete(&path));
+            unless_missing(patiently(self.patience, delete).await).map(drop)
+        })
+        .await
+    }
+
+    /// Begins an object of about this length. Sends no request.
+    pub fn upload(&self, key: &str, bytes_about: u64) -> Upload {
+        Upload::new(self.clone(), key, bytes_about)
+    }
+
+    /// Writes, reads, lists and deletes an object. Returns whether the bucket keeps versions.
+    pub async fn check(&self, key: &str) -> Result<bool, BucketError> {
+        let version = self.write(key, CHECK_CONTENT.into()).await?;
+        let read = match self.get(key, CHECK_CONTENT.len() as u64).await {
+            Ok(content) if content.as_deref() != Some(CHECK_CONTENT) => {
+                let why = "the content differs from what was written";
+                Err(self.error("read", key, &why.into()))
+            }
+            read => read.map(drop),
+        };
+        let listed = self.run("list", key, async {
+            let folder = self.path(key)?.parent();
+            let first = || async {
+                within(SILENCE_MAX, self.store().list(folder.as_ref()).try_next()).await
+            };
+            let first = patiently(self.patience, first).await?;
+            first.map(drop).ok_or("its folder appears empty".into())
+        });
+        let listed = listed.await;
+        read.and(listed).and(self.delete(key).await)?;
+        // While versioning is suspended, the version is "null".
+        Ok(version.is_some_and(|version| version != "null"))
+    }
+
+    fn store(&self) -> &dyn ObjectStore {
+        self.backend.store.as_ref()
+    }
+
+    fn service(&self) -> Option<&Arc<dyn Service>> {
+        Some(&self.backend.remote.as_ref()?.0)
+    }
+
+    fn path(&self, key: &str) -> Outcome<Key> {
+        Key::parse(format!("{}{key}", self.folder)).map_err(|_| {
+            "a key must not have a control character, or a folder that is empty, . or ..".into()
+        })
+    }
+
+    /// None for the empty object with which a console marks this very folder.
+    fn listed(&self, object: &ObjectMeta) -> Option<Listed> {
+        let modified = Timestamp::from_microsecond(object.last_modified.timestamp_micros());
+        let key = object.location.as_ref().strip_prefix(&self.folder)?;
+        Some(Listed {
+            key: key.to_owned(),
+            bytes: object.size,
+            modified: modified.unwrap_or(Timestamp::UNIX_EPOCH),
+        })
+    }
+
+    /// Does the work unless the directory is gone, and explains its failure.
+    async fn run<T>(
+        &self,
+        what: &'static str,
+        key: &str,
+        work: impl Future<Output = Outcome<T>>,
+    ) -> Result<T, BucketError> {
+        // The library would call the directory empty, and make a new one at the next write.
+        if let Some(path) = self.backend.directory.clone() {
+            let look = tokio::task::spawn_blocking(move || require_directory(&path));
+            let found = within(SILENCE_MAX, look).await.and_then(|found| found);
+            found.map_err(|error| self.error(what, key, &error))?;
+        }
+        work.await.map_err(|error| self.error(what, key, &error))
+    }
+
+    fn error(&self, what: &'static str, key: &str, failure: &Failure) -> BucketError {
+        let adviser = self.backend.remote.as_ref().map(|(_, adviser)| adviser);
+        BucketError::new(what, self.uri(key), failure, adviser)
+    }
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Bucket").field(&self.uri("")).finish()
+    }
+}
+
+/// The progress of a download.
+struct Download {
+    path: Key,
+    bytes_max: u64,
+    received: u64,
+    /// The object as it was first seen.
+    first: Option<ObjectMeta>,
+}
+
+impl Download {
+    async fn resume(
+        &mut self,
+        store: &dyn ObjectStore,
+        sink: &mut (impl FnMut(&[u8]) -> io::Result<()> + Send),
+    ) -> Outcome {
+        let first = self.first.as_ref();
+        if first.is_some_and(|first| first.size == self.received) {
+            return Ok(());
+        }
+        let options = GetOptions {
+            if_match: first.and_then(|first| first.e_tag.clone()),
+            range: (self.received > 0).then_some(GetRange::Offset(self.received)),
+            ..GetOptions::default()
+        };
+        let response = within(SILENCE_MAX, store.get_opts(&self.path, options)).await?;
+        let bytes = self.first.get_or_insert_with(|| response.meta.clone()).size;
+        if bytes > self.bytes_max {
+            let bytes_max = self.bytes_max;
+            return Err(TooLarge { bytes, bytes_max }.into());
+        }
+        let mut chunks = response.into_stream();
+        while let Some(chunk) = within(SILENCE_MAX, chunks.try_next()).await? {
+            // Only its text is kept, so that it is never taken for a failure of the bucket.
+            sink(&chunk).map_err(|error| error.to_string())?;
+            self.received += chunk.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+fn unless_missing<T>(outcome: Outcome<T>) -> Outcome<Option<T>> {
+    match outcome {
+        Err(error) if Cause::of(&error).is_missing_object() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn with_final_slash(folder: &str) -> String {
+    match folder.trim_matches('/') {
+        "" => String::new(),
+        folder => format!("{folder}/"),
+    }
+}
+
+fn open_directory(path: &Path) -> Outcome<Backend> {
+    require_directory(path)?;
+    let store = LocalFileSystem::new_with_prefix(path)?
+        .with_fsync(true)
+        .with_automatic_cleanup(true);
+    Ok(Backend {
+        store: Arc::new(store),
+        root: format!("{}/", path.to_string_lossy().trim_end_matches('/')),
+        remote: None,
+        directory: Some(path.to_owned()),
+    })
+}
+
+fn require_directory(path: &Path) -> Outcome {
+    match fs::metadata(path) {
+        Ok(found) if found.is_dir() => Ok(()),
+        Ok(_) => Err("it is a file, not a directory".into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err("the directory does not exist".into())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Makes the directory and its missing parents durably.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|p| !p.exists()).collect();
+    if !missing.is_empty() {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)?;
+    }
+    let mut parents = missing.into_iter().filter_map(Path::parent);
+    parents.try_for_each(|parent| fs::File::open(parent)?.sync_all())
+}

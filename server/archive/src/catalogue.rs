@@ -1,0 +1,406 @@
+//! Loads what an archive holds from its listing and its documents, and sums it up.
+//!
+//! Promises: a damaged document costs only what it describes. Anything of a newer release fails the
+//! whole load, so that nothing is written or deleted on a wrong picture.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+
+use crate::bucket::{Bucket, Listed};
+use crate::documents::{self, ArchiveDocument, BaseDocument, Lineage, TimelineDocument};
+use crate::layout::{self, ARCHIVE_DOCUMENT, Name, Object, SegmentName};
+use crate::report::{Gap, Outcome, Proof, Summary, TimelineSummary};
+use crate::timeline::{Stretch, Timeline};
+use crate::{Error, clock};
+
+const CONCURRENT_READS: usize = 16;
+/// More stray objects than this are not named one by one.
+const STRAYS_MAX: usize = 10;
+/// How long before a base a segment can have ended that the base still needs, as when the two came
+/// from members whose clocks differ.
+const OVERLAP: Duration = Duration::from_mins(2);
+const HOUR: Duration = Duration::from_hours(1);
+
+/// How much of each timeline to load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    Whole,
+    /// This many of the newest bases, and what follows them.
+    Newest(usize),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Catalogue {
+    pub uri: String,
+    /// None if `archive.json` is missing or damaged.
+    pub store: Option<String>,
+    /// In the order in which they began.
+    pub timelines: Vec<Timeline>,
+    /// Problems outside the timelines' own `damage`.
+    problems: Vec<String>,
+}
+
+impl Catalogue {
+    /// A folder without an archive gives a catalogue without timelines.
+    pub async fn load(bucket: &Bucket, depth: Depth) -> Result<Self, Error> {
+        let mut catalogue = Self {
+            uri: bucket.uri(""),
+            ..Self::default()
+        };
+        let names = timeline_names(bucket).await?;
+        match documents::read::<ArchiveDocument>(bucket, ARCHIVE_DOCUMENT).await {
+            Ok(document) => catalogue.store = document.map(|it| it.store),
+            Err(error @ Error::Damaged { .. }) => catalogue.problems.push(error.to_string()),
+            Err(error) => return Err(error),
+        }
+        for name in names {
+            let (timeline, strays) = load_timeline(bucket, name, depth).await?;
+            catalogue.timelines.extend(timeline);
+            let strays = strays.iter().take(STRAYS_MAX).map(|key| bucket.uri(key));
+            let ignored = strays.map(|uri| format!("{uri} is no part of the archive"));
+            catalogue.problems.extend(ignored);
+        }
+        Ok(catalogue)
+    }
+
+    /// One sentence for each damaged or stray object.
+    pub fn problems(&self) -> Vec<String> {
+        let damage = self.timelines.iter().flat_map(|it| &it.damage);
+        let all = damage.map(|(_, problem)| problem).chain(&self.problems);
+        all.cloned().collect()
+    }
+
+    pub fn timeline(&self, name: Name) -> Option<&Timeline> {
+        self.timelines.iter().find(|it| it.name() == name)
+    }
+
+    /// Leaves out the bases and segments that have been deleted.
+    pub fn forget(&mut self, keys: &BTreeSet<String>) {
+        for timeline in &mut self.timelines {
+            let name = timeline.name();
+            let stays = |object: Object| !keys.contains(&object.key(name));
+            timeline.bases.retain(|it| stays(Object::Base(it.name)));
+            timeline.segments.retain(|it| stays(Object::Segment(*it)));
+        }
+    }
+
+    /// The timeline that was written last, of those that `counts`. Times decide, except that a
+    /// timeline loses to its successor, which may have begun because a clock stepped back.
+    pub fn newest(&self, counts: impl Fn(&Timeline) -> bool) -> Option<&Timeline> {
+        let counted = self.timelines.iter().filter(|it| counts(it));
+        let ends: Vec<_> = counted
+            .filter_map(|it| Some((it.end()?.time, it)))
+            .collect();
+        let has_successor = |ended: (Name, Timestamp)| {
+            let mut later = ends.iter();
+            later.any(|(_, it)| it.about.previous == Some(ended))
+        };
+        let open = ends
+            .iter()
+            .filter(|(end, it)| !has_successor((it.name(), *end)));
+        open.max_by_key(|(end, _)| *end).map(|(_, it)| *it)
+    }
+
+    /// The clusters that `cluster` has replaced, directly or through others, and those of `more`.
+    pub fn replaced_by(&self, cluster: &str, more: &[String]) -> BTreeSet<String> {
+        let mut replaced: BTreeSet<String> = more.iter().cloned().collect();
+        for about in self.timelines.iter().rev().map(|it| &it.about) {
+            let own = &about.lineage.cluster_id;
+            if own == cluster || replaced.contains(own) {
+                replaced.extend(about.replaces.iter().cloned());
+            }
+        }
+        replaced.remove(cluster);
+        replaced
+    }
+
+    /// The newest proof with an outcome that `counts`.
+    pub fn last_proof(&self, counts: impl Fn(Outcome) -> bool) -> Option<&Proof> {
+        let proofs = self.timelines.iter().flat_map(|it| &it.proofs);
+        let counted = proofs
+            .map(|(_, it)| &it.proof)
+            .filter(|it| counts(it.outcome));
+        counted.max_by_key(|proof| proof.time)
+    }
+
+    /// What failed a proof does not count as restorable here.
+    pub fn summary(&self, now: Timestamp) -> Summary {
+        let mut summary = Summary {
+            uri: self.uri.clone(),
+            store: self.store.clone().unwrap_or_default(),
+            last_proof: self.last_proof(|_| true).cloned(),
+            problems: self.problems(),
+            ..Summary::default()
+        };
+        let (mut stretches, mut keys) = (Vec::new(), BTreeSet::new());
+        for timeline in &self.timelines {
+            let own = timeline.without_failed().stretches();
+            summary.timelines.push(TimelineSummary {
+                name: timeline.name().to_string(),
+                cluster_id: timeline.about.lineage.cluster_id.clone(),
+                reason: timeline.about.reason.clone(),
+                bases: timeline.bases.len(),
+                intervals: own.iter().map(Stretch::interval).collect(),
+                note: timeline.bases.last().and_then(|base| base.note.clone()),
+            });
+            stretches.extend(own);
+            keys.extend(timeline.bases.iter().flat_map(|base| base.keys.clone()));
+            summary.bytes += timeline.bytes;
+            let silence = timeline.advancing_for(now).as_secs_f64().ceil() as u64;
+            summary.advancing_for_seconds = summary.advancing_for_seconds.max(silence);
+        }
+        match self.latest() {
+            Ok(latest) => {
+                summary.latest = Some(latest.name().to_string());
+                let reached = latest.stretches().pop().map(|last| last.end);
+                let hole = reached.and_then(|reached| latest.hole_after(reached));
+                summary.problems.extend(hole);
+            }
+            Err(error) => summary.problems.push(error.to_string()),
+        }
+        stretches.sort_by_key(|stretch| stretch.start.time);
+        let intervals = || stretches.iter().map(Stretch::interval);
+        summary.restorable_from = intervals().map(|it| it.from).min();
+        summary.restorable_to = intervals().map(|it| it.to).max();
+        summary.gaps = gaps(&stretches);
+        summary.keys = keys.into_iter().collect();
+        summary
+    }
+}
+
+/// The times between stretches. Daily and weekly bases come first, and are meant to stand alone.
+fn gaps(stretches: &[Stretch]) -> Vec<Gap> {
+    let (mut gaps, mut covered) = (Vec::new(), None::<Timestamp>);
+    for stretch in stretches.iter().skip_while(|it| it.start == it.end) {
+        let interval = stretch.interval();
+        if let Some(from) = covered.filter(|covered| *covered < interval.from) {
+            let to = interval.from;
+            gaps.push(Gap { from, to });
+        }
+        covered = covered.max(Some(interval.to));
+    }
+    gaps
+}
+
+pub async fn timeline_names(bucket: &Bucket) -> Result<Vec<Name>, Error> {
+    let (folders, _) = bucket.children("").await?;
+    let mut names: Vec<Name> = folders.iter().filter_map(|it| it.parse().ok()).collect();
+    names.sort();
+    Ok(names)
+}
+
+/// The segments that end between `since` and the hour of `until`, with one request for each hour.
+pub async fn recent_segments(
+    bucket: &Bucket,
+    timeline: Name,
+    since: Timestamp,
+    until: Timestamp,
+) -> Result<Vec<SegmentName>, Error> {
+    let after = layout::log_key_at(timeline, since);
+    let segment = move |listed: Listed| match Object::parse(timeline, &listed.key)? {
+        Object::Segment(segment) => Some(segment),
+        _ => None,
+    };
+    let (mut segments, last) = (Vec::new(), layout::log_folder_at(timeline, until));
+    for hours in 0.. {
+        let folder = layout::log_folder_at(timeline, clock::plus(since, hours * HOUR));
+        segments.extend(bucket.list(&folder, Some(&after), segment).await?);
+        if folder >= last {
+            break;
+        }
+    }
+    Ok(segments)
+}
+
+/// An object's name, or its key if it has none that is ours; its size; and when it was written.
+type Entry = (Result<Object, String>, u64, Timestamp);
+
+async fn list_timeline(bucket: &Bucket, name: Name, depth: Depth) -> Result<Vec<Entry>, Error> {
+    let entry =
+        move |Listed {
+                  key,
+                  bytes,
+                  modified,
+              }| { Some((Object::parse(name, &key).ok_or(key), bytes, modified)) };
+    // Bases first: a base's document is written after the segments that lead to it.
+    let mut entries = bucket.list(&format!("{name}/base"), None, entry).await?;
+    entries.extend(bucket.list(&format!("{name}/proof"), None, entry).await?);
+    let bases = entries.iter().filter_map(|entry| match entry.0 {
+        Ok(Object::Base(base)) => Some(base.time),
+        _ => None,
+    });
+    let since = match depth {
+        Depth::Whole => None,
+        Depth::Newest(count) => bases
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .nth_back(count - 1),
+    };
+    entries.retain(|entry| match entry.0 {
+        Ok(Object::Base(it) | Object::BaseData { name: it, .. } | Object::Proof(it)) => {
+            Some(it.time) >= since
+        }
+        _ => true,
+    });
+    let after = since.map(|since| layout::log_key_at(name, clock::minus(since, OVERLAP)));
+    let log = format!("{name}/log");
+    let mut segments = bucket.list(&log, after.as_deref(), entry).await?;
+    segments.append(&mut entries);
+    Ok(segments)
+}
+
+/// Returns None for a folder with nothing in it, and the keys of stray objects.
+async fn load_timeline(
+    bucket: &Bucket,
+    name: Name,
+    depth: Depth,
+) -> Result<(Option<Timeline>, Vec<String>), Error> {
+    let entries = list_timeline(bucket, name, depth).await?;
+    let mut timeline = Timeline {
+        about: unknown_timeline(name),
+        bases: Vec::new(),
+        segments: Vec::new(),
+        proofs: Vec::new(),
+        leftovers: Vec::new(),
+        damage: Vec::new(),
+        bytes: entries.iter().map(|entry| entry.1).sum(),
+        bytes_since_base: 0,
+        written: entries
+            .iter()
+            .map(|entry| entry.2)
+            .max()
+            .unwrap_or_default(),
+    };
+    let objects = || {
+        entries
+            .iter()
+            .filter_map(|it| Some((*it.0.as_ref().ok()?, it.1)))
+    };
+    let parts: Vec<_> = objects()
+        .filter(|it| !matches!(it.0, Object::Segment(_)))
+        .collect();
+    load_bases(bucket, &mut timeline, &parts).await?;
+    let proofs = parts.iter().filter(|it| matches!(it.0, Object::Proof(_)));
+    for (object, proof) in read_all(bucket, &mut timeline, proofs.map(|it| it.0).collect()).await? {
+        if let Object::Proof(name) = object {
+            timeline.proofs.push((name, proof));
+        }
+    }
+    timeline.proofs.sort_by_key(|(name, _)| *name);
+    let based = timeline.bases.last().map(|base| base.name.time);
+    for (object, bytes) in objects() {
+        if let Object::Segment(segment) = object {
+            timeline.segments.push(segment);
+            timeline.bytes_since_base += if Some(segment.time) > based { bytes } else { 0 };
+        }
+    }
+    timeline.segments.sort_by_key(SegmentName::order);
+    list_the_end_again(bucket, &mut timeline).await?;
+    let about = read_all::<TimelineDocument>(bucket, &mut timeline, vec![Object::Timeline]).await?;
+    match (about.into_iter().next(), timeline.bases.first()) {
+        (Some((_, about)), _) if about.name == name => timeline.about = about,
+        (_, Some(base)) => timeline.about.lineage = base.lineage.clone(),
+        (_, None) if entries.is_empty() => return Ok((None, Vec::new())),
+        (_, None) => {}
+    }
+    let strays = entries.into_iter().filter_map(|entry| entry.0.err());
+    Ok((Some(timeline), strays.collect()))
+}
+
+/// Stands in for a lost `timeline.json`, without which the bases and segments still restore.
+fn unknown_timeline(name: Name) -> TimelineDocument {
+    TimelineDocument {
+        name,
+        lineage: Lineage {
+            cluster_id: "unknown".to_owned(),
+            generation: 0,
+        },
+        release: String::new(),
+        reason: "unknown: its timeline.json is missing or damaged".to_owned(),
+        previous: None,
+        replaces: Vec::new(),
+    }
+}
+
+/// A listing is no snapshot: beside a running archiver it may show a segment without the one
+/// before it. A second look at the same times is complete.
+async fn list_the_end_again(bucket: &Bucket, timeline: &mut Timeline) -> Result<(), Error> {
+    let last = timeline.segments.last().map(|last| last.time);
+    if let Some(last) = last.filter(|_| !timeline.is_whole_at_end()) {
+        let since = clock::minus(last, OVERLAP);
+        let again = recent_segments(bucket, timeline.name(), since, last).await?;
+        let again = again.into_iter().filter(|segment| segment.time <= last);
+        timeline.segments.extend(again);
+        timeline.segments.sort_by_key(SegmentName::order);
+        timeline.segments.dedup();
+    }
+    Ok(())
+}
+
+/// A base counts if its document is intact and its data is listed with the right length.
+async fn load_bases(
+    bucket: &Bucket,
+    timeline: &mut Timeline,
+    parts: &[(Object, u64)],
+) -> Result<(), Error> {
+    let documents = parts.iter().filter(|it| matches!(it.0, Object::Base(_)));
+    let documents = documents.map(|it| it.0).collect();
+    for (object, base) in read_all::<BaseDocument>(bucket, timeline, documents).await? {
+        let (data, bytes) = (base.data(), base.object_bytes);
+        let belongs = (Object::Base(base.name), base.timeline) == (object, timeline.name());
+        let (blamed, why) = match parts.iter().find(|it| it.0 == data).map(|it| it.1) {
+            _ if !belongs => (
+                object,
+                "does not belong here: it is another base's".to_owned(),
+            ),
+            None => (data, "is missing".to_owned()),
+            Some(found) if found == bytes => {
+                timeline.bases.push(base);
+                continue;
+            }
+            Some(found) => {
+                let why = format!("is cut short or replaced: it has {found} bytes, not {bytes}");
+                (data, why)
+            }
+        };
+        let key = blamed.key(timeline.name());
+        let problem = format!("{} {why}", bucket.uri(&key));
+        timeline.damage.push((key, problem));
+        timeline.leftovers.push(object);
+    }
+    timeline.bases.sort_by_key(|base| base.name);
+    let unused = parts.iter().map(|it| it.0).filter(|object| {
+        matches!(object, Object::BaseData { .. })
+            && timeline.bases.iter().all(|base| base.data() != *object)
+    });
+    timeline.leftovers.extend(unused);
+    Ok(())
+}
+
+/// Reads documents. A damaged one is noted in the timeline, and one that retention has deleted
+/// since the listing is left out.
+async fn read_all<T: DeserializeOwned>(
+    bucket: &Bucket,
+    timeline: &mut Timeline,
+    objects: Vec<Object>,
+) -> Result<Vec<(Object, T)>, Error> {
+    let name = timeline.name();
+    let reads = stream::iter(objects)
+        .map(|object| async move { (object, documents::read(bucket, &object.key(name)).await) });
+    let (mut reads, mut found) = (reads.buffered(CONCURRENT_READS), Vec::new());
+    while let Some((object, read)) = reads.next().await {
+        match read {
+            Ok(document) => found.extend(document.map(|document| (object, document))),
+            Err(error @ Error::Damaged { .. }) => {
+                timeline.damage.push((object.key(name), error.to_string()));
+                timeline.leftovers.push(object);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
+}

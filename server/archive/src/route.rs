@@ -1,0 +1,375 @@
+//! Chooses the timeline, the base and the segments that a restore needs, from the listing alone.
+//!
+//! Promises: a point that cannot be reached is refused before anything is downloaded, with its
+//! cause and the nearest points that can. Where two histories fit, the user chooses.
+
+use jiff::Timestamp;
+
+use crate::catalogue::Catalogue;
+use crate::documents::BaseDocument;
+use crate::keys::Keys;
+use crate::layout::{Name, SegmentName, Writer};
+use crate::point::Point;
+use crate::report::Interval;
+use crate::timeline::{Moment, Stretch, Timeline};
+use crate::{Error, clock};
+
+/// What the user asks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Wish {
+    pub point: Point,
+    pub timeline: Option<Name>,
+    pub writer: Option<Writer>,
+}
+
+/// A point with `latest` fixed, so that damage found later cannot move it.
+#[derive(Clone, Copy, Debug)]
+pub enum Goal {
+    Time(Timestamp),
+    Revision(i64),
+    Moment(Moment),
+}
+
+impl Goal {
+    fn is_within(self, Stretch { start, end }: Stretch) -> bool {
+        match self {
+            Self::Time(time) => (start.time..=clock::round_up(end.time)).contains(&time),
+            Self::Revision(it) => (start.position.revision..=end.position.revision).contains(&it),
+            Self::Moment(it) => {
+                it.position.reaches(start.position) && end.position.reaches(it.position)
+            }
+        }
+    }
+
+    fn is_after(self, moment: Moment) -> bool {
+        match self {
+            Self::Time(time) => time >= moment.time,
+            Self::Revision(revision) => revision >= moment.position.revision,
+            Self::Moment(it) => it.time >= moment.time,
+        }
+    }
+}
+
+/// A base, and all segments that follow from it.
+#[derive(Clone, Debug)]
+pub struct Route {
+    pub base: BaseDocument,
+    pub segments: Vec<SegmentName>,
+}
+
+impl Route {
+    /// None unless the segments lead from `base` to `goal`.
+    pub fn from_base(timeline: &Timeline, base: &BaseDocument, goal: Goal) -> Option<Self> {
+        let mut segments = Vec::new();
+        let stretch = timeline.follow(base, |segment| segments.push(*segment));
+        let base = base.clone();
+        goal.is_within(stretch).then_some(Self { base, segments })
+    }
+
+    /// The route from the newest base that `keys` can open.
+    pub fn shortest(timeline: &Timeline, goal: Goal, keys: &Keys) -> Option<Self> {
+        let bases = timeline.bases.iter().rev();
+        let mut usable =
+            bases.filter(|it| goal.is_after(Moment::of(it)) && keys.can_open(&it.keys));
+        usable.find_map(|base| Self::from_base(timeline, base, goal))
+    }
+}
+
+impl Catalogue {
+    /// The timeline that `latest` means.
+    pub fn latest(&self) -> Result<&Timeline, Error> {
+        let has_base = |timeline: &Timeline| {
+            // A damaged base must be reported, not passed over for an older timeline.
+            !timeline.bases.is_empty() || !timeline.damage.is_empty()
+        };
+        let Some(newest) = self.newest(has_base) else {
+            let why = format!("{} has no complete base", self.uri);
+            return Err(Error::Refused(
+                [vec![why], self.problems()].concat().join("; "),
+            ));
+        };
+        let lineage = &newest.about.lineage;
+        let replaced = self.replaced_by(&lineage.cluster_id, &[]);
+        let others = self.timelines.iter().rev().filter(|it| {
+            let other = &it.about.lineage;
+            other != lineage && !it.bases.is_empty() && !replaced.contains(&other.cluster_id)
+        });
+        for other in others {
+            let Some((ours, theirs)) = newest.end().zip(other.end()) else {
+                continue;
+            };
+            let is_predecessor = newest.about.previous == Some((other.name(), theirs.time));
+            // A restored store starts above every earlier revision. One that is below has lost its
+            // data and started empty, and is hardly what a restore is meant to bring back.
+            let why = if theirs.position.revision > ours.position.revision {
+                "the store that wrote last is behind an earlier one, as if it had started empty"
+            } else if theirs.time > newest.name().time && !is_predecessor {
+                "two stores wrote to it at the same time"
+            } else {
+                continue;
+            };
+            return Err(self.ambiguous(why, &[other, newest]));
+        }
+        Ok(newest)
+    }
+
+    /// Returns the part of the archive that a wish concerns, and the goal in it.
+    pub fn aim(&self, wish: Wish) -> Result<(Timeline, Goal), Error> {
+        let named = wish.timeline.map(|name| {
+            let missing =
+                || self.refusal(&format!("has no timeline {name}"), self.timelines.iter());
+            self.timeline(name).ok_or_else(missing)
+        });
+        let goal = match wish.point {
+            Point::Latest => None,
+            Point::Time(time) => Some(Goal::Time(time)),
+            Point::Revision(revision) => Some(Goal::Revision(revision)),
+        };
+        let mut timeline = match (named.transpose()?, goal) {
+            (Some(named), _) => named,
+            (None, None) => self.latest()?,
+            (None, Some(goal)) => self.covering(goal)?,
+        }
+        .clone();
+        let name = timeline.name();
+        if let Some(writer) = wish.writer.filter(|writer| !timeline.keep_writer(*writer)) {
+            let why = format!("writer {writer} wrote nothing to timeline {name}");
+            return Err(Error::Refused(why));
+        }
+        let goal = goal.or_else(|| timeline.end().map(Goal::Moment));
+        let goal = goal.ok_or_else(|| Error::Refused(format!("timeline {name} is empty")))?;
+        Ok((timeline, goal))
+    }
+
+    fn covering(&self, goal: Goal) -> Result<&Timeline, Error> {
+        let covers = |it: &&Timeline| it.stretches().into_iter().any(|it| goal.is_within(it));
+        let found: Vec<_> = self.timelines.iter().filter(covers).collect();
+        match found[..] {
+            [] => Err(self.unreachable(goal, None, &Keys::default(), None)),
+            [ref others @ .., last] => {
+                if others
+                    .iter()
+                    .all(|it| it.about.lineage == last.about.lineage)
+                {
+                    return Ok(last);
+                }
+                Err(self.ambiguous("several histories have that point", &found))
+            }
+        }
+    }
+
+    fn ambiguous(&self, why: &str, timelines: &[&Timeline]) -> Error {
+        self.refusal(
+            &format!("needs a choice, because {why}"),
+            timelines.iter().copied(),
+        )
+    }
+
+    fn refusal<'a>(&self, why: &str, choices: impl Iterator<Item = &'a Timeline>) -> Error {
+        let mut text = format!("{} {why}. Add one of:", self.uri);
+        for timeline in choices {
+            if let Some(end) = timeline.end() {
+                text += &format!(
+                    "\n  --timeline={}    cluster {}, up to revision {} at {}",
+                    timeline.name(),
+                    timeline.about.lineage.cluster_id,
+                    end.position.revision,
+                    clock::round_up(end.time),
+                );
+            }
+        }
+        Error::Refused(text)
+    }
+
+    /// Explains why no route leads to `goal`. `searched` is what is left of the chosen timeline,
+    /// and `found` the damage that made it less.
+    pub fn unreachable(
+        &self,
+        goal: Goal,
+        searched: Option<&Timeline>,
+        keys: &Keys,
+        found: Option<&Error>,
+    ) -> Error {
+        let timelines = || {
+            let all = self.timelines.iter();
+            all.map(|it| searched.filter(|own| own.name() == it.name()).unwrap_or(it))
+        };
+        let locked = searched.filter(|_| found.is_none()).and_then(|timeline| {
+            let mut bases = timeline
+                .bases
+                .iter()
+                .rev()
+                .filter(|it| !keys.can_open(&it.keys));
+            bases.find(|base| Route::from_base(timeline, base, goal).is_some())
+        });
+        if let Some(base) = locked {
+            return self.locked(base, keys);
+        }
+        let mut stretches: Vec<_> = timelines()
+            .flat_map(|it| it.stretches().into_iter().map(move |stretch| (it, stretch)))
+            .collect();
+        stretches.sort_by_key(|(_, stretch)| stretch.end.time);
+        let before = stretches.iter().rfind(|it| goal.is_after(it.1.end));
+        let after = stretches.iter().find(|it| !goal.is_after(it.1.start));
+        let cause = match (found, before, after) {
+            (Some(found), ..) => found.to_string(),
+            (None, Some((timeline, stretch)), after) => timeline
+                .hole_after(stretch.end)
+                .unwrap_or_else(|| match after {
+                    Some((next, _)) if next.name() != timeline.name() => {
+                        format!("it lies in a gap ({})", next.about.reason)
+                    }
+                    Some(_) => "it lies between two bases, without their segments".to_owned(),
+                    None => "it is after the archive's end".to_owned(),
+                }),
+            (None, None, Some(_)) => "it is before the archive's oldest base".to_owned(),
+            (None, None, None) => "no base leads to it".to_owned(),
+        };
+        let point = match goal {
+            Goal::Time(time) => Point::Time(time),
+            Goal::Revision(revision) => Point::Revision(revision),
+            Goal::Moment(_) => Point::Latest,
+        };
+        let causes = [vec![cause], self.problems()].concat().join("; ");
+        let mut text = format!("cannot restore {} to {point}: {causes}.", self.uri);
+        let ends = |it: Interval| (it.to, it.to_revision);
+        let starts = |it: Interval| (it.from, it.from_revision);
+        for (side, nearest) in [
+            ("before", before.map(|it| ends(it.1.interval()))),
+            ("after", after.map(|it| starts(it.1.interval()))),
+        ] {
+            if let Some((time, revision)) = nearest {
+                text +=
+                    &format!("\nThe nearest point {side} it: --at={time} (revision {revision})");
+            }
+        }
+        Error::Refused(text)
+    }
+
+    /// Names the key that a base needs.
+    pub fn locked(&self, base: &BaseDocument, keys: &Keys) -> Error {
+        let given = if keys.encrypts() {
+            "it is encrypted to none of the given keys"
+        } else {
+            "it is encrypted, and no key was given"
+        };
+        let needed = base.keys.join(" or ");
+        Error::Key {
+            uri: format!("base {} of {}", base.name, self.uri),
+            why: format!("{given}; --identity must hold the secret key of {needed}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{catalogue, name, segment, timeline};
+
+    /// The revision of the base that a restore begins with.
+    fn plan(catalogue: &Catalogue, point: Point) -> Result<i64, String> {
+        let (keys, timeline, writer) = (Keys::default(), None, None);
+        let aimed = catalogue.aim(Wish {
+            point,
+            timeline,
+            writer,
+        });
+        let (timeline, goal) = aimed.map_err(|error| error.to_string())?;
+        let route = Route::shortest(&timeline, goal, &keys).map(|it| it.base.position.revision);
+        route.ok_or_else(|| {
+            catalogue
+                .unreachable(goal, Some(&timeline), &keys, None)
+                .to_string()
+        })
+    }
+
+    #[track_caller]
+    fn refused(catalogue: &Catalogue, point: Point, parts: &[&str]) {
+        let error = plan(catalogue, point).unwrap_err();
+        assert!(parts.iter().all(|part| error.contains(part)), "{error}");
+    }
+
+    #[test]
+    fn a_point_outside_the_archive_is_refused_with_the_nearest_ones() {
+        let archive = catalogue([timeline(0, 100, &[10, 50]), timeline(200, 300, &[201])]);
+        let at = |second| Point::Time(name(second).time);
+        for (point, base) in [
+            (at(49), 10),
+            (Point::Revision(50), 50),
+            (Point::Latest, 201),
+        ] {
+            assert_eq!(plan(&archive, point), Ok(base));
+        }
+        refused(
+            &archive,
+            at(9),
+            &["before the archive's oldest", "(revision 10)"],
+        );
+        refused(
+            &archive,
+            at(150),
+            &["gap", "(revision 100)", "(revision 201)"],
+        );
+        refused(
+            &archive,
+            Point::Revision(301),
+            &["after the archive's end", "(revision 300)"],
+        );
+    }
+
+    #[test]
+    fn latest_never_stops_at_a_missing_segment_in_silence() {
+        let mut broken = timeline(0, 100, &[10]);
+        broken.forget(&segment(70, 75, 0).key(name(0)));
+        let parts = ["missing", "revisions 71 to 75", "(revision 70)"];
+        refused(&catalogue([broken]), Point::Latest, &parts);
+    }
+
+    #[test]
+    fn latest_asks_if_the_last_store_started_empty_or_ran_beside_another() {
+        let original = timeline(0, 100, &[10]);
+        let mut emptied = timeline(200, 300, &[201]);
+        emptied.about.lineage.generation = 1;
+        assert_eq!(
+            plan(
+                &catalogue([original.clone(), emptied.clone()]),
+                Point::Latest
+            ),
+            Ok(201)
+        );
+        emptied.segments.clear();
+        emptied.bases[0].position.revision = 1;
+        let choice = format!("--timeline={}", name(0));
+        refused(
+            &catalogue([original.clone(), emptied]),
+            Point::Latest,
+            &["empty", &choice],
+        );
+
+        let mut drill = timeline(50, 150, &[51]);
+        drill.about.lineage.cluster_id = "b".to_owned();
+        let both = catalogue([original.clone(), drill.clone()]);
+        refused(&both, Point::Latest, &["at the same time", &choice]);
+        refused(&both, Point::Time(name(60).time), &["several histories"]);
+        drill.about.replaces = vec![original.about.lineage.cluster_id.clone()];
+        assert_eq!(plan(&catalogue([original, drill]), Point::Latest), Ok(51));
+    }
+
+    #[test]
+    fn a_timeline_from_the_future_loses_to_its_successor() {
+        let (mut successor, future) = (timeline(0, 100, &[10]), timeline(900, 1000, &[901]));
+        successor.about.previous = Some((future.name(), name(1000).time));
+        assert_eq!(plan(&catalogue([successor, future]), Point::Latest), Ok(10));
+    }
+
+    #[test]
+    fn a_base_that_the_keys_cannot_open_names_its_key() {
+        let mut locked = timeline(0, 100, &[10]);
+        locked.bases[0].keys = vec!["age1other".to_owned()];
+        refused(
+            &catalogue([locked]),
+            Point::Latest,
+            &["no key was given", "age1other"],
+        );
+    }
+}
