@@ -33,6 +33,7 @@ use tower::service_fn;
 
 use crate::net::url::Url;
 use crate::peer::{Dial, channel};
+use crate::progress::Progress;
 use crate::tls::{Tls, TlsError};
 
 /// By default etcd disconnects a client that pings more often than every five seconds.
@@ -282,9 +283,13 @@ impl Connection {
             .mode(SNAPSHOT_MODE)
             .open(path)
             .with_context(failed("open"))?;
-        let mut version = String::new();
+        let (mut version, mut received) = (String::new(), 0);
+        let progress = Progress::bytes("downloading", None);
         while let Some(chunk) = chunks.message().await.map_err(status)? {
             file.write_all(&chunk.blob).with_context(failed("write"))?;
+            received += chunk.blob.len() as u64;
+            progress.set_total(received.saturating_add(chunk.remaining_bytes));
+            progress.advance(chunk.blob.len() as u64);
             version = chunk.version;
         }
         file.sync_all().with_context(failed("sync"))?;

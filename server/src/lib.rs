@@ -32,6 +32,7 @@ pub mod net;
 mod node;
 mod offline;
 pub mod peer;
+mod progress;
 pub mod raft;
 pub mod replica;
 pub mod rpc;

@@ -30,6 +30,7 @@ use crate::offline::replay::Replay;
 use crate::offline::staging::{self, Staging};
 use crate::offline::target::Target;
 use crate::offline::{check, database, snapshot_file};
+use crate::progress::Progress;
 use crate::raft::entry::command_of;
 
 /// The position of the exported state in the new cluster's log.
@@ -98,6 +99,7 @@ fn snapshot_of(
     let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
     if facts.log.is_some() {
         let replay = Replay::new(&store)?;
+        let progress = Progress::items("replaying", "log entries", None);
         dump::entries(&wal_dir, &mut |entry| {
             // An entry of an earlier term was replaced by an installed snapshot.
             if entry.position > last {
@@ -111,6 +113,7 @@ fn snapshot_of(
                 if let Some(command) = command_of(&entry)? {
                     replay.apply(&command.0);
                 }
+                progress.advance(1);
             }
             Ok(())
         })?;
@@ -127,8 +130,10 @@ fn snapshot_of(
     let mut stream = store
         .snapshot(&|| true)?
         .expect("the snapshot is never cancelled");
+    let progress = Progress::bytes("reading", Some(stream.size()));
     while let Some(chunk) = stream.next_chunk(CHUNK_BYTES)? {
         file.write_all(&chunk).with_context(failed)?;
+        progress.advance(chunk.len() as u64);
     }
     drop(stream);
     store.close()?;
@@ -146,6 +151,7 @@ fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(u3
     let mut out = FileWriter::create(path)?;
     let compact_revision = snapshot_file::compact_revision_of(source)?;
     let mut checksum = 0;
+    let progress = Progress::bytes("exporting", Some(source.size()));
     for (name, mut entries) in buckets {
         if name == etcd::META {
             entries.retain(|(key, _)| key != meta_key::STORAGE_VERSION);
@@ -171,6 +177,7 @@ fn write_database(source: &BoltFile, path: &Path, target: &Target) -> Result<(u3
                     let content = if name == etcd::LEASE { &key } else { &value };
                     checksum = crc32c::crc32c_append(checksum, content);
                 }
+                progress.advance((key.len() + value.len()) as u64);
                 out.entry(key, value)?;
             }
         }

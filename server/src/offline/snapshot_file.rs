@@ -11,6 +11,8 @@ use ballast_storage::bolt::etcd::{self, MetaEntry};
 use ballast_storage::bolt::{self, BoltFile, Trailer};
 use ballast_storage::{Revision, StorageError};
 
+use crate::progress::Progress;
+
 /// Each packing with the offset and the bytes of its mark. A snapshot begins with eight zeros, and
 /// its first page is empty after byte 80.
 const MARKS: [(&str, usize, &[u8]); 7] = [
@@ -86,7 +88,7 @@ pub(crate) fn compact_revision_of(file: &BoltFile) -> anyhow::Result<i64> {
 
 /// Verifies the SHA-256 hash at the end of the file.
 pub(crate) fn check_hash(file: &Path) -> Result<(), FileError> {
-    match bolt::verify_trailer(file)? {
+    match trailer(file)? {
         Trailer::Good => Ok(()),
         Trailer::Missing => Err(FileError::MissingHash),
         Trailer::Bad { expected, got } => Err(FileError::WrongHash {
@@ -94,6 +96,17 @@ pub(crate) fn check_hash(file: &Path) -> Result<(), FileError> {
             got: hex::encode(got),
         }),
     }
+}
+
+/// Reads the whole file, and compares it with its hash if it has one.
+pub(crate) fn trailer(file: &Path) -> Result<Trailer, StorageError> {
+    let progress = Progress::bytes("checking the hash", length_of(file));
+    bolt::verify_trailer_with_progress(file, &mut |bytes| progress.advance(bytes))
+}
+
+/// None if the file cannot be read, which the attempt to read it reports.
+pub(crate) fn length_of(file: &Path) -> Option<u64> {
+    file.metadata().ok().map(|found| found.len())
 }
 
 /// Refuses a file that was compressed or archived. A file that cannot be read passes: the caller's

@@ -4,15 +4,18 @@
 //! command removes what it staged, and two commands cannot stage in one data directory.
 
 use std::fs::{self, File, TryLockError};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_storage::dirs;
 
 use crate::data_dir::{self, DIR_MODE, RESTORING};
+use crate::progress::Progress;
 
 const LOCK: &str = "lock";
 const SCRATCH: &str = "scratch";
+const COPY_STEP_BYTES: u64 = 16 << 20;
 
 pub(crate) fn check_free(data_dir: &Path) -> Result<()> {
     ensure!(
@@ -132,9 +135,7 @@ pub(crate) fn parent(path: &Path) -> &Path {
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     let failed = || format!("copy {} to {}", from.display(), to.display());
     if !from.is_dir() {
-        let copied =
-            File::open(from).and_then(|mut from| std::io::copy(&mut from, &mut File::create(to)?));
-        return copied.map(drop).with_context(failed);
+        return copy_file(from, to).with_context(failed);
     }
     fs::create_dir(to).with_context(failed)?;
     for entry in fs::read_dir(from).with_context(failed)? {
@@ -144,10 +145,19 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    let (from, mut to) = (File::open(from)?, File::create(to)?);
+    let progress = Progress::bytes("copying", Some(from.metadata()?.len()));
+    while let bytes @ 1.. = io::copy(&mut (&from).take(COPY_STEP_BYTES), &mut to)? {
+        progress.advance(bytes);
+    }
+    Ok(())
+}
+
 fn remove(path: &Path) -> Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         _ => fs::remove_file(path),
     };
     removed.with_context(|| format!("remove {}", path.display()))

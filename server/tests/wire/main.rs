@@ -30,6 +30,7 @@ mod memory;
 mod observe;
 mod offline;
 mod process;
+mod progress;
 mod quota;
 mod security;
 mod spans;

@@ -9,7 +9,8 @@ use ballast_storage::check::Problems;
 use clap::ValueEnum;
 
 use crate::cli::output::human_bytes;
-use crate::offline::snapshot_file::{FileError, refuse_packed};
+use crate::offline::snapshot_file::{FileError, length_of, refuse_packed, trailer};
+use crate::progress::Progress;
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct StatusArgs {
@@ -111,7 +112,12 @@ fn table(cells: &[String; 5]) -> String {
 pub(super) fn run_verify(args: &Verify) -> Result<String> {
     refuse_packed(&args.file)?;
     let mut problems = Problems::default();
-    let verified = match bolt::verify(&args.file, &mut problems) {
+    let verified = trailer(&args.file).and_then(|trailer| {
+        let progress = Progress::bytes("verifying", length_of(&args.file));
+        let advance = &mut |bytes| progress.advance(bytes);
+        bolt::verify_with_progress(&args.file, &trailer, &mut problems, advance)
+    });
+    let verified = match verified {
         Ok(verified) => Some(verified),
         Err(error @ StorageError::Io { .. }) if problems.is_empty() => bail!(error),
         Err(error) => {

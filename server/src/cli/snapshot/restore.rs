@@ -6,11 +6,12 @@ use anyhow::{Result, anyhow, bail};
 use ballast_api::MemberId;
 use ballast_storage::backend::EngineKind;
 use ballast_storage::bolt::BoltFile;
-use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore};
+use ballast_storage::mvcc::{RestoreOptions, RestoreReport, restore_with_progress};
 
 use crate::cli::args::{BadArgs, TargetArgs, storage_engine};
 use crate::offline::snapshot_file::{FileError, check_hash, open_complete, refuse_packed};
 use crate::offline::staging::{Staging, check_free};
+use crate::progress::Progress;
 
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
@@ -82,8 +83,11 @@ pub(super) fn run_restore(args: &Restore) -> Result<String> {
         "restoring snapshot"
     );
     let staging = Staging::temporary(data_dir)?;
-    let report = restore(&file, &staging.join("db"), &options)?;
+    let progress = Progress::bytes("restoring", Some(file.size()));
+    let advance = &mut |bytes| progress.advance(bytes);
+    let report = restore_with_progress(&file, &staging.join("db"), &options, advance)?;
     staging.publish()?;
+    drop(progress);
     tracing::info!(
         path = %args.file.display(),
         data_dir = %data_dir.display(),

@@ -22,6 +22,7 @@ use super::old_state::OldState;
 use crate::migrate::etcd_snap;
 use crate::migrate::etcd_wal::{Logged, Tail};
 use crate::offline::replay::Replay;
+use crate::progress::Progress;
 use crate::raft::entry::decode_command;
 
 /// etcd's default `--bcrypt-cost`.
@@ -57,13 +58,16 @@ pub(super) fn load(dir: &Path, wal_dir: Option<&Path>, import: &mut Import) -> R
     );
     let store = import.load(&database)?;
     let replay = Replay::new(&store)?;
+    let progress = Progress::items("replaying", "log entries", Some(tail.len() as u64));
     tail.replay(|index, logged| {
+        progress.advance(1);
         logged.change(&mut members);
         if let Logged::V3(command) = logged {
             replay.apply(&translate(command).with_context(|| format!("log entry {index}"))?);
         }
         Ok(())
     })?;
+    drop(progress);
 
     let (entries, term, index) = (tail.len(), tail.last.term, tail.last.index);
     import.notes.push(format!(

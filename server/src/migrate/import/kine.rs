@@ -31,6 +31,7 @@ use rustix::process::{FlockType, fcntl_getlk};
 
 use super::Import;
 use crate::offline::staging;
+use crate::progress::Progress;
 
 const COMPACT_KEY: &str = "compact_rev_key";
 const API_SERVER_COMPACT_KEY: &str = "compact_rev_key_apiserver";
@@ -40,6 +41,7 @@ const ROWS: &str = "
     SELECT id, CAST(name AS BLOB), created, deleted, create_revision, prev_revision, lease,
         CAST(value AS BLOB)
     FROM kine ORDER BY id";
+const COUNT: &str = "SELECT COUNT(*) FROM kine";
 /// The highest ID ever used, whose row a compaction may have deleted.
 const LAST_ID: &str = "SELECT COALESCE(MAX(seq), 0) FROM sqlite_sequence WHERE name = 'kine'";
 
@@ -60,11 +62,15 @@ pub(super) fn load(source: &Path, import: &mut Import) -> Result<Arc<Store>> {
         compact_revision: 1,
     };
     let mut query = database.prepare(ROWS).context("not a database of kine")?;
+    let count: i64 = database.query_row(COUNT, [], |row| row.get(0))?;
+    let progress = Progress::items("reading", "rows", Some(count as u64));
     let mut rows = query.query([])?;
     while let Some(row) = rows.next()? {
         let id = row.get(0)?;
         history.add(id, row).with_context(|| format!("row {id}"))?;
+        progress.advance(1);
     }
+    drop(progress);
     history.skip_to(database.query_row(LAST_ID, [], |row| row.get(0))?);
 
     let ttls: BTreeSet<i64> = history.live.values().map(|key| key.ttl).collect();

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use ballast_api::MemberId;
 use ballast_api::etcdserverpb::AlarmMember;
 use ballast_storage::bolt::BoltFile;
-use ballast_storage::mvcc::{RestoreOptions, Store, restore};
+use ballast_storage::mvcc::{RestoreOptions, Store, restore_with_progress};
 use ballast_storage::schema::Table;
 use bytes::Bytes;
 use prost::Message as _;
@@ -25,6 +25,7 @@ use super::is_data_dir;
 use crate::offline::staging::Staging;
 use crate::offline::target::Target;
 use crate::offline::{database, snapshot_file};
+use crate::progress::Progress;
 
 /// Returns a report for the user. `wal_dir` is etcd's, if that is outside `source`.
 pub(crate) fn import(
@@ -71,7 +72,9 @@ impl Import {
     /// Builds the database from one of etcd's, and opens it.
     fn load(&mut self, file: &BoltFile) -> Result<Arc<Store>> {
         let dir = self.staging.join("db");
-        let report = restore(file, &dir, &self.options)?;
+        let progress = Progress::bytes("importing", Some(file.size()));
+        let advance = &mut |bytes| progress.advance(bytes);
+        let report = restore_with_progress(file, &dir, &self.options, advance)?;
         let unknown = report.unknown.iter();
         self.notes
             .extend(unknown.map(|name| format!("not imported, unknown: {name}")));

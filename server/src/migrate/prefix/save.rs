@@ -23,6 +23,7 @@ use tonic::Code;
 use super::range_of;
 use crate::client::{ClientError, Connection};
 use crate::offline::staging::parent;
+use crate::progress::Progress;
 
 const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 2048;
@@ -37,11 +38,14 @@ pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
         limit: FIRST_PAGE_KEYS,
         ..range_of(prefix)
     };
+    let progress = Progress::items("downloading", "keys", None);
     loop {
         let mut page = read_page(member, &mut request).await?;
         if request.revision == 0 {
             request.revision = page.header.unwrap_or_default().revision;
+            progress.set_total(page.count as u64);
         }
+        progress.advance(page.kvs.len() as u64);
         for kv in &mut page.kvs {
             // kine counts no versions, and version 0 would mean that the key does not exist.
             if kv.version == 0 {

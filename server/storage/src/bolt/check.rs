@@ -14,6 +14,11 @@ const NESTING_MAX: usize = 32;
 
 /// Walks every bucket and accounts for every page. Returns the first problem found.
 pub fn check(file: &BoltFile) -> Result<(), StorageError> {
+    check_and_measure(file).map(drop)
+}
+
+/// Like [`check`], and returns the bytes of all keys and values.
+fn check_and_measure(file: &BoltFile) -> Result<u64, StorageError> {
     let seen = RefCell::new(PageSet::default());
     let mut free = PageSet::default();
     let freelist = file.freelist()?;
@@ -27,7 +32,7 @@ pub fn check(file: &BoltFile) -> Result<(), StorageError> {
             }
         }
     }
-    check_bucket(file, &file.root(), &seen, 0)?;
+    let bytes = check_bucket(file, &file.root(), &seen, 0)?;
     // Without a free list, every unreachable page is free.
     let has_freelist = freelist.is_some();
     for page in 2..file.high_water() {
@@ -42,7 +47,7 @@ pub fn check(file: &BoltFile) -> Result<(), StorageError> {
             _ => {}
         }
     }
-    Ok(())
+    Ok(bytes)
 }
 
 fn check_bucket(
@@ -50,18 +55,37 @@ fn check_bucket(
     bucket: &Bucket,
     seen: &RefCell<PageSet>,
     depth: usize,
-) -> Result<(), StorageError> {
+) -> Result<u64, StorageError> {
     if depth == NESTING_MAX {
         return Err(file.damaged(0, "buckets nested too deeply"));
     }
     let mut cursor = file.tracking_cursor(bucket, seen);
-    while let Some((_, value)) = cursor.next()? {
-        if let Value::Bucket(inner) = value {
-            if bucket.root_page().is_none() {
+    let mut bytes = 0;
+    while let Some((key, value)) = cursor.next()? {
+        bytes += match value {
+            Value::Bytes(value) => (key.len() + value.len()) as u64,
+            Value::Bucket(_) if bucket.root_page().is_none() => {
                 return Err(file.damaged(0, "a bucket within an inline bucket"));
             }
-            check_bucket(file, &inner, seen, depth + 1)?;
-        }
+            Value::Bucket(inner) => check_bucket(file, &inner, seen, depth + 1)?,
+        };
     }
-    Ok(())
+    Ok(bytes)
+}
+
+/// Converts an entry to its share of the file's size, for reports of progress. Most of a file can
+/// be free pages, so the entries' own sizes would not add up to it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share(f64);
+
+impl Share {
+    /// Does all that [`check`] does.
+    pub(crate) fn after_check(file: &BoltFile) -> Result<Self, StorageError> {
+        let bytes = check_and_measure(file)?.max(1);
+        Ok(Self(file.size() as f64 / bytes as f64))
+    }
+
+    pub(crate) fn of(self, key: &[u8], value: &[u8]) -> u64 {
+        ((key.len() + value.len()) as f64 * self.0) as u64
+    }
 }

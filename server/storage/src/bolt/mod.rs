@@ -32,8 +32,8 @@ pub use check::check;
 pub use create::{FileWriter, KeysSnapshot};
 pub use read::{BoltFile, Bucket, Cursor, Value};
 pub use receive::{PageReceiver, StreamedLeaves};
-pub use status::{SnapshotStatus, Trailer, status, verify_trailer};
-pub use verify::{Verified, verify};
+pub use status::{SnapshotStatus, Trailer, status, verify_trailer, verify_trailer_with_progress};
+pub use verify::{Verified, verify, verify_with_progress};
 pub use write::{META_PAGES, Plan, Planner, WriteError, Writer};
 
 /// The page size of written files. The reader takes the page size from the meta page.

@@ -100,6 +100,14 @@ pub enum Trailer {
 
 /// Reads the whole file and compares the hash at its end, if there is one.
 pub fn verify_trailer(path: &Path) -> Result<Trailer, StorageError> {
+    verify_trailer_with_progress(path, &mut |_| ())
+}
+
+/// Like [`verify_trailer`], and passes the size of each piece that it has read to `advance`.
+pub fn verify_trailer_with_progress(
+    path: &Path,
+    advance: &mut dyn FnMut(u64),
+) -> Result<Trailer, StorageError> {
     let io = |source| StorageError::io("read", path, source);
     let mut file = File::open(path).map_err(|source| StorageError::io("open", path, source))?;
     let len = file.metadata().map_err(io)?.len();
@@ -114,6 +122,7 @@ pub fn verify_trailer(path: &Path) -> Result<Trailer, StorageError> {
         file.read_exact(&mut buffer[..bytes]).map_err(io)?;
         hasher.update(&buffer[..bytes]);
         left -= bytes as u64;
+        advance(bytes as u64);
     }
     let mut expected = [0; 32];
     file.read_exact(&mut expected).map_err(io)?;

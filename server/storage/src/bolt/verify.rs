@@ -15,8 +15,9 @@ use ballast_api::leasepb::Lease;
 use bytes::Bytes;
 use prost::Message;
 
+use super::check::Share;
 use super::etcd::{self, MetaEntry};
-use super::{BoltFile, Trailer, check, verify_trailer};
+use super::{BoltFile, Trailer, verify_trailer};
 use crate::check::Problems;
 use crate::error::StorageError;
 use crate::history::History;
@@ -36,22 +37,33 @@ pub struct Verified {
 
 /// Reads the whole file. Unreadable pages are an error; invalid records are added to `problems`.
 pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageError> {
+    verify_with_progress(path, &verify_trailer(path)?, problems, &mut |_| ())
+}
+
+/// The rest of [`verify`], once the file's `trailer` is known. `advance` gets each record's share
+/// of the file's size.
+pub fn verify_with_progress(
+    path: &Path,
+    trailer: &Trailer,
+    problems: &mut Problems,
+    advance: &mut dyn FnMut(u64),
+) -> Result<Verified, StorageError> {
     let mut out = Verified {
         compact_revision: -1,
         ..Verified::default()
     };
     let place = path.display();
-    match verify_trailer(path)? {
+    match trailer {
         Trailer::Good => out.hashed = true,
         Trailer::Missing => {}
         Trailer::Bad { expected, got } => problems.add(format!(
             "{place}: expected sha256 {}, got {}",
-            hex(&expected),
-            hex(&got)
+            hex(expected),
+            hex(got)
         )),
     }
     let file = BoltFile::open(path)?;
-    check(&file)?;
+    let share = Share::after_check(&file)?;
     let mut report = |record: &str, what: &str| problems.add(format!("{place}: {record}: {what}"));
     for name in [etcd::KEY, etcd::META] {
         if file.bucket(name.as_bytes())?.is_none() {
@@ -88,6 +100,7 @@ pub fn verify(path: &Path, problems: &mut Problems) -> Result<Verified, StorageE
     })?;
     let mut history = History::new(out.compact_revision);
     each(&file, etcd::KEY, &mut |key, value| {
+        advance(share.of(key, &value));
         if let Err(what) = history.record(key, &value) {
             report(&record(etcd::KEY, key), &what);
         }

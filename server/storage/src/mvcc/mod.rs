@@ -35,7 +35,7 @@ mod write;
 pub use crate::schema::FORMAT_VERSION;
 pub use cursor::{Cursor, DATA_TABLES, Pin, Row};
 pub use pages::{PageStream, Pages};
-pub use restore::{RestoreOptions, RestoreReport, restore};
+pub use restore::{RestoreOptions, RestoreReport, restore, restore_with_progress};
 pub use snapshot::SnapshotStream;
 pub use store::{
     Committed, Compaction, DefragPhase, DefragProgress, DefragReport, Event, EventKind, HashKv,

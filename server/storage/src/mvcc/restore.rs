@@ -25,6 +25,7 @@ use prost::Message;
 
 use crate::backend::current::{self, Name};
 use crate::backend::{Batch, Engine, EngineKind, contents};
+use crate::bolt::check::Share;
 use crate::bolt::etcd::{self, MetaEntry};
 use crate::bolt::{BoltFile, Bucket, StreamedLeaves, Value, check};
 use crate::error::StorageError;
@@ -77,7 +78,17 @@ pub fn restore(
     dir: &Path,
     options: &RestoreOptions,
 ) -> Result<RestoreReport, StorageError> {
-    check(file)?;
+    restore_with_progress(file, dir, options, &mut |_| ())
+}
+
+/// Like [`restore`]. For each record that is loaded, `advance` gets its share of the file's size.
+pub fn restore_with_progress(
+    file: &BoltFile,
+    dir: &Path,
+    options: &RestoreOptions,
+    advance: &mut dyn FnMut(u64),
+) -> Result<RestoreReport, StorageError> {
+    let share = Share::after_check(file)?;
     check_buckets(file)?;
     crate::dirs::make(dir, 0o700)?;
     if let current::Found::Database(_) = current::recover(dir)? {
@@ -90,7 +101,7 @@ pub fn restore(
     let database = name.unpublished_path(dir);
     let loader = BulkLoader::open(name.kind, &database, BATCH_BYTES)?;
     let mut restore = Restore::new(file, loader, options);
-    restore.buckets()?;
+    restore.buckets(&mut |key, value| advance(share.of(key, value)))?;
     let report = restore.finish(Vec::new())?;
     index_file::rename(&database, &name.path(dir));
     current::publish(dir, name)?.finish()?;
@@ -196,7 +207,7 @@ pub(super) fn complete_install(
     let mut restore = Restore::new(file, loader, &options);
     restore.keeps_members = true;
     restore.streamed = Some(streamed).filter(|streamed| streamed.count > 0);
-    restore.buckets()?;
+    restore.buckets(&mut |_, _| ())?;
     restore.finish(more)
 }
 
@@ -211,6 +222,9 @@ fn check_buckets(file: &BoltFile) -> Result<(), StorageError> {
     }
     Ok(())
 }
+
+/// Is told the key and the value of each record that is loaded.
+type OnRecord<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
 struct Restore<'a> {
     file: &'a BoltFile,
@@ -239,19 +253,24 @@ impl<'a> Restore<'a> {
         }
     }
 
-    fn buckets(&mut self) -> Result<(), StorageError> {
+    fn buckets(&mut self, on_record: OnRecord<'_>) -> Result<(), StorageError> {
         let mut buckets = self.file.cursor(&self.file.root());
         while let Some((name, value)) = buckets.next()? {
             let Value::Bucket(bucket) = value else {
                 self.unknown(name.escape_ascii().to_string())?;
                 continue;
             };
-            self.bucket(&name, &bucket)?;
+            self.bucket(&name, &bucket, on_record)?;
         }
         Ok(())
     }
 
-    fn bucket(&mut self, name: &Bytes, bucket: &Bucket) -> Result<(), StorageError> {
+    fn bucket(
+        &mut self,
+        name: &Bytes,
+        bucket: &Bucket,
+        on_record: OnRecord<'_>,
+    ) -> Result<(), StorageError> {
         if name == etcd::MEMBERS || name == etcd::MEMBERS_REMOVED {
             return if self.keeps_members {
                 self.members(name, bucket)
@@ -281,7 +300,10 @@ impl<'a> Restore<'a> {
                 continue;
             };
             match table {
-                Some(Table::Key) => self.loader.record(self.file.path(), &key, value)?,
+                Some(Table::Key) => {
+                    on_record(&key, &value);
+                    self.loader.record(self.file.path(), &key, value)?;
+                }
                 Some(Table::Alarm) if !self.keeps_members => self.alarm(&key, value)?,
                 Some(Table::Auth) if etcd::enables_auth(name, &key, &value) => {
                     self.report.auth_enabled = !self.options.disable_auth;
