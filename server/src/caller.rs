@@ -132,7 +132,10 @@ impl Scope {
                 | "/etcdserverpb.Maintenance/Hash"
                 | "/etcdserverpb.Maintenance/HashKV"
                 | "/etcdserverpb.Maintenance/MoveLeader" => self == Self::Maintenance,
-                "/etcdserverpb.Maintenance/Snapshot" => self == Self::Backup,
+                "/ballast.v1.Archive/Base"
+                | "/ballast.v1.Archive/Follow"
+                | "/ballast.v1.Archive/Witness"
+                | "/etcdserverpb.Maintenance/Snapshot" => self == Self::Backup,
                 _ => false,
             }
     }

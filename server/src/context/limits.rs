@@ -14,6 +14,8 @@ use crate::config::client_share::ClientShare;
 const FULL_SCANS_MAX: usize = 8;
 /// Concurrent large ranges per core. More would only compete for the core.
 const LARGE_RANGES_PER_CORE: usize = 4;
+/// Archivers that follow one member. Each holds a chunk, and the rows that changed in a second.
+const FOLLOWERS_MAX: usize = 16;
 
 /// Bounds on requests, from the flags.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +62,25 @@ impl FullScanLimit {
     pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Error> {
         let permit = Arc::clone(&self.0).acquire_owned().await;
         permit.map_err(|_| Error::Stopped)
+    }
+}
+
+/// Limits the open streams of `Archive/Follow`. They last, so one more is refused, not queued.
+#[derive(Debug)]
+pub struct FollowerLimit(Arc<Semaphore>);
+
+impl Default for FollowerLimit {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(FOLLOWERS_MAX)))
+    }
+}
+
+impl FollowerLimit {
+    pub fn admit(&self) -> Result<OwnedSemaphorePermit, Status> {
+        Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
+            let text = format!("ballast: {FOLLOWERS_MAX} archivers follow this member already");
+            Status::resource_exhausted(text)
+        })
     }
 }
 

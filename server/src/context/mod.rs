@@ -11,6 +11,7 @@ mod limits;
 pub(crate) mod propose;
 pub(crate) mod read;
 mod request_ids;
+pub(crate) mod samples;
 pub(crate) mod status;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::config::options::WatchConfig;
 use crate::context::budget::Budget;
 use crate::context::fair_share::FairShares;
 use crate::context::header::Headers;
+use crate::context::samples::Samples;
 use crate::defrag::Defragmenter;
 use crate::insight::Insight;
 use crate::lease::Lessor;
@@ -37,7 +39,7 @@ use crate::tls::Tls;
 use crate::watch::Hub;
 pub use authorize::AuthSettings;
 pub use data_limit::DataLimit;
-pub use limits::{FullScanLimit, LargeRangeLimit, Limits, MemberRules};
+pub use limits::{FollowerLimit, FullScanLimit, LargeRangeLimit, Limits, MemberRules};
 pub use request_ids::RequestIds;
 
 /// The state that all services and jobs share.
@@ -63,6 +65,8 @@ pub struct Context {
     pub large_ranges: LargeRangeLimit,
     pub defragmenter: Arc<Defragmenter>,
     pub full_scans: FullScanLimit,
+    pub followers: FollowerLimit,
+    pub(crate) samples: Samples,
     fair_shares: Option<Arc<FairShares>>,
     /// None in the simulation.
     pub client_tls: Option<Arc<Tls>>,
@@ -102,6 +106,8 @@ impl Context {
             data_limit: DataLimit::default(),
             large_ranges: LargeRangeLimit::default(),
             full_scans: FullScanLimit::default(),
+            followers: FollowerLimit::default(),
+            samples: Samples::default(),
             fair_shares: limits
                 .client_share
                 .map(|config| FairShares::new(config, limits.request_timeout)),

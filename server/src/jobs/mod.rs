@@ -6,3 +6,4 @@ pub(crate) mod cluster_version;
 pub(crate) mod corruption_check;
 pub(crate) mod lease_expiry;
 pub mod membership;
+pub(crate) mod sampling;

@@ -64,7 +64,7 @@ const HANDLING_BUCKETS: [f64; 11] = [
 ];
 
 /// Services and their methods. A method is unary unless it is listed in [`STREAMS`].
-const SERVICES: [(&str, &[&str]); 10] = [
+const SERVICES: [(&str, &[&str]); 11] = [
     (
         "etcdserverpb.KV",
         &[
@@ -142,10 +142,13 @@ const SERVICES: [(&str, &[&str]); 10] = [
         "ballast.v1.Insight",
         &["Usage", "Writers", "Changes", "DefragmentStatus"],
     ),
+    ("ballast.v1.Archive", &["Follow", "Base", "Witness"]),
 ];
 
-const STREAMS: [(&str, Kind); 6] = [
+const STREAMS: [(&str, Kind); 8] = [
+    ("Base", Kind::ServerStream),
     ("Changes", Kind::ServerStream),
+    ("Follow", Kind::ServerStream),
     ("RangeStream", Kind::ServerStream),
     ("LeaseKeepAlive", Kind::BidiStream),
     ("Observe", Kind::ServerStream),

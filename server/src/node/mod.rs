@@ -213,6 +213,10 @@ impl Node {
             Arc::clone(context),
             self.serving.stop.clone(),
         ));
+        self.serving.tasks.spawn(jobs::sampling::run(
+            Arc::clone(context),
+            self.serving.stop.clone(),
+        ));
         self.serving.tasks.spawn(cluster_version::run(
             Arc::clone(context),
             config.downgrade_check_interval,

@@ -9,6 +9,7 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc.
 
+pub(crate) mod archive;
 pub(crate) mod auth;
 pub(crate) mod cluster;
 mod insight;

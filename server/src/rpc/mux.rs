@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::ballast::v1::archive_server::ArchiveServer;
 use ballast_api::ballast::v1::insight_server::InsightServer;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb::auth_server::AuthServer;
@@ -20,6 +21,7 @@ use tonic::body::Body;
 use tonic_health::pb::health_server::HealthServer;
 use tower::Service;
 
+use super::archive::ArchiveService;
 use super::auth::AuthService;
 use super::cluster::ClusterService;
 use super::insight::InsightService;
@@ -65,6 +67,7 @@ pub(crate) struct Mux {
     auth: AuthServer<AuthService>,
     health: HealthServer<tonic_health::server::HealthService>,
     insight: InsightServer<InsightService>,
+    archive: ArchiveServer<ArchiveService>,
     leadership: watch::Receiver<RaftStatus>,
     context: Arc<Context>,
     message_bytes_max: usize,
@@ -91,6 +94,7 @@ impl Mux {
                 tonic_health::server::HealthReporter::new(),
             )),
             insight: InsightServer::new(InsightService { context: share() }),
+            archive: ArchiveServer::new(ArchiveService { context: share() }),
             leadership: context.raft.changes(),
             context: share(),
             message_bytes_max: context.limits.request_bytes_max + GRPC_OVERHEAD_BYTES,
@@ -189,6 +193,7 @@ impl Mux {
             "etcdserverpb.Auth" => self.auth.clone().call(request),
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "ballast.v1.Insight" => self.insight.clone().call(request),
+            "ballast.v1.Archive" => self.archive.clone().call(request),
             "grpc.reflection.v1.ServerReflection" => reflection::V1(request.map(Body::new)),
             "grpc.reflection.v1alpha.ServerReflection" => {
                 reflection::V1_ALPHA(request.map(Body::new))

@@ -2,7 +2,7 @@
 //!
 //! etcd: server/etcdserver/api/v3rpc/maintenance.go.
 
-mod snapshot;
+pub(super) mod snapshot;
 mod supervision;
 
 use std::pin::Pin;
@@ -163,9 +163,8 @@ impl Maintenance for MaintenanceService {
         let store = Arc::clone(&self.context.store);
         let version = self.context.cluster.storage_version();
         let permit = self.context.full_scans.acquire().await?;
-        Ok(Response::new(Box::pin(snapshot::stream(
-            store, version, permit,
-        ))))
+        let chunks = snapshot::stream(store, version, permit, |_| ());
+        Ok(Response::new(Box::pin(chunks)))
     }
 
     async fn move_leader(

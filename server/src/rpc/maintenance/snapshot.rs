@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ballast_api::error::Error;
 use ballast_api::etcdserverpb as pb;
 use ballast_storage::StorageError;
-use ballast_storage::mvcc::Store;
+use ballast_storage::mvcc::{SnapshotStream, Store};
 use futures::{Stream, StreamExt};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,15 +27,17 @@ const CHUNKS_MAX: usize = 4;
 type Chunk = Result<pb::SnapshotResponse, Status>;
 
 /// Starts a snapshot whose chunks carry the storage `version`. Holds `permit` until the last chunk
-/// is taken. Must be called within a runtime.
-pub(super) fn stream(
+/// is taken, and calls `on_start` before the first. Must be called within a runtime.
+pub(in crate::rpc) fn stream<F: FnOnce(&SnapshotStream) + Send + 'static>(
     store: Arc<Store>,
     version: String,
     permit: OwnedSemaphorePermit,
-) -> impl Stream<Item = Chunk> + Send + use<> {
+    on_start: F,
+) -> impl Stream<Item = Chunk> + Send + use<F> {
     let (chunks, produced) = mpsc::channel(CHUNKS_MAX);
     let (stream, relayed) = spool::relay(Arc::clone(&store), produced);
-    let producer = tokio::task::spawn_blocking(move || send_snapshot(&store, &version, &chunks));
+    let producer =
+        tokio::task::spawn_blocking(move || send_snapshot(&store, &version, &chunks, on_start));
     let (ended, end) = oneshot::channel();
     tokio::spawn(async move {
         let _permit = permit;
@@ -74,6 +76,7 @@ fn send_snapshot(
     store: &Store,
     version: &str,
     chunks: &mpsc::Sender<pb::SnapshotResponse>,
+    on_start: impl FnOnce(&SnapshotStream),
 ) -> Result<(), Status> {
     let failed = |error: StorageError| {
         tracing::error!(error = %error, "failed to create database snapshot");
@@ -84,6 +87,7 @@ fn send_snapshot(
     let Some(mut snapshot) = store.snapshot(&|| !chunks.is_closed()).map_err(failed)? else {
         return Ok(());
     };
+    on_start(&snapshot);
     let total = snapshot.size();
     tracing::info!(
         total_bytes = total,
@@ -174,7 +178,12 @@ mod tests {
     async fn a_stalled_snapshot_unblocks_compaction_and_ends_with_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(&dir);
-        let mut stream = Box::pin(stream(Arc::clone(&store), VERSION.to_owned(), permit()));
+        let mut stream = Box::pin(stream(
+            Arc::clone(&store),
+            VERSION.to_owned(),
+            permit(),
+            |_| (),
+        ));
         assert!(stream.next().await.unwrap().is_ok());
         // Compaction must wait for the snapshot, whose client has stopped reading.
         let index = VALUES + 1;
@@ -201,7 +210,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_snapshot_that_is_read_ends_with_nothing_remaining() {
         let dir = tempfile::tempdir().unwrap();
-        let chunks: Vec<Chunk> = stream(store(&dir), VERSION.to_owned(), permit())
+        let chunks: Vec<Chunk> = stream(store(&dir), VERSION.to_owned(), permit(), |_| ())
             .collect()
             .await;
         let last = chunks.last().unwrap().as_ref().unwrap();
