@@ -6,6 +6,7 @@
 //! A module is public only if the binary or a test uses it, so that the compiler finds dead code.
 
 pub mod apply;
+mod archive;
 mod audit;
 mod auth;
 pub mod bootstrap;

@@ -101,7 +101,7 @@ pub(super) struct ClientArgs {
 }
 
 /// Keeps clap from taking an empty variable for a value.
-fn if_set(variable: &'static str) -> Option<&'static str> {
+pub(super) fn if_set(variable: &'static str) -> Option<&'static str> {
     let value = std::env::var_os(variable)?;
     (!value.is_empty()).then_some(variable)
 }
@@ -120,6 +120,15 @@ impl ClientArgs {
     /// Connects to the first endpoint that accepts.
     pub(super) async fn connect(&self) -> Result<Connection, ClientError> {
         self.connect_from(0).await
+    }
+
+    /// Fails if the flags or the files that they name are unusable, without connecting.
+    pub(super) async fn check(&self) -> Result<(), ClientError> {
+        self.credentials()?;
+        match self.urls().await {
+            Err(ClientError::Unreachable(_)) => Ok(()),
+            urls => urls?.iter().try_for_each(|url| self.tls(url).map(drop)),
+        }
     }
 
     /// Tries the endpoints from the one at `first`, which wraps around.
@@ -259,8 +268,8 @@ pub(super) fn flags_behind_command(args: Vec<String>) -> Vec<String> {
         }
         command.push(word);
         match (command[0].as_str(), command.len()) {
-            ("snapshot" | "mirror", 1) => {}
-            ("snapshot" | "mirror" | "top" | "changes", _) => {
+            ("archive" | "snapshot" | "mirror", 1) => {}
+            ("archive" | "snapshot" | "mirror" | "top" | "changes", _) => {
                 return command.into_iter().chain(flags).chain(rest).collect();
             }
             _ => break,

@@ -4,10 +4,11 @@
 //! package (`-name value`, `ETCD_` variables, Go's error texts), which clap cannot reproduce, so
 //! `config/sources.rs` parses them. The tools follow etcdutl's GNU style and use clap.
 //!
-//! Not here: the work of the tools (`migrate/`, `offline/`).
+//! Not here: the work of the tools (`archive/`, `migrate/`, `offline/`).
 //!
 //! etcd: server/etcdmain, etcdutl.
 
+mod archive;
 mod args;
 mod changes;
 mod check;
@@ -50,7 +51,13 @@ const USAGE: &str = "Usage:
   ballast --version
     Print the version.
 
-  ballast snapshot save|status|verify|restore|restore-prefix FILE [flags]
+  ballast archive run|list|verify|prune|export [flags]
+    Archive a store continuously to a bucket or a directory. Add -h for details.
+
+  ballast restore --from URL --at TIME --data-dir DIR [flags]
+    Create a data directory from an archive, at any time that it holds.
+
+  ballast snapshot save|status|verify|prove|restore|restore-prefix FILE [flags]
     Save, inspect or restore a snapshot in etcd's format. Add -h for details.
 
   ballast import SOURCE --data-dir DIR [flags]

@@ -12,12 +12,14 @@ use super::args::BadArgs;
 use super::output::{
     EXIT_BAD_ARGS, EXIT_FAILURE, EXIT_USAGE, Reported, print, print_error, with_causes,
 };
-use super::{changes, check, defrag, export, import, mirror, rebuild, snapshot, top, wal};
+use super::{archive, changes, check, defrag, export, import, mirror, rebuild, snapshot, top, wal};
 use crate::logging;
 
 // No doc comments, which clap would print in place of each tool's own description.
 #[derive(Debug, Parser)]
 enum Tool {
+    #[command(subcommand)]
+    Archive(archive::Command),
     Changes(changes::Args),
     Check(check::Args),
     Defrag(defrag::Args),
@@ -26,6 +28,7 @@ enum Tool {
     #[command(subcommand)]
     Mirror(mirror::Command),
     Rebuild(Unparsed),
+    Restore(archive::restore::Args),
     #[command(subcommand)]
     Snapshot(snapshot::Command),
     Top(top::Args),
@@ -43,6 +46,7 @@ struct Unparsed {
 impl Tool {
     fn run(&self) -> Result<String> {
         match self {
+            Self::Archive(command) => archive::run(command),
             Self::Changes(args) => changes::run(args),
             Self::Check(args) => check::run(args),
             Self::Defrag(args) => defrag::run(args),
@@ -50,18 +54,25 @@ impl Tool {
             Self::Import(args) => import::run(args),
             Self::Mirror(command) => mirror::run(command),
             Self::Rebuild(args) => rebuild::run(&args.words),
+            Self::Restore(args) => archive::restore::run(args),
             Self::Snapshot(command) => snapshot::run(command),
             Self::Top(args) => top::run(args),
             Self::Wal(args) => wal::run(&args.words),
         }
     }
 
-    /// A tool that only looks at a member prints nothing but its findings.
-    fn logs(&self) -> bool {
-        !matches!(
-            self,
-            Self::Changes(_) | Self::Check(_) | Self::Top(_) | Self::Wal(_)
-        )
+    fn start_logging(&self) {
+        match self {
+            // A tool that only looks at a member prints nothing but its findings.
+            Self::Changes(_) | Self::Check(_) | Self::Top(_) | Self::Wal(_) => {}
+            Self::Archive(command) if !matches!(command, archive::Command::Run(_)) => {
+                logging::start_quiet();
+            }
+            Self::Restore(_) | Self::Snapshot(snapshot::Command::Prove(_)) => {
+                logging::start_quiet();
+            }
+            _ => logging::start_default(),
+        }
     }
 }
 
@@ -89,9 +100,7 @@ pub(super) fn run(args: &[String]) -> ExitCode {
             });
         }
     };
-    if tool.logs() {
-        logging::start_default();
-    }
+    tool.start_logging();
     let error = match tool.run() {
         Ok(output) => {
             print(&output);

@@ -177,6 +177,11 @@ pub(crate) fn start_default() {
     start(LevelFilter::INFO, LogFormat::Json, Outputs::stderr());
 }
 
+/// Like [`start_default`], for commands that show their progress in another way.
+pub(crate) fn start_quiet() {
+    start(LevelFilter::WARN, LogFormat::Json, Outputs::stderr());
+}
+
 /// Installs the global logger. A second call has no effect.
 pub(crate) fn start(level: LevelFilter, format: LogFormat, output: Outputs) {
     let colour = format == LogFormat::Console && output.are_terminals();

@@ -14,7 +14,7 @@ struct Layers {
 const SERVER: Layers = Layers {
     folder: "server/src/",
     modules: "
-        cli migrate offline node
+        cli archive migrate offline node
         serve gateway rpc http jobs
         context replica bootstrap
         raft
@@ -23,7 +23,7 @@ const SERVER: Layers = Layers {
         client peer defrag spool data_dir config
         audit metrics spans command
         caller net tls logging
-        fatal signals version text_file test_seams tasks clock",
+        fatal signals version text_file test_seams tasks progress clock",
 };
 
 const STORAGE: Layers = Layers {

@@ -10,6 +10,7 @@
 //! etcd: client/v3/snapshot, etcdutl/etcdutl/snapshot_command.go, etcdutl/snapshot/v3_snapshot.go.
 
 mod inspect;
+mod prove;
 mod restore;
 mod restore_prefix;
 mod save;
@@ -19,6 +20,7 @@ use anyhow::Result;
 use super::args::BadArgs;
 use crate::client::ClientError;
 use inspect::{StatusArgs, Verify, run_status, run_verify};
+use prove::{Prove, run_prove};
 use restore::{Restore, run_restore};
 use restore_prefix::{RestorePrefix, run_restore_prefix};
 use save::{Save, run_save};
@@ -32,6 +34,8 @@ pub(super) enum Command {
     Status(StatusArgs),
     /// Verifies a file's hash, its pages, and the consistency of its records.
     Verify(Verify),
+    /// Restores a file in a scratch directory, checks the result, and reports the time.
+    Prove(Prove),
     /// Creates a member's data directory from a file.
     Restore(Restore),
     /// Writes the keys of one prefix from a file into a running store.
@@ -43,6 +47,7 @@ pub(super) fn run(command: &Command) -> Result<String> {
         Command::Save(args) => run_save(args),
         Command::Status(args) => run_status(args),
         Command::Verify(args) => run_verify(args),
+        Command::Prove(args) => run_prove(args),
         Command::Restore(args) => run_restore(args),
         Command::RestorePrefix(args) => run_restore_prefix(args),
     };

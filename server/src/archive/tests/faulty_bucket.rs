@@ -1,0 +1,112 @@
+//! A bucket in memory whose requests are slow, fail, or take effect and report a failure.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    ObjectStoreExt as _, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+};
+use parking_lot::Mutex;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+
+#[derive(Debug)]
+pub(super) struct Faults {
+    pub(super) rng: StdRng,
+    /// The chance of each of the two kinds of failure.
+    pub(super) chance: f64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct FaultyBucket {
+    pub(super) inner: Arc<InMemory>,
+    pub(super) faults: Arc<Mutex<Faults>>,
+}
+
+impl FaultyBucket {
+    async fn disturb<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        let failure = || object_store::Error::Generic {
+            store: "memory",
+            source: "an injected fault".into(),
+        };
+        let (delay, fails_before, fails_after) = {
+            let Faults { rng, chance } = &mut *self.faults.lock();
+            let delay = Duration::from_millis(rng.random_range(1..40));
+            (delay, rng.random_bool(*chance), rng.random_bool(*chance))
+        };
+        // An archiver can be killed in either wait.
+        tokio::time::sleep(delay).await;
+        if fails_before {
+            return Err(failure());
+        }
+        let result = request.await;
+        tokio::time::sleep(delay).await;
+        if fails_after { Err(failure()) } else { result }
+    }
+}
+
+impl fmt::Display for FaultyBucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a faulty bucket")
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for FaultyBucket {
+    async fn put_opts(&self, key: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
+        self.disturb(self.inner.put_opts(key, bytes, how)).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        key: &Path,
+        how: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.disturb(self.inner.put_multipart_opts(key, how)).await
+    }
+
+    async fn get_opts(&self, key: &Path, how: GetOptions) -> Result<GetResult> {
+        self.disturb(self.inner.get_opts(key, how)).await
+    }
+
+    fn delete_stream(
+        &self,
+        keys: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        let bucket = self.clone();
+        let delete = move |key: Result<Path>| {
+            let bucket = bucket.clone();
+            async move {
+                let key = key?;
+                bucket.disturb(bucket.inner.delete(&key)).await?;
+                Ok(key)
+            }
+        };
+        keys.then(delete).boxed()
+    }
+
+    fn list(&self, folder: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (bucket, folder) = (self.clone(), folder.cloned());
+        let list = async move {
+            match bucket.disturb(async { Ok(()) }).await {
+                Ok(()) => bucket.inner.list(folder.as_ref()),
+                Err(error) => futures::stream::iter([Err(error)]).boxed(),
+            }
+        };
+        list.flatten_stream().boxed()
+    }
+
+    async fn list_with_delimiter(&self, folder: Option<&Path>) -> Result<ListResult> {
+        self.disturb(self.inner.list_with_delimiter(folder)).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {
+        self.disturb(self.inner.copy_opts(from, to, how)).await
+    }
+}

@@ -1,0 +1,295 @@
+//! A real store under random writes, which remembers every state that it had. Archivers follow it
+//! through the member's own feed, over connections that break. Time is tokio's, and paused.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use ballast_api::ballast::v1::{BaseStart, FollowStart, WitnessResponse};
+use ballast_api::leasepb::Lease;
+use ballast_api::mvccpb::KeyValue;
+use ballast_archive::clock;
+use ballast_storage::LogPosition;
+use ballast_storage::backend::EngineKind;
+use ballast_storage::mvcc::{DATA_TABLES, RangeOptions, Store, StoreOptions, WriteTxn};
+use ballast_storage::schema::Table;
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use jiff::Timestamp;
+use prost::Message as _;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::time::{Instant, sleep};
+
+use crate::archive::source::{Base, Chunks, Source};
+use crate::context::samples::{Sample, Samples};
+use crate::rpc::archive::describe;
+use crate::rpc::archive::feed::Feed;
+
+/// In 2021, so that the memory bucket's own clock is never the earlier one.
+const START_MS: i64 = 1_610_000_000_000;
+const CLUSTER_ID: u64 = 0xc1;
+
+pub(super) type Rows = BTreeMap<(u8, Bytes), Bytes>;
+
+/// The store after one log entry.
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) time: Timestamp,
+    pub(super) revision: i64,
+    pub(super) index: u64,
+    pub(super) keys: Vec<KeyValue>,
+    pub(super) rows: Rows,
+}
+
+pub(super) struct World {
+    pub(super) store: Arc<Store>,
+    pub(super) history: RefCell<Vec<State>>,
+    /// The chance that a connection breaks at a chunk.
+    pub(super) break_chance: Cell<f64>,
+    pub(super) is_reachable: Cell<bool>,
+    rng: RefCell<StdRng>,
+    samples: Samples,
+    started: Instant,
+    /// Each open feed has a clone.
+    followers: Rc<()>,
+    _dir: tempfile::TempDir,
+}
+
+pub(super) fn keys_of(store: &Store) -> Vec<KeyValue> {
+    let all = store.view().range(b"\0", b"\0", &RangeOptions::default());
+    all.unwrap().kvs
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Rc<Self> {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(StoreOptions {
+            dir: dir.path().join("db"),
+            engine: EngineKind::default(),
+            value_cache_bytes: 8 << 20,
+            engine_cache_bytes: 1 << 20,
+            compaction_batch_limit: 1000,
+            compaction_sleep: Duration::ZERO,
+            batch_interval: Duration::from_millis(50),
+            batch_limit: 10_000,
+        });
+        let world = Self {
+            store: store.unwrap(),
+            history: RefCell::default(),
+            break_chance: Cell::new(0.0),
+            is_reachable: Cell::new(true),
+            rng: RefCell::new(StdRng::seed_from_u64(seed)),
+            samples: Samples::default(),
+            started: clock::monotonic(),
+            followers: Rc::default(),
+            _dir: dir,
+        };
+        world.store.set_log_synced(u64::MAX);
+        world.remember();
+        Rc::new(world)
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        clock::plus(clock::at(START_MS), self.started.elapsed())
+    }
+
+    pub(super) fn below(&self, limit: u64) -> u64 {
+        self.rng.borrow_mut().random_range(0..limit)
+    }
+
+    fn remember(&self) {
+        let mut rows = Rows::new();
+        for table in DATA_TABLES {
+            let own = self.store.table(table).unwrap().into_iter();
+            rows.extend(own.map(|(key, value)| ((table.prefix(), key), value)));
+        }
+        self.history.borrow_mut().push(State {
+            time: self.now(),
+            revision: self.store.view().revision(),
+            index: self.store.applied().index,
+            keys: keys_of(&self.store),
+            rows,
+        });
+    }
+
+    /// Writes, with rests, and takes the samples that a member would.
+    pub(super) async fn write(&self) {
+        let writes = async {
+            loop {
+                let is_rest = self.below(150) == 0;
+                sleep(Duration::from_millis(
+                    1 + self.below(if is_rest { 20_000 } else { 400 }),
+                ))
+                .await;
+                self.write_one();
+            }
+        };
+        let samples = async {
+            loop {
+                let view = self.store.view();
+                self.samples.add(Sample {
+                    time_ms: self.now().as_millisecond(),
+                    revision: view.revision(),
+                    compact_revision: view.compact_revision(),
+                });
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::join!(biased; writes, samples);
+    }
+
+    fn write_one(&self) {
+        let (store, index) = (&self.store, self.store.applied().index + 1);
+        let leases = store.table(Table::Lease).unwrap();
+        let lease = leases.get(self.below(leases.len() as u64 + 1) as usize);
+        let lease = lease.map_or(0, |(_, lease)| Lease::decode(&lease[..]).unwrap().id);
+        let (leased, is_auth_on) = (store.leased_keys(), store.has_auth_enabled());
+        let name = || Bytes::from(format!("name-{}", self.below(20)));
+        let mut txn = store.begin(LogPosition { term: 1, index });
+        let put = |txn: &mut WriteTxn<'_>, key, value| drop(txn.put(key, value, lease).unwrap());
+        let mut compaction = None;
+        match self.below(100) {
+            0..45 => put(&mut txn, name(), format!("value-{index}").into()),
+            45..55 => (0..5).for_each(|key| put(&mut txn, format!("name-{key}").into(), name())),
+            55..62 => drop(txn.delete_range(&name(), &name()).unwrap()),
+            62..74 => {
+                let (id, ttl) = (index as i64, 5 + self.below(100) as i64);
+                let lease = Lease {
+                    id,
+                    ttl,
+                    remaining_ttl: 0,
+                }
+                .encode_to_vec();
+                txn.table_put(Table::Lease, &id.to_be_bytes(), lease.into());
+            }
+            74..89 => {
+                for (key, _) in leased.iter().filter(|(_, id)| *id == lease) {
+                    txn.delete_range(key, &[]).unwrap();
+                }
+                txn.table_delete(Table::Lease, &lease.to_be_bytes());
+            }
+            89..93 => txn.table_put(Table::AuthUser, &name(), user(index)),
+            93..96 => txn.table_delete(Table::AuthUser, &name()),
+            96 => txn.set_auth_enabled(!is_auth_on),
+            // A revision that takes several chunks, and leaves nothing.
+            97 if self.below(2) == 0 => {
+                (0..3).for_each(|key| {
+                    put(
+                        &mut txn,
+                        format!("large-{key}").into(),
+                        vec![7; 600_000].into(),
+                    )
+                });
+                txn.delete_range(b"large-", b"large.").unwrap();
+            }
+            _ => compaction = txn.compact(txn.revision() - self.below(3) as i64 * 10).ok(),
+        }
+        txn.commit();
+        self.remember();
+        // With a follower, it would wait for time that does not pass meanwhile.
+        if let Some(compaction) = compaction.filter(|_| Rc::strong_count(&self.followers) == 1) {
+            store.flush().unwrap();
+            compaction.wait().unwrap();
+        }
+    }
+
+    fn check_connection(&self, chance: f64) -> Result<()> {
+        let breaks = self.rng.borrow_mut().random_bool(chance);
+        ensure!(self.is_reachable.get() && !breaks, "the connection broke");
+        Ok(())
+    }
+}
+
+fn user(index: u64) -> Bytes {
+    let user = ballast_api::authpb::User {
+        password: index.to_string().into(),
+        ..Default::default()
+    };
+    user.encode_to_vec().into()
+}
+
+impl Source for Rc<World> {
+    async fn follow(&self, revision: i64) -> Result<(FollowStart, Chunks)> {
+        self.check_connection(self.break_chance.get())?;
+        let mut start = FollowStart {
+            cluster_id: CLUSTER_ID,
+            revision: self.store.view().revision(),
+            index: self.store.applied().index,
+            time_ms: self.now().as_millisecond(),
+            ..FollowStart::default()
+        };
+        let (revision, since) = if revision == 0 {
+            (start.revision, start.time_ms)
+        } else {
+            (revision, 0)
+        };
+        let Ok((feed, digest)) = Feed::open(&self.store, revision, since) else {
+            return Ok((start, stream::empty().boxed_local()));
+        };
+        (start.continues, start.digest) = (true, digest);
+        let session = (
+            Rc::clone(self),
+            feed,
+            Duration::ZERO,
+            false,
+            Rc::clone(&self.followers),
+        );
+        let chunks = stream::try_unfold(
+            session,
+            async |(world, mut feed, mut pause, is_partial, counted)| {
+                if feed.is_drained() {
+                    sleep(std::mem::replace(&mut pause, Duration::from_secs(1))).await;
+                    feed.mark(&world.samples, || world.now().as_millisecond());
+                }
+                let chance = world.break_chance.get();
+                world.check_connection(if is_partial {
+                    chance.sqrt().sqrt()
+                } else {
+                    chance
+                })?;
+                let chunk = feed.next_chunk()?;
+                let is_partial = chunk.partial;
+                Ok(Some((chunk, (world, feed, pause, is_partial, counted))))
+            },
+        );
+        Ok((start, chunks.boxed_local()))
+    }
+
+    async fn base(&self) -> Result<Base> {
+        self.check_connection(self.break_chance.get())?;
+        let mut snapshot = self.store.snapshot(&|| true)?.unwrap();
+        let start = BaseStart {
+            cluster_id: CLUSTER_ID,
+            ..describe(&snapshot, self.now().as_millisecond())
+        };
+        let mut blobs = Vec::new();
+        while let Some(blob) = snapshot.next_chunk(1 << 20)? {
+            blobs.push(
+                self.check_connection(self.break_chance.get())
+                    .map(|()| blob),
+            );
+        }
+        let hash = self.store.hash_kv(-1)?;
+        let witness = WitnessResponse {
+            member_id: 2,
+            hash: hash.hash,
+            compact_revision: hash.compact_revision,
+        };
+        Ok(Base {
+            start,
+            blobs: stream::iter(blobs).boxed_local(),
+            witness: async move { Ok(witness) }.boxed_local(),
+        })
+    }
+
+    async fn revision(&self) -> Result<i64> {
+        self.check_connection(self.break_chance.get())?;
+        Ok(self.store.view().revision())
+    }
+
+    fn move_on(&self) {}
+}

@@ -1,0 +1,180 @@
+//! `ballast archive` and `ballast restore`: the arguments and the output of `archive/`.
+
+mod args;
+mod print;
+pub(super) mod restore;
+mod run;
+
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+use ballast_archive::bucket::Location;
+use ballast_archive::layout::Name;
+use ballast_archive::{clock, discover, retention};
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+use crate::archive::{proof, restore::export};
+use crate::client;
+use args::{BucketArgs, PointArgs, ReadArgs, RetentionArgs};
+pub(super) use print::proof as print_proof;
+
+/// An archiver's proof yields the processor to a member on the same machine.
+const PROOF_NICENESS: i32 = 5;
+
+/// Archives a store continuously, so that any second can be restored
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Command {
+    /// Archives a running store until it is stopped: bases, changes, retention and proofs.
+    Run(Box<run::Args>),
+    /// Shows every archive and snapshot file below a folder, and what can be restored.
+    List(List),
+    /// Proves a base and the changes around it by restoring them, and records the result.
+    Verify(Verify),
+    /// Deletes what has expired, as `run` does by itself.
+    Prune(Prune),
+    /// Writes the store at a point to a snapshot file in etcd's format.
+    Export(Export),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct List {
+    /// s3://BUCKET/FOLDER, gs://, az://, or a directory.
+    url: Location,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exit code: 0 if the proof passed, 1 if it failed or could not run.")]
+pub(super) struct Verify {
+    /// The archive.
+    url: Location,
+    /// The timeline. Defaults to the newest.
+    #[arg(long)]
+    timeline: Option<Name>,
+    /// The base, by its file's name up to the extension. Defaults to the newest.
+    #[arg(long)]
+    base: Option<Name>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    /// Run at a low priority, and end with the parent process.
+    #[arg(long, hide = true)]
+    child: bool,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Prune {
+    /// The archive.
+    url: Location,
+    /// Only print what would be deleted.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    retention: RetentionArgs,
+    #[command(flatten)]
+    bucket: BucketArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Export {
+    /// The archive.
+    url: Location,
+    /// The file to create.
+    file: PathBuf,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    point: PointArgs,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+pub(super) fn run(command: &Command) -> Result<String> {
+    if matches!(command, Command::Verify(args) if args.child) {
+        // Before any thread starts: each inherits its priority.
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        rustix::process::nice(PROOF_NICENESS)?;
+    }
+    client::runtime()?.block_on(async {
+        match command {
+            Command::Run(args) => run::run(args).await.map(|()| String::new()),
+            Command::List(args) => list(args).await,
+            Command::Verify(args) => verify(args).await,
+            Command::Prune(args) => prune(args).await,
+            Command::Export(args) => {
+                let archive = args.read.open(&args.url).await?;
+                let scratch = args.read.scratch_dir.as_deref();
+                let restored = export(&archive, args.point.wish(), &args.file, scratch).await?;
+                Ok(if args.json {
+                    print::json(&restored)
+                } else {
+                    print::restored("exported", &restored)
+                })
+            }
+        }
+    })
+}
+
+async fn list(args: &List) -> Result<String> {
+    let bucket = args.bucket.open(&args.url)?;
+    let listing = discover::discover(&bucket, clock::now()).await?;
+    Ok(if args.json {
+        print::json(&listing)
+    } else {
+        print::listing(&listing, &bucket.uri(""))
+    })
+}
+
+async fn verify(args: &Verify) -> Result<String> {
+    let proof = match args.read.open(&args.url).await {
+        Ok(archive) => {
+            let scratch = args.read.proof_scratch();
+            proof::prove(&archive, args.timeline, args.base, &scratch, clock::now).await?
+        }
+        Err(error) if error.is::<super::args::BadArgs>() => return Err(error),
+        Err(error) => proof::could_not_run(&error, clock::now()),
+    };
+    print::proof(&proof, args.json)
+}
+
+/// Prunes for the cluster that wrote last.
+async fn prune(args: &Prune) -> Result<String> {
+    let bucket = args.bucket.open(&args.url)?;
+    let catalogue = discover::load_existing(&bucket).await?;
+    let Some(newest) = catalogue.newest(|it| !it.bases.is_empty()) else {
+        bail!(
+            "{} has no complete base, so nothing is deleted",
+            catalogue.uri
+        );
+    };
+    let cluster = &newest.about.lineage.cluster_id;
+    let mut clusters = catalogue.replaced_by(cluster, &args.retention.replaces);
+    clusters.insert(cluster.clone());
+    let groups = match retention::expired(&catalogue, &clusters, args.retention.policy()) {
+        Ok(groups) => groups,
+        Err(why) => bail!(
+            "nothing is deleted, because {why}; `ballast archive verify` proves the newest base"
+        ),
+    };
+    if args.dry_run {
+        let keys = groups.concat();
+        let uris: String = keys.iter().map(|key| bucket.uri(key) + "\n").collect();
+        return Ok(format!("{uris}would delete {} objects\n", keys.len()));
+    }
+    let pruned = retention::delete(&bucket, &groups).await?;
+    let refused = pruned
+        .refused
+        .map(|why| format!("note: some stay until a later run: {why}\n"));
+    Ok(format!(
+        "deleted {} objects\n{}",
+        pruned.deleted,
+        refused.unwrap_or_default()
+    ))
+}
