@@ -5,7 +5,7 @@
 //! A patch is `e2e/planted/NAME.patch`: a line `Bug: DESCRIPTION`, a line `Caught-by: SUITE, ...`,
 //! then a unified diff. SUITE is `diff`, `nemesis` or a suite of `e2e/tests`, and every named
 //! suite must catch the bug. An optional line `Faults: ...` selects the nemesis's faults. A bug in
-//! the operator's planner names only `operator-sim`.
+//! the operator's planner names only `operator-sim`, and one in the archiver only `archive-seeds`.
 //!
 //! Promises: the working tree is never patched. The run fails if a patch does not apply or compile,
 //! if a suite misses the bug, or if a suite fails before comparing anything. The copy and its
@@ -29,6 +29,8 @@ use crate::{suites, wait};
 /// The number of random scripts that `diff` runs, and their length.
 const DIFF_SEEDS: &str = "10";
 const DIFF_OPS: &str = "1000";
+/// The archive's seeded test must catch a bug within this many seeds.
+const ARCHIVE_SEEDS: &str = "20";
 /// A suite that runs longer is killed, and the bug counts as missed.
 const SUITE_TIMEOUT: Duration = Duration::from_mins(20);
 /// The nemesis must catch a bug within this time.
@@ -227,11 +229,15 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
         .env("GIT_CEILING_DIRECTORIES", folder);
     run_checked(apply, "the patch does not apply")?;
     let target = folder.join("target");
-    if plant.caught_by == "operator-sim" {
-        return Ok(vec![(
-            plant.caught_by.clone(),
-            by_operator_sim(&tree, &target)?,
-        )]);
+    let seeded = match plant.caught_by.as_str() {
+        // Only the random histories: a scripted scenario knows where to look.
+        "operator-sim" => Some(["--test=sim", "random_histories", "history "]),
+        "archive-seeds" => Some(["--lib", "archive::tests::", "seed "]),
+        _ => None,
+    };
+    if let Some(seeded) = seeded {
+        let found = by_seeded_test(&tree, &target, seeded)?;
+        return Ok(vec![(plant.caught_by.clone(), found)]);
     }
     let mut build = Command::new("cargo");
     build
@@ -265,25 +271,23 @@ fn plant_and_test(root: &Path, folder: &Path, plant: &Patch) -> Result<Found> {
     Ok(found)
 }
 
-/// Runs only the random histories: a scripted scenario knows where to look.
-fn by_operator_sim(tree: &Path, target: &Path) -> Result<Option<String>> {
+/// `tests` selects a cargo target and tests in it. Their failures name a number after `unit`.
+fn by_seeded_test(
+    tree: &Path,
+    target: &Path,
+    [tests, filter, unit]: [&str; 3],
+) -> Result<Option<String>> {
     let cargo_test = |argument: &str| {
         let mut command = Command::new("cargo");
         command
-            .args(["test", "--workspace", "--locked", "--test", "sim", argument])
+            .args(["test", "--workspace", "--locked", tests, argument])
             .current_dir(tree)
-            .env("CARGO_TARGET_DIR", target);
+            .env("CARGO_TARGET_DIR", target)
+            .env("BALLAST_ARCHIVE_SEEDS", ARCHIVE_SEEDS);
         command
     };
-    run_checked(
-        cargo_test("--no-run"),
-        "the planted operator does not compile",
-    )?;
-    failure_place(
-        cargo_test("random_histories"),
-        &target.join("debug/ballast"),
-        "history ",
-    )
+    run_checked(cargo_test("--no-run"), "the planted code does not compile")?;
+    failure_place(cargo_test(filter), &target.join("debug/ballast"), unit)
 }
 
 fn by_diff(server: &Path) -> Result<Found> {
