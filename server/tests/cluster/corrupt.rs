@@ -23,7 +23,7 @@ const ALTERED: usize = 2;
 
 /// Changes the value of `key` in a stopped member's database. The write goes through the engine, so
 /// the checksums stay valid.
-fn alter(member: &Member, key: &str) {
+pub(crate) fn alter(member: &Member, key: &str) {
     let dir = member.data_dir().join("member/db");
     let (kind, path) = current::find(&dir).unwrap();
     let engine = kind.open(&path, 1 << 20).unwrap();

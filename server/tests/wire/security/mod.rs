@@ -70,6 +70,8 @@ fn request(row: &str) -> Value {
         "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" => json!({"ID": 1}),
         "Lease/LeaseTimeToLive keys" => json!({"ID": 1, "keys": true}),
         "ballast.v1.Insight/Writers" => json!({"window_ms": 1}),
+        "ballast.v1.Archive/Follow" => json!({"format": 1}),
+        "ballast.v1.Archive/Witness" => json!({"revision": 1}),
         "Lease/LeaseRevoke" => json!({"ID": 2}),
         "Maintenance/Alarm change" => json!({"action": "DEACTIVATE"}),
         "Auth/UserAdd" | "Auth/UserGet" => json!({"name": "root"}),
