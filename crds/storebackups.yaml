@@ -35,6 +35,10 @@ spec:
     - jsonPath: .status.completionTime
       name: Completed
       type: date
+    - jsonPath: .status.verified.outcome
+      name: Proof
+      priority: 1
+      type: string
     - jsonPath: .status.location.path
       name: Path
       priority: 1
@@ -78,11 +82,198 @@ spec:
               artifact:
                 description: Where the backup is stored.
                 properties:
+                  azure:
+                    description: The Azure container, as it was configured when the backup was taken.
+                    properties:
+                      account:
+                        description: Name of the storage account.
+                        maxLength: 64
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a storage account's name in lower case, without a domain
+                          rule: self.matches('^[a-z0-9]+$')
+                      caSecretRef:
+                        description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      container:
+                        description: Name of an existing container.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a container's name in lower case, without az:// or a path
+                          rule: self.matches('^[a-z0-9][a-z0-9-]*$')
+                      credentialsSecretRef:
+                        description: |-
+                          A Secret with AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN. Required without
+                          `serviceAccountName`.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: |-
+                          URL of the account, without the container. Defaults to
+                          `https://<account>.blob.core.windows.net`.
+                        maxLength: 512
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be an http:// or https:// URL, without credentials or a query
+                          rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                      prefix:
+                        description: |-
+                          Folder in the container for new backups. Stores may share one. Defaults to the container's
+                          root.
+                        maxLength: 512
+                        type: string
+                      proxy:
+                        description: The HTTP proxy through which the container is reached.
+                        properties:
+                          credentialsSecretRef:
+                            description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          noProxy:
+                            description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                            maxLength: 4096
+                            type: string
+                          url:
+                            description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                              rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                        required:
+                        - url
+                        type: object
+                      serviceAccountName:
+                        description: |-
+                          ServiceAccount of the pods that use the container. Without `credentialsSecretRef` they
+                          authenticate with its workload identity. Defaults to the namespace's `default`.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - account
+                    - container
+                    type: object
+                    x-kubernetes-validations:
+                    - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                      rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                  gcs:
+                    description: The Google Cloud Storage bucket, as it was configured when the backup was taken.
+                    properties:
+                      bucket:
+                        description: Name of an existing bucket.
+                        maxLength: 222
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a bucket's name in lower case, without gs:// or a path
+                          rule: self.matches('^[a-z0-9][a-z0-9._-]*$')
+                      caSecretRef:
+                        description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      credentialsSecretRef:
+                        description: |-
+                          A Secret whose GOOGLE_SERVICE_ACCOUNT_KEY is the JSON key of a service account. Required
+                          without `serviceAccountName`.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: URL of the service, without the bucket. Defaults to `https://storage.googleapis.com`.
+                        maxLength: 512
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be an http:// or https:// URL, without credentials or a query
+                          rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                      prefix:
+                        description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                        maxLength: 512
+                        type: string
+                      proxy:
+                        description: The HTTP proxy through which the bucket is reached.
+                        properties:
+                          credentialsSecretRef:
+                            description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          noProxy:
+                            description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                            maxLength: 4096
+                            type: string
+                          url:
+                            description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                              rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                        required:
+                        - url
+                        type: object
+                      serviceAccountName:
+                        description: |-
+                          ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                          authenticate with its workload identity. Defaults to the namespace's `default`.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - bucket
+                    type: object
+                    x-kubernetes-validations:
+                    - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                      rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                   key:
                     description: The object's key in that bucket.
                     type: string
                   s3:
-                    description: The bucket, as it was configured when the backup was taken.
+                    description: The S3 bucket, as it was configured when the backup was taken.
                     properties:
                       bucket:
                         description: Name of an existing bucket.
@@ -212,7 +403,9 @@ spec:
                     - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
                       rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                   uri:
-                    description: '`s3://<bucket>/<key>` or `pvc://<claim>/<path>`.'
+                    description: |-
+                      `s3://<bucket>/<key>`, `gs://<bucket>/<key>`, `az://<container>/<key>` or
+                      `pvc://<claim>/<path>`.
                     type: string
                 required:
                 - uri
@@ -266,6 +459,36 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              encryption:
+                description: The keys that the file is encrypted to.
+                properties:
+                  identitySecretRef:
+                    description: |-
+                      A Secret whose `identity` is a file from `age-keygen`. Its first key encrypts, and all its
+                      keys decrypt. Keep a copy outside the cluster.
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  recipients:
+                    description: Public keys (`age1...`) that can decrypt too, such as that of an offline escrow key.
+                    items:
+                      maxLength: 256
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-validations:
+                    - message: must be public keys, which begin with age1
+                      rule: self.all(key, key.startsWith('age1'))
+                required:
+                - identitySecretRef
+                type: object
               failedAttempts:
                 description: Number of backup pods that failed and were retried.
                 format: int32
@@ -334,6 +557,52 @@ spec:
                 description: Number of records in the file.
                 format: int64
                 type: integer
+              verified:
+                description: The latest proof by restoring.
+                properties:
+                  durationSeconds:
+                    description: Seconds that the download and the restore took, rounded up.
+                    format: int64
+                    type: integer
+                  hash:
+                    description: Hash of the restored keys, as `etcdctl endpoint hashkv` prints it.
+                    format: int64
+                    type: integer
+                  message:
+                    description: The cause, unless the proof passed.
+                    type: string
+                  outcome:
+                    description: |-
+                      `Failed` means that the file is damaged or differs from the store. `CouldNotRun` says
+                      nothing about the file.
+                    enum:
+                    - Passed
+                    - Failed
+                    - CouldNotRun
+                    type: string
+                  request:
+                    description: The value of the annotation `ballast.dev/verify` when the proof started.
+                    type: string
+                  time:
+                    description: Time at which the proof ended.
+                    format: date-time
+                    type: string
+                  witness:
+                    description: ID of the member whose hash was compared. Absent if the backup has no witness.
+                    type: string
+                required:
+                - outcome
+                - time
+                type: object
+              verifyStartTime:
+                description: Time at which the proof that is running started.
+                format: date-time
+                type: string
+              witness:
+                description: |-
+                  What a proof must match: `<member ID>:<hash>:<compact revision>`, from a second member if
+                  the store has one. Absent if no member could give it.
+                type: string
             type: object
         required:
         - spec

@@ -72,7 +72,7 @@ networkPolicy:
 metrics:
   # A Service for the operator's /metrics.
   service: true
-  # PodMonitors for the operator and for all members. Needs the Prometheus Operator.
+  # PodMonitors for the operator, all members and all archivers. Needs the Prometheus Operator.
   podMonitor:
     enabled: false
     interval: 30s

@@ -468,6 +468,408 @@ spec:
               backup:
                 description: Destination, schedule and retention of backups. Defaults to no backups.
                 properties:
+                  archive:
+                    description: Copies every change to a bucket, so that any second of the last days can be restored.
+                    properties:
+                      baseEvery:
+                        description: Longest time between two bases, which are full snapshots. Defaults to `6h`.
+                        maxLength: 32
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration with a unit, such as 6h, 7d or 2w
+                          rule: self.matches('^ *([0-9][0-9.]* *[A-Za-z]+ *)+$')
+                      intervalSeconds:
+                        description: |-
+                          Seconds between uploads of changes, which is about what the loss of all members loses. `0`
+                          takes only bases. Defaults to `5`.
+                        format: int32
+                        maximum: 60
+                        minimum: 0
+                        type: integer
+                      keep:
+                        description: How far back every second can be restored. Defaults to `7d`.
+                        maxLength: 32
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration with a unit, such as 6h, 7d or 2w
+                          rule: self.matches('^ *([0-9][0-9.]* *[A-Za-z]+ *)+$')
+                      keepDaily:
+                        description: Number of days for which one base each is kept, also beyond `keep`. Defaults to `0`.
+                        format: int32
+                        maximum: 3660
+                        minimum: 0
+                        type: integer
+                      keepWeekly:
+                        description: Number of weeks for which one base each is kept, also beyond `keep`. Defaults to `0`.
+                        format: int32
+                        maximum: 520
+                        minimum: 0
+                        type: integer
+                      resources:
+                        description: |-
+                          CPU and memory of the archive's pod, in which the proofs run too. Defaults to
+                          `backup.resources`.
+                        properties:
+                          limits:
+                            additionalProperties:
+                              pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
+                              x-kubernetes-int-or-string: true
+                            description: Resources that the container may not exceed.
+                            maxProperties: 8
+                            type: object
+                          requests:
+                            additionalProperties:
+                              pattern: ^\+?([0-9]+\.?[0-9]*|\.[0-9]+)([numkMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?$
+                              x-kubernetes-int-or-string: true
+                            description: Resources that the scheduler reserves.
+                            maxProperties: 8
+                            type: object
+                        type: object
+                      scratchSize:
+                        description: |-
+                          Limit on the node's disk that proofs use. They need about three times the size of a
+                          snapshot. Defaults to no limit of its own.
+                        maxLength: 32
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                          rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                      storage:
+                        description: The archive's bucket. Defaults to `backup.storage`, which must then be a bucket.
+                        properties:
+                          azure:
+                            description: A container of Azure Blob Storage.
+                            properties:
+                              account:
+                                description: Name of the storage account.
+                                maxLength: 64
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a storage account's name in lower case, without a domain
+                                  rule: self.matches('^[a-z0-9]+$')
+                              caSecretRef:
+                                description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              container:
+                                description: Name of an existing container.
+                                maxLength: 63
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a container's name in lower case, without az:// or a path
+                                  rule: self.matches('^[a-z0-9][a-z0-9-]*$')
+                              credentialsSecretRef:
+                                description: |-
+                                  A Secret with AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN. Required without
+                                  `serviceAccountName`.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              endpoint:
+                                description: |-
+                                  URL of the account, without the container. Defaults to
+                                  `https://<account>.blob.core.windows.net`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL, without credentials or a query
+                                  rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                              prefix:
+                                description: |-
+                                  Folder in the container for new backups. Stores may share one. Defaults to the container's
+                                  root.
+                                maxLength: 512
+                                type: string
+                              proxy:
+                                description: The HTTP proxy through which the container is reached.
+                                properties:
+                                  credentialsSecretRef:
+                                    description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  noProxy:
+                                    description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                    maxLength: 4096
+                                    type: string
+                                  url:
+                                    description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                      rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                                required:
+                                - url
+                                type: object
+                              serviceAccountName:
+                                description: |-
+                                  ServiceAccount of the pods that use the container. Without `credentialsSecretRef` they
+                                  authenticate with its workload identity. Defaults to the namespace's `default`.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - account
+                            - container
+                            type: object
+                            x-kubernetes-validations:
+                            - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                              rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                          gcs:
+                            description: A bucket of Google Cloud Storage.
+                            properties:
+                              bucket:
+                                description: Name of an existing bucket.
+                                maxLength: 222
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a bucket's name in lower case, without gs:// or a path
+                                  rule: self.matches('^[a-z0-9][a-z0-9._-]*$')
+                              caSecretRef:
+                                description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              credentialsSecretRef:
+                                description: |-
+                                  A Secret whose GOOGLE_SERVICE_ACCOUNT_KEY is the JSON key of a service account. Required
+                                  without `serviceAccountName`.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              endpoint:
+                                description: URL of the service, without the bucket. Defaults to `https://storage.googleapis.com`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL, without credentials or a query
+                                  rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                              prefix:
+                                description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                                maxLength: 512
+                                type: string
+                              proxy:
+                                description: The HTTP proxy through which the bucket is reached.
+                                properties:
+                                  credentialsSecretRef:
+                                    description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  noProxy:
+                                    description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                    maxLength: 4096
+                                    type: string
+                                  url:
+                                    description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                      rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                                required:
+                                - url
+                                type: object
+                              serviceAccountName:
+                                description: |-
+                                  ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                                  authenticate with its workload identity. Defaults to the namespace's `default`.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - bucket
+                            type: object
+                            x-kubernetes-validations:
+                            - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                              rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                          s3:
+                            description: A bucket of Amazon S3 or of a compatible service.
+                            properties:
+                              bucket:
+                                description: Name of an existing bucket.
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a bucket's name, without s3:// or a path
+                                  rule: self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')
+                              caSecretRef:
+                                description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              checksums:
+                                description: |-
+                                  Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
+                                  services refuse it. Defaults to `false`.
+                                type: boolean
+                              credentialsSecretRef:
+                                description: |-
+                                  A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                                  Required without `serviceAccountName`.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              endpoint:
+                                description: URL of the service, without the bucket. Defaults to Amazon S3.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL, without credentials or a query
+                                  rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                              kmsKeyID:
+                                description: ID, alias or ARN of the KMS key with which the service encrypts new backups.
+                                maxLength: 2048
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a key's ID, alias or ARN, without spaces
+                                  rule: self.matches('^[!-~]+$')
+                              pathStyle:
+                                description: |-
+                                  Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
+                                  `endpoint` or with a dot in the bucket's name, and otherwise `false`.
+                                type: boolean
+                              prefix:
+                                description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                                maxLength: 512
+                                type: string
+                              proxy:
+                                description: The HTTP proxy through which the bucket is reached.
+                                properties:
+                                  credentialsSecretRef:
+                                    description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  noProxy:
+                                    description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                    maxLength: 4096
+                                    type: string
+                                  url:
+                                    description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                      rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                                required:
+                                - url
+                                type: object
+                              region:
+                                description: Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
+                                maxLength: 64
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be a region's code, such as eu-west-1
+                                  rule: self.matches('^[A-Za-z0-9._-]+$')
+                              serverSideEncryption:
+                                description: |-
+                                  Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+                                  Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
+                                maxLength: 16
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be AES256, aws:kms or aws:kms:dsse
+                                  rule: self in ['AES256', 'aws:kms', 'aws:kms:dsse']
+                              serviceAccountName:
+                                description: |-
+                                  ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                                  authenticate with the identity that the platform gives them. Defaults to the namespace's
+                                  `default`.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              stsEndpoint:
+                                description: |-
+                                  URL of the service at which a web identity is exchanged for credentials. Defaults to
+                                  `https://sts.<region>.amazonaws.com`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an https:// URL, without credentials or a query
+                                  rule: self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')
+                            required:
+                            - bucket
+                            type: object
+                            x-kubernetes-validations:
+                            - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                              rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set exactly one of s3, gcs and azure
+                          rule: '(has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure) ? 1 : 0) == 1'
+                    type: object
+                  compression:
+                    description: |-
+                      Compression of new StoreBackups. The archive is always compressed. Defaults to `Zstd` with
+                      `encryption`, and otherwise `None`.
+                    enum:
+                    - None
+                    - Zstd
+                    - null
+                    type: string
                   deadlineSeconds:
                     default: 3600
                     description: Seconds that a backup may wait to start, and then to finish, before it fails.
@@ -475,10 +877,40 @@ spec:
                     maximum: 86400
                     minimum: 10
                     type: integer
+                  encryption:
+                    description: Encrypts new StoreBackups and the archive with age. Defaults to no encryption.
+                    properties:
+                      identitySecretRef:
+                        description: |-
+                          A Secret whose `identity` is a file from `age-keygen`. Its first key encrypts, and all its
+                          keys decrypt. Keep a copy outside the cluster.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      recipients:
+                        description: Public keys (`age1...`) that can decrypt too, such as that of an offline escrow key.
+                        items:
+                          maxLength: 256
+                          minLength: 1
+                          type: string
+                        maxItems: 16
+                        type: array
+                        x-kubernetes-validations:
+                        - message: must be public keys, which begin with age1
+                          rule: self.all(key, key.startsWith('age1'))
+                    required:
+                    - identitySecretRef
+                    type: object
                   resources:
                     description: |-
-                      CPU and memory of the pods that write and remove backups. Defaults to the store's limits,
-                      and its requests capped at 100m and 128Mi.
+                      CPU and memory of the pods that write, prove and remove backups. Defaults to the store's
+                      limits, and its requests capped at 100m and 128Mi.
                     properties:
                       limits:
                         additionalProperties:
@@ -530,8 +962,195 @@ spec:
                     - message: must have five cron fields or begin with @; a time zone belongs in timeZone
                       rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
                   storage:
-                    description: 'Destination of backups: exactly one of `pvc` and `s3`.'
+                    description: 'Destination of backups: exactly one of `pvc`, `s3`, `gcs` and `azure`.'
                     properties:
+                      azure:
+                        description: A container of Azure Blob Storage.
+                        properties:
+                          account:
+                            description: Name of the storage account.
+                            maxLength: 64
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a storage account's name in lower case, without a domain
+                              rule: self.matches('^[a-z0-9]+$')
+                          caSecretRef:
+                            description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          container:
+                            description: Name of an existing container.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a container's name in lower case, without az:// or a path
+                              rule: self.matches('^[a-z0-9][a-z0-9-]*$')
+                          credentialsSecretRef:
+                            description: |-
+                              A Secret with AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN. Required without
+                              `serviceAccountName`.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: |-
+                              URL of the account, without the container. Defaults to
+                              `https://<account>.blob.core.windows.net`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL, without credentials or a query
+                              rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          prefix:
+                            description: |-
+                              Folder in the container for new backups. Stores may share one. Defaults to the container's
+                              root.
+                            maxLength: 512
+                            type: string
+                          proxy:
+                            description: The HTTP proxy through which the container is reached.
+                            properties:
+                              credentialsSecretRef:
+                                description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              noProxy:
+                                description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                maxLength: 4096
+                                type: string
+                              url:
+                                description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                  rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                            required:
+                            - url
+                            type: object
+                          serviceAccountName:
+                            description: |-
+                              ServiceAccount of the pods that use the container. Without `credentialsSecretRef` they
+                              authenticate with its workload identity. Defaults to the namespace's `default`.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - account
+                        - container
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                          rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                      gcs:
+                        description: A bucket of Google Cloud Storage.
+                        properties:
+                          bucket:
+                            description: Name of an existing bucket.
+                            maxLength: 222
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a bucket's name in lower case, without gs:// or a path
+                              rule: self.matches('^[a-z0-9][a-z0-9._-]*$')
+                          caSecretRef:
+                            description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          credentialsSecretRef:
+                            description: |-
+                              A Secret whose GOOGLE_SERVICE_ACCOUNT_KEY is the JSON key of a service account. Required
+                              without `serviceAccountName`.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: URL of the service, without the bucket. Defaults to `https://storage.googleapis.com`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL, without credentials or a query
+                              rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          prefix:
+                            description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                            maxLength: 512
+                            type: string
+                          proxy:
+                            description: The HTTP proxy through which the bucket is reached.
+                            properties:
+                              credentialsSecretRef:
+                                description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              noProxy:
+                                description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                maxLength: 4096
+                                type: string
+                              url:
+                                description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                  rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                            required:
+                            - url
+                            type: object
+                          serviceAccountName:
+                            description: |-
+                              ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                              authenticate with its workload identity. Defaults to the namespace's `default`.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                          rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                       pvc:
                         description: A PersistentVolumeClaim.
                         properties:
@@ -694,30 +1313,532 @@ spec:
                           rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                     type: object
                     x-kubernetes-validations:
-                    - message: must set exactly one of pvc and s3
-                      rule: has(self.pvc) != has(self.s3)
+                    - message: must set exactly one of pvc, s3, gcs and azure
+                      rule: '(has(self.pvc) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure) ? 1 : 0) == 1'
                   suspend:
                     default: false
                     description: While true, no scheduled backup starts.
                     type: boolean
                   timeZone:
-                    description: IANA name of the schedule's time zone. Defaults to UTC.
+                    description: IANA name of the schedules' time zone. Defaults to UTC.
                     maxLength: 64
                     minLength: 1
                     type: string
+                  verify:
+                    description: Proves the newest StoreBackup on a schedule, by restoring it. The archive proves itself.
+                    properties:
+                      schedule:
+                        description: |-
+                          When the newest backup is proved, in the form of `backup.schedule`. The first backup is
+                          proved at once. Defaults to `@daily`.
+                        maxLength: 128
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must have five cron fields or begin with @; a time zone belongs in timeZone
+                          rule: self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')
+                      scratchSize:
+                        description: Limit on the node's disk that a proof uses. Defaults to no limit of its own.
+                        maxLength: 32
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a positive size such as 8Gi, 0.5Gi or 500M, without a B or a space
+                          rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('0')) > 0
+                    type: object
                 required:
                 - storage
                 type: object
+                x-kubernetes-validations:
+                - message: archive.storage must name a bucket when storage is a claim
+                  rule: '!has(self.archive) || has(self.archive.storage) || !has(self.storage.pvc)'
+                - message: compression must not be None with encryption
+                  rule: '!has(self.encryption) || !has(self.compression) || self.compression != ''None'''
               bootstrap:
                 description: |-
                   Initial data of the store. It cannot change, and may be removed once the store has started.
                   Defaults to an empty store.
                 properties:
                   restore:
-                    description: Restores the store from a backup.
+                    description: Restores the store from a backup or from an archive.
                     properties:
+                      archive:
+                        description: A point of an archive.
+                        properties:
+                          folder:
+                            description: |-
+                              The archive's whole folder in the bucket, or its URI. It chooses among several archives of
+                              one name, or names one that no operator wrote. The bucket's `prefix` is not added to it.
+                            maxLength: 1024
+                            minLength: 1
+                            type: string
+                          ifExists:
+                            description: |-
+                              Starts an empty store if there is no archive, so that one manifest serves for the first day
+                              and the worst. A reused name gets the former store's data. Defaults to `false`.
+                            type: boolean
+                          revision:
+                            description: |-
+                              Restores the store as it was at this revision. Defaults to that of `time`, or else the
+                              newest.
+                            format: int64
+                            minimum: 1
+                            type: integer
+                          storage:
+                            description: The archive's bucket. Defaults to `backup.archive.storage`, or else `backup.storage`.
+                            properties:
+                              azure:
+                                description: A container of Azure Blob Storage.
+                                properties:
+                                  account:
+                                    description: Name of the storage account.
+                                    maxLength: 64
+                                    minLength: 1
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a storage account's name in lower case, without a domain
+                                      rule: self.matches('^[a-z0-9]+$')
+                                  caSecretRef:
+                                    description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  container:
+                                    description: Name of an existing container.
+                                    maxLength: 63
+                                    minLength: 1
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a container's name in lower case, without az:// or a path
+                                      rule: self.matches('^[a-z0-9][a-z0-9-]*$')
+                                  credentialsSecretRef:
+                                    description: |-
+                                      A Secret with AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN. Required without
+                                      `serviceAccountName`.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  endpoint:
+                                    description: |-
+                                      URL of the account, without the container. Defaults to
+                                      `https://<account>.blob.core.windows.net`.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an http:// or https:// URL, without credentials or a query
+                                      rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                                  prefix:
+                                    description: |-
+                                      Folder in the container for new backups. Stores may share one. Defaults to the container's
+                                      root.
+                                    maxLength: 512
+                                    type: string
+                                  proxy:
+                                    description: The HTTP proxy through which the container is reached.
+                                    properties:
+                                      credentialsSecretRef:
+                                        description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                        properties:
+                                          name:
+                                            description: Name of the Secret.
+                                            maxLength: 253
+                                            minLength: 1
+                                            type: string
+                                        required:
+                                        - name
+                                        type: object
+                                      noProxy:
+                                        description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                        maxLength: 4096
+                                        type: string
+                                      url:
+                                        description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                        maxLength: 512
+                                        type: string
+                                        x-kubernetes-validations:
+                                        - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                          rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                                    required:
+                                    - url
+                                    type: object
+                                  serviceAccountName:
+                                    description: |-
+                                      ServiceAccount of the pods that use the container. Without `credentialsSecretRef` they
+                                      authenticate with its workload identity. Defaults to the namespace's `default`.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - account
+                                - container
+                                type: object
+                                x-kubernetes-validations:
+                                - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                                  rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                              gcs:
+                                description: A bucket of Google Cloud Storage.
+                                properties:
+                                  bucket:
+                                    description: Name of an existing bucket.
+                                    maxLength: 222
+                                    minLength: 1
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a bucket's name in lower case, without gs:// or a path
+                                      rule: self.matches('^[a-z0-9][a-z0-9._-]*$')
+                                  caSecretRef:
+                                    description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  credentialsSecretRef:
+                                    description: |-
+                                      A Secret whose GOOGLE_SERVICE_ACCOUNT_KEY is the JSON key of a service account. Required
+                                      without `serviceAccountName`.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  endpoint:
+                                    description: URL of the service, without the bucket. Defaults to `https://storage.googleapis.com`.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an http:// or https:// URL, without credentials or a query
+                                      rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                                  prefix:
+                                    description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                                    maxLength: 512
+                                    type: string
+                                  proxy:
+                                    description: The HTTP proxy through which the bucket is reached.
+                                    properties:
+                                      credentialsSecretRef:
+                                        description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                        properties:
+                                          name:
+                                            description: Name of the Secret.
+                                            maxLength: 253
+                                            minLength: 1
+                                            type: string
+                                        required:
+                                        - name
+                                        type: object
+                                      noProxy:
+                                        description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                        maxLength: 4096
+                                        type: string
+                                      url:
+                                        description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                        maxLength: 512
+                                        type: string
+                                        x-kubernetes-validations:
+                                        - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                          rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                                    required:
+                                    - url
+                                    type: object
+                                  serviceAccountName:
+                                    description: |-
+                                      ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                                      authenticate with its workload identity. Defaults to the namespace's `default`.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - bucket
+                                type: object
+                                x-kubernetes-validations:
+                                - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                                  rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                              s3:
+                                description: A bucket of Amazon S3 or of a compatible service.
+                                properties:
+                                  bucket:
+                                    description: Name of an existing bucket.
+                                    maxLength: 255
+                                    minLength: 1
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a bucket's name, without s3:// or a path
+                                      rule: self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')
+                                  caSecretRef:
+                                    description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  checksums:
+                                    description: |-
+                                      Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
+                                      services refuse it. Defaults to `false`.
+                                    type: boolean
+                                  credentialsSecretRef:
+                                    description: |-
+                                      A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
+                                      Required without `serviceAccountName`.
+                                    properties:
+                                      name:
+                                        description: Name of the Secret.
+                                        maxLength: 253
+                                        minLength: 1
+                                        type: string
+                                    required:
+                                    - name
+                                    type: object
+                                  endpoint:
+                                    description: URL of the service, without the bucket. Defaults to Amazon S3.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an http:// or https:// URL, without credentials or a query
+                                      rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                                  kmsKeyID:
+                                    description: ID, alias or ARN of the KMS key with which the service encrypts new backups.
+                                    maxLength: 2048
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a key's ID, alias or ARN, without spaces
+                                      rule: self.matches('^[!-~]+$')
+                                  pathStyle:
+                                    description: |-
+                                      Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
+                                      `endpoint` or with a dot in the bucket's name, and otherwise `false`.
+                                    type: boolean
+                                  prefix:
+                                    description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                                    maxLength: 512
+                                    type: string
+                                  proxy:
+                                    description: The HTTP proxy through which the bucket is reached.
+                                    properties:
+                                      credentialsSecretRef:
+                                        description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                        properties:
+                                          name:
+                                            description: Name of the Secret.
+                                            maxLength: 253
+                                            minLength: 1
+                                            type: string
+                                        required:
+                                        - name
+                                        type: object
+                                      noProxy:
+                                        description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                        maxLength: 4096
+                                        type: string
+                                      url:
+                                        description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                        maxLength: 512
+                                        type: string
+                                        x-kubernetes-validations:
+                                        - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                          rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                                    required:
+                                    - url
+                                    type: object
+                                  region:
+                                    description: Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
+                                    maxLength: 64
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be a region's code, such as eu-west-1
+                                      rule: self.matches('^[A-Za-z0-9._-]+$')
+                                  serverSideEncryption:
+                                    description: |-
+                                      Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+                                      Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
+                                    maxLength: 16
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be AES256, aws:kms or aws:kms:dsse
+                                      rule: self in ['AES256', 'aws:kms', 'aws:kms:dsse']
+                                  serviceAccountName:
+                                    description: |-
+                                      ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                                      authenticate with the identity that the platform gives them. Defaults to the namespace's
+                                      `default`.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                  stsEndpoint:
+                                    description: |-
+                                      URL of the service at which a web identity is exchanged for credentials. Defaults to
+                                      `https://sts.<region>.amazonaws.com`.
+                                    maxLength: 512
+                                    type: string
+                                    x-kubernetes-validations:
+                                    - message: must be an https:// URL, without credentials or a query
+                                      rule: self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')
+                                required:
+                                - bucket
+                                type: object
+                                x-kubernetes-validations:
+                                - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                                  rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                            type: object
+                            x-kubernetes-validations:
+                            - message: must set exactly one of s3, gcs and azure
+                              rule: '(has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure) ? 1 : 0) == 1'
+                          storeName:
+                            description: Name of the store that wrote the archive. Defaults to this store's.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          storeNamespace:
+                            description: Namespace of the store that wrote the archive. Defaults to this store's.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          time:
+                            description: Restores the store as it was at this time. No later write is included.
+                            maxLength: 40
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a time with its zone, such as 2027-01-05T14:02:00Z
+                              rule: self.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9]{2}:[0-9]{2}(:[0-9]{2}([.][0-9]+)?)?([Zz]|[-+][0-9]{2}:?[0-9]{2})$')
+                          timeline:
+                            description: The timeline, as `kubectl ballast backups` lists it. Needed only if several have the point.
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must not set both time and revision
+                          rule: '!has(self.time) || !has(self.revision)'
+                        - message: ifExists takes the newest point, and must not come with time, revision or timeline
+                          rule: '!has(self.ifExists) || !self.ifExists || !(has(self.time) || has(self.revision) || has(self.timeline))'
+                        - message: folder must not come with storeName or storeNamespace
+                          rule: '!has(self.folder) || !(has(self.storeName) || has(self.storeNamespace))'
+                      azure:
+                        description: The Azure container of a backup that has no StoreBackup.
+                        properties:
+                          account:
+                            description: Name of the storage account.
+                            maxLength: 64
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a storage account's name in lower case, without a domain
+                              rule: self.matches('^[a-z0-9]+$')
+                          caSecretRef:
+                            description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          container:
+                            description: Name of an existing container.
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a container's name in lower case, without az:// or a path
+                              rule: self.matches('^[a-z0-9][a-z0-9-]*$')
+                          credentialsSecretRef:
+                            description: |-
+                              A Secret with AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN. Required without
+                              `serviceAccountName`.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: |-
+                              URL of the account, without the container. Defaults to
+                              `https://<account>.blob.core.windows.net`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL, without credentials or a query
+                              rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          prefix:
+                            description: |-
+                              Folder in the container for new backups. Stores may share one. Defaults to the container's
+                              root.
+                            maxLength: 512
+                            type: string
+                          proxy:
+                            description: The HTTP proxy through which the container is reached.
+                            properties:
+                              credentialsSecretRef:
+                                description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              noProxy:
+                                description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                maxLength: 4096
+                                type: string
+                              url:
+                                description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                  rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                            required:
+                            - url
+                            type: object
+                          serviceAccountName:
+                            description: |-
+                              ServiceAccount of the pods that use the container. Without `credentialsSecretRef` they
+                              authenticate with its workload identity. Defaults to the namespace's `default`.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - account
+                        - container
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                          rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                       backupRef:
-                        description: The backup, in the same namespace. Set either this, or `s3` and `key`.
+                        description: The backup, in the same namespace. Set this, or a bucket and `key`, or `archive`.
                         properties:
                           name:
                             description: Name of the StoreBackup.
@@ -737,13 +1858,113 @@ spec:
                         maximum: 1000000000000
                         minimum: 1
                         type: integer
+                      gcs:
+                        description: The Google Cloud Storage bucket of a backup that has no StoreBackup.
+                        properties:
+                          bucket:
+                            description: Name of an existing bucket.
+                            maxLength: 222
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be a bucket's name in lower case, without gs:// or a path
+                              rule: self.matches('^[a-z0-9][a-z0-9._-]*$')
+                          caSecretRef:
+                            description: A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          credentialsSecretRef:
+                            description: |-
+                              A Secret whose GOOGLE_SERVICE_ACCOUNT_KEY is the JSON key of a service account. Required
+                              without `serviceAccountName`.
+                            properties:
+                              name:
+                                description: Name of the Secret.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          endpoint:
+                            description: URL of the service, without the bucket. Defaults to `https://storage.googleapis.com`.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: must be an http:// or https:// URL, without credentials or a query
+                              rule: self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')
+                          prefix:
+                            description: Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
+                            maxLength: 512
+                            type: string
+                          proxy:
+                            description: The HTTP proxy through which the bucket is reached.
+                            properties:
+                              credentialsSecretRef:
+                                description: A Secret with PROXY_USERNAME and PROXY_PASSWORD.
+                                properties:
+                                  name:
+                                    description: Name of the Secret.
+                                    maxLength: 253
+                                    minLength: 1
+                                    type: string
+                                required:
+                                - name
+                                type: object
+                              noProxy:
+                                description: Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
+                                maxLength: 4096
+                                type: string
+                              url:
+                                description: URL of the proxy, such as `http://proxy.example.com:3128`.
+                                maxLength: 512
+                                type: string
+                                x-kubernetes-validations:
+                                - message: must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef
+                                  rule: self.matches('^https?://[^/@?#[:space:]]+/?$')
+                            required:
+                            - url
+                            type: object
+                          serviceAccountName:
+                            description: |-
+                              ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
+                              authenticate with its workload identity. Defaults to the namespace's `default`.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                        x-kubernetes-validations:
+                        - message: must set credentialsSecretRef, or serviceAccountName to use the pod's identity
+                          rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
+                      identitySecretRef:
+                        description: |-
+                          A Secret whose `identity` decrypts the backup or the archive. Defaults to the Secret that
+                          the StoreBackup was encrypted with, or else to `backup.encryption.identitySecretRef`.
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
                       key:
-                        description: The whole key of the backup in that bucket. `s3.prefix` is not added to it.
+                        description: The whole key of the backup in that bucket. The bucket's `prefix` is not added to it.
                         maxLength: 1024
                         minLength: 1
                         type: string
                       s3:
-                        description: The bucket of a backup that has no StoreBackup.
+                        description: The S3 bucket of a backup that has no StoreBackup.
                         properties:
                           bucket:
                             description: Name of an existing bucket.
@@ -874,10 +2095,10 @@ spec:
                           rule: has(self.credentialsSecretRef) || has(self.serviceAccountName)
                     type: object
                     x-kubernetes-validations:
-                    - message: must set exactly one of backupRef and s3
-                      rule: has(self.backupRef) != has(self.s3)
-                    - message: s3 and key must be set together
-                      rule: has(self.key) == has(self.s3)
+                    - message: must set exactly one of backupRef, s3, gcs, azure and archive
+                      rule: '(has(self.backupRef) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.archive) ? 1 : 0) == 1'
+                    - message: a bucket (s3, gcs or azure) and key must be set together
+                      rule: has(self.key) == (has(self.s3) || has(self.gcs) || has(self.azure))
                 required:
                 - restore
                 type: object
@@ -1440,6 +2661,83 @@ spec:
                   type: string
                 type: array
                 x-kubernetes-list-type: set
+              archive:
+                description: What `spec.backup.archive` can restore.
+                properties:
+                  gaps:
+                    description: The ten newest intervals that cannot be restored.
+                    items:
+                      description: An interval that cannot be restored.
+                      properties:
+                        from:
+                          description: The last point before the gap.
+                          format: date-time
+                          type: string
+                        to:
+                          description: The first point after the gap.
+                          format: date-time
+                          type: string
+                      required:
+                      - from
+                      - to
+                      type: object
+                    type: array
+                  lastPassedProofTime:
+                    description: Time of the newest proof that passed.
+                    format: date-time
+                    type: string
+                  lastProof:
+                    description: The newest proof, whatever its outcome.
+                    properties:
+                      message:
+                        description: The cause, unless the proof passed.
+                        type: string
+                      outcome:
+                        description: |-
+                          `Failed` means that the archive is damaged or differs from the store. `CouldNotRun` says
+                          nothing about the archive.
+                        enum:
+                        - Passed
+                        - Failed
+                        - CouldNotRun
+                        type: string
+                      restoreSeconds:
+                        description: Seconds that the restore took, with its download.
+                        format: int64
+                        type: integer
+                      revision:
+                        description: The revision that was restored.
+                        format: int64
+                        type: integer
+                      time:
+                        description: Time of the proof.
+                        format: date-time
+                        type: string
+                    required:
+                    - outcome
+                    - restoreSeconds
+                    - revision
+                    - time
+                    type: object
+                  restorableFrom:
+                    description: The oldest point that can be restored.
+                    format: date-time
+                    type: string
+                  restorableTo:
+                    description: |-
+                      The newest point that can be restored. While `Archiving` is true it is refreshed every five
+                      minutes, and the archive is seconds behind the store.
+                    format: date-time
+                    type: string
+                  timeline:
+                    description: The history to which changes are added.
+                    type: string
+                  uri:
+                    description: URL of the archive's folder.
+                    type: string
+                required:
+                - uri
+                type: object
               bucketCheck:
                 description: The last test of `spec.backup.storage.s3`.
                 properties:
@@ -1515,7 +2813,8 @@ spec:
                 default: []
                 description: |-
                   Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-                  CertificateWarning, Reconciling and Stalled while they are true.
+                  CertificateWarning, Reconciling and Stalled while they are true; Archiving and
+                  BackupVerified if the spec asks for an archive or for proofs.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -1737,12 +3036,44 @@ spec:
                 description: The backup from which the store was restored.
                 properties:
                   backupName:
-                    description: Name of the StoreBackup, or URI of the object.
+                    description: Name of the StoreBackup, or URI of the object or the archive.
                     type: string
                   backupRevision:
                     description: Revision of the backup, before the restore raised it.
                     format: int64
                     type: integer
+                  point:
+                    description: The point that was restored, if the source was an archive.
+                    properties:
+                      clusterID:
+                        description: The archived store's cluster ID, hexadecimal.
+                        type: string
+                      revision:
+                        description: The archived revision.
+                        format: int64
+                        type: integer
+                      time:
+                        description: No write after this time is included.
+                        format: date-time
+                        type: string
+                      timeline:
+                        description: The timeline that held the point.
+                        type: string
+                      uri:
+                        description: URL of the archive's folder.
+                        type: string
+                      warnings:
+                        description: What came back besides keys, such as users and their passwords of that time.
+                        items:
+                          type: string
+                        type: array
+                    required:
+                    - clusterID
+                    - revision
+                    - time
+                    - timeline
+                    - uri
+                    type: object
                   time:
                     description: Time at which the restored store first answered.
                     format: date-time

@@ -51,6 +51,37 @@
   labels: {severity: warning}
   annotations:
     summary: Store {{ $labels.namespace }}/{{ $labels.name }} has no recent backup.
+- alert: BallastStoreNotArchiving
+  expr: max by (namespace, name) (ballast_operator_cluster_archiving) == 0
+  for: 5m
+  labels: {severity: warning}
+  annotations:
+    summary: Store {{ $labels.namespace }}/{{ $labels.name }} does not archive its writes.
+- alert: BallastBackupProofFailed
+  expr: max by (namespace, name) (ballast_operator_cluster_proof_failed) == 1
+  for: 1m
+  labels: {severity: critical}
+  annotations:
+    summary: >-
+      The archive or a backup of store {{ $labels.namespace }}/{{ $labels.name }} is damaged, or
+      differs from the store.
+- alert: BallastBackupProofOverdue
+  expr: |-
+    time() > max by (namespace, name) (ballast_operator_cluster_proof_deadline_timestamp_seconds)
+  for: 15m
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      No proof of the archive or the backups of store {{ $labels.namespace }}/{{ $labels.name }} has
+      passed for two periods.
+- alert: BallastStoreClockAhead
+  expr: |-
+    increase(ballast_archive_clock_corrections_total{job=~"ballast-archiver/.*"}[10m]) > 0
+  labels: {severity: warning}
+  annotations:
+    summary: >-
+      A member's clock is over a minute ahead of that of archiver
+      {{ $labels.namespace }}/{{ $labels.instance }}.
 - alert: BallastCertificateExpiring
   expr: |-
     min by (namespace, name) (ballast_operator_cluster_certificate_expiry_timestamp_seconds > 0)

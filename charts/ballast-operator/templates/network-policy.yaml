@@ -29,4 +29,17 @@ spec:
       {{- else }}
       namespaceSelector: {}
       {{- end }}
+  # The state of the stores' archivers.
+  - ports: [{port: 2381}]
+    to:
+    - podSelector:
+        matchLabels:
+          ballast.dev/archiver: "true"
+      {{- with .Values.watchNamespaces }}
+      namespaceSelector:
+        matchExpressions:
+        - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
+      {{- else }}
+      namespaceSelector: {}
+      {{- end }}
 {{- end }}

@@ -44,4 +44,32 @@ spec:
       targetLabel: instance
     - action: labeldrop
       regex: pod
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "ballast-operator.metadata" (list . "archivers" $monitor.labels) | nindent 2 }}
+spec:
+  namespaceSelector:
+    {{- with .Values.watchNamespaces }}
+    matchNames: {{ toJson . }}
+    {{- else }}
+    any: true
+    {{- end }}
+  selector:
+    matchLabels:
+      ballast.dev/archiver: "true"
+  podMetricsEndpoints:
+  - port: metrics
+    interval: {{ $monitor.interval | default "30s" }}
+    relabelings:
+    # Without "etcd" in its job, etcd's rules do not count the archiver as a member.
+    - sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_label_ballast_dev_cluster]
+      separator: /
+      targetLabel: job
+      replacement: ballast-archiver/$1
+    - sourceLabels: [__meta_kubernetes_pod_name]
+      targetLabel: instance
+    - action: labeldrop
+      regex: pod
 {{- end }}

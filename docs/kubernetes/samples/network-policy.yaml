@@ -39,7 +39,7 @@ spec:
     # DNS. There is no `to`, because no selector matches a cache on the node.
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
 ---
-# The pods that write, restore and remove backups, and test the bucket.
+# The archiver, and the pods that write, restore and remove backups, and test the bucket.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -58,6 +58,24 @@ spec:
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     # Yours: the bucket or its proxy, and the service that gives the pod its credentials.
     - ports: [{port: 443}]
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: store-archiver
+spec:
+  podSelector:
+    matchLabels: {ballast.dev/cluster: store, ballast.dev/archiver: "true"}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 2381}]
+      from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: ballast-system} # Yours: the operator's.
+          podSelector:
+            matchLabels: {app.kubernetes.io/name: ballast-operator}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: monitoring} # Yours: Prometheus's.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

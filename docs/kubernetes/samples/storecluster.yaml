@@ -1,5 +1,6 @@
-# Three members with mutual TLS, backed up to S3 every minute; five backups are kept. A member is
-# defragmented when its database is at least 16 MiB and 40% free.
+# Three members with mutual TLS. Every change is archived to S3 for a day. A backup goes there every
+# minute, and five are kept. A member is defragmented when its database is at least 16 MiB and 40%
+# free.
 apiVersion: ballast.dev/v1alpha1
 kind: StoreCluster
 metadata:
@@ -14,6 +15,8 @@ spec:
     schedule: "* * * * *"
     retention:
       count: 5
+    archive:
+      keep: 1d
     storage:
       # For a volume instead: pvc: {size: 1Gi}
       s3:

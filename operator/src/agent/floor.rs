@@ -1,20 +1,16 @@
-//! Chooses the revision at which a restored store starts, so that no revision is served twice.
+//! Chooses the revision at which a store starts that is restored from a backup.
 //!
-//! The revision follows the clock, faster than any store can write. It therefore exceeds all that
-//! was served before, after any number of restores and without a record of the earlier stores.
+//! `ballast_archive::floor` explains the floor. The agent applies it itself, because the
+//! `snapshot restore` of a store only adds to a revision.
 
+use ballast_archive::floor::{self, AHEAD_BUMP_MIN};
 use k8s_openapi::jiff::Timestamp;
-
-/// 2020-01-01T00:00:00Z.
-const EPOCH_MICROS: i64 = 1_577_836_800_000_000;
-/// 100,000 revisions a second. That makes 14 digits until 2051, the most that Lua's JSON keeps.
-const MICROS_PER_REVISION: i64 = 10;
-/// The least that is added to a snapshot which is ahead of the clock.
-const AHEAD_BUMP_MIN: i64 = 1_000_000_000;
 
 /// The revision at which a store starts if it is restored at `time`.
 pub fn revision_floor(time: Timestamp) -> i64 {
-    (time.as_microsecond() - EPOCH_MICROS) / MICROS_PER_REVISION
+    // Kubernetes' types have another release of jiff.
+    let time = jiff::Timestamp::from_microsecond(time.as_microsecond());
+    floor::revision_floor(time.expect("both releases have the same range"))
 }
 
 /// What to add to a snapshot's revision. `requested` never lifts a store above the floor, because
@@ -24,17 +20,5 @@ pub(super) fn bump(snapshot: i64, floor: i64, requested: i64) -> i64 {
         floor - snapshot
     } else {
         requested.max(AHEAD_BUMP_MIN)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_floor_has_at_most_fourteen_digits_until_2051() {
-        let at = |time: &str| revision_floor(time.parse().unwrap());
-        assert_eq!(at("2020-01-01T00:00:01Z"), 100_000);
-        assert_eq!(at("2051-01-01T00:00:00Z").to_string().len(), 14);
     }
 }

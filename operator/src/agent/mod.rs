@@ -1,19 +1,20 @@
-//! The agent: takes, restores and removes backups from inside helper pods.
+//! The agent: takes, proves, restores and removes backups from inside helper pods.
 //!
 //! A store's image has one static binary and no shell. The agent is the operator's binary, copied
 //! into the pod (`install`) and run in the store's image. There it calls the store's `snapshot`
 //! commands, so the version that wrote the data also reads it. The agent makes those commands safe
 //! to repeat: it looks for an earlier result, writes to a temporary name, verifies and renames.
 
+mod archive;
 mod backup;
 mod floor;
+mod identity;
+mod object;
 mod restore;
-mod s3;
-mod s3_client;
-mod s3_error;
-mod s3_retry;
+mod snapshot;
 mod source;
 mod unpack;
+mod verify;
 mod zip;
 
 use std::fs::{self, File};
@@ -22,21 +23,21 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use archive::{ArchiveNote, newest as newest_archive};
 pub use backup::BackupReport;
-use clap::{Args, Subcommand};
+use ballast_archive::bucket::BucketError;
+use clap::Subcommand;
 pub use floor::revision_floor;
-pub use s3_client::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS};
+pub use object::{ObjectArgs, secrets_mount};
 use sha2::{Digest, Sha256};
 
+use self::archive::ArchiveArgs;
 use self::backup::{BackupArgs, FindArgs};
 use self::restore::RestoreArgs;
-use self::s3::Object;
-use crate::crd::S3Target;
+use self::verify::VerifyArgs;
 
 /// Exit status of a restore that found other data on the volume.
 pub const EXIT_NOT_EMPTY: u8 = 3;
-/// Where a pod mounts the keys of a bucket's Secrets.
-pub const S3_SECRETS_MOUNT: &str = "/etc/ballast/s3";
 /// The file from which the kubelet reads a container's termination message.
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// The termination message of a bucket test that passed in a bucket with versioning.
@@ -64,6 +65,10 @@ pub enum AgentCommand {
     Find(FindArgs),
     /// Restore a snapshot into a data directory, unless that is already done.
     Restore(RestoreArgs),
+    /// Restore a point of an archive into a data directory, unless that is already done.
+    Archive(ArchiveArgs),
+    /// Prove a snapshot by restoring it, and report the outcome in the termination message.
+    Verify(VerifyArgs),
     /// Remove a snapshot and the temporary files of interrupted attempts.
     Remove {
         #[arg(long)]
@@ -72,7 +77,7 @@ pub enum AgentCommand {
         object: ObjectArgs,
     },
     /// Test a bucket: write, read, list and delete an object.
-    #[command(mut_arg("s3", |arg| arg.required(true)))]
+    #[command(mut_arg("key", |arg| arg.required(true)))]
     Bucket {
         #[command(flatten)]
         object: ObjectArgs,
@@ -80,29 +85,6 @@ pub enum AgentCommand {
         #[arg(long, default_value = TERMINATION_LOG)]
         report: PathBuf,
     },
-}
-
-/// The object that holds a backup. With these flags, the local file is only a working copy.
-#[derive(Debug, Args)]
-pub struct ObjectArgs {
-    /// The bucket: `spec.backup.storage.s3` as JSON.
-    #[arg(long, requires = "s3_key", value_parser = |json: &str| serde_json::from_str::<Box<S3Target>>(json))]
-    s3: Option<Box<S3Target>>,
-    /// The object's whole key.
-    #[arg(long, requires = "s3")]
-    s3_key: Option<String>,
-    /// The directory with one file for each key of the bucket's Secrets.
-    #[arg(long, default_value = S3_SECRETS_MOUNT)]
-    s3_secrets: PathBuf,
-}
-
-impl ObjectArgs {
-    fn open(&self) -> Result<Option<Object>, AgentError> {
-        let named = self.s3.as_ref().zip(self.s3_key.as_ref());
-        named
-            .map(|(target, key)| Object::new(target, key, &self.s3_secrets))
-            .transpose()
-    }
 }
 
 /// A failure of an agent command.
@@ -114,8 +96,19 @@ pub enum AgentError {
         path: PathBuf,
         source: io::Error,
     },
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error(
+        "cannot download {uri}: {code}: the object does not exist; give the object's whole key: \
+         {section}.prefix is not added to it"
+    )]
+    NoObject {
+        uri: String,
+        code: &'static str,
+        section: &'static str,
+    },
     #[error("cannot {what} {uri}: {why}")]
-    Bucket {
+    Object {
         what: &'static str,
         uri: String,
         why: String,
@@ -130,6 +123,11 @@ pub enum AgentError {
     },
     #[error("{0}")]
     Snapshot(String),
+    /// The backup itself is at fault.
+    #[error("{0}")]
+    Damaged(String),
+    #[error("cannot encrypt the backup: {0}")]
+    Key(String),
     #[error(
         "{path} is not a snapshot: its length {length} leaves no room for a trailing hash; it is \
          truncated, or was not saved with `snapshot save`"
@@ -156,6 +154,19 @@ pub enum AgentError {
     },
 }
 
+impl AgentError {
+    /// Whether the failure shows that a backup cannot be restored, on any node and with any key.
+    fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged(_)
+                | Self::NoTrailer { .. }
+                | Self::Trailer { .. }
+                | Self::HashMismatch { .. }
+        )
+    }
+}
+
 /// Runs the command. An error also becomes the container's termination message, so that a status
 /// can quote one sentence instead of a JSON log line.
 pub fn run(command: AgentCommand) -> Result<(), AgentError> {
@@ -178,6 +189,8 @@ fn execute(command: AgentCommand) -> Result<(), AgentError> {
         AgentCommand::Backup(args) => backup::run(&args),
         AgentCommand::Find(args) => backup::find(&args),
         AgentCommand::Restore(args) => restore::run(&args),
+        AgentCommand::Archive(args) => archive::run(&args),
+        AgentCommand::Verify(args) => verify::run(&args),
         AgentCommand::Remove { file, object } => match object.open()? {
             Some(object) => object.delete(),
             None => remove(&file),
@@ -294,6 +307,20 @@ fn verified_hash(path: &Path) -> Result<(String, u64), AgentError> {
         });
     }
     Ok((hex::encode(whole.finalize()), length))
+}
+
+/// The hash and the length of any file.
+fn file_hash(path: &Path) -> Result<(String, u64), AgentError> {
+    let mut file = File::open(path).map_err(io_error("open", path))?;
+    let (mut hash, mut length, mut buffer) = (Sha256::new(), 0, vec![0_u8; 1 << 20]);
+    loop {
+        let read = file.read(&mut buffer).map_err(io_error("read", path))?;
+        if read == 0 {
+            return Ok((hex::encode(hash.finalize()), length));
+        }
+        hash.update(&buffer[..read]);
+        length += read as u64;
+    }
 }
 
 /// Makes a rename or a removal in the directory durable.

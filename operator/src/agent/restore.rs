@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::backup::describe;
+use super::backup::status;
 use super::floor::{bump, revision_floor};
-use super::unpack::unpack;
-use super::{AgentError, ObjectArgs, call, io_error, part_path, sync_dir};
+use super::snapshot::SnapshotArgs;
+use super::{AgentError, call, io_error, part_path, sync_dir};
 use crate::clock;
 
 const BUMP_FLAG: &str = "--bump-revision=";
 /// The file in the data directory that holds the mark.
-const MARK_FILE: &str = "restored-from";
+pub(super) const MARK_FILE: &str = "restored-from";
 /// The file in the data directory from which a repeated run reports the revision.
 const REVISION_FILE: &str = "restored-revision";
 
@@ -25,13 +25,8 @@ const REVISION_FILE: &str = "restored-revision";
 pub struct RestoreArgs {
     #[arg(long)]
     ballast: PathBuf,
-    #[arg(long)]
-    snapshot: PathBuf,
     #[command(flatten)]
-    object: ObjectArgs,
-    /// The recorded hash of the whole file. The snapshot's own hash is always verified.
-    #[arg(long)]
-    sha256: Option<String>,
+    source: SnapshotArgs,
     #[arg(long)]
     data_dir: PathBuf,
     /// Identifies this restore: an existing directory without this mark is refused. If omitted,
@@ -58,7 +53,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
         }
         tracing::info!(dir = %data_dir.display(), "data directory is already restored");
     } else {
-        fetch_and_restore(args)?;
+        args.source
+            .with_snapshot(|snapshot| restore(args, snapshot))?;
     }
     let Some(report) = &args.report else {
         return Ok(());
@@ -68,41 +64,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), AgentError> {
     fs::write(report, revision).map_err(io_error("write", report))
 }
 
-/// Downloads and unpacks the snapshot if need be. Errors name the user's file, not those copies.
-fn fetch_and_restore(args: &RestoreArgs) -> Result<(), AgentError> {
-    let (packed, unpacked) = (
-        &args.snapshot,
-        args.snapshot.with_added_extension("unpacked"),
-    );
-    let mut name = packed.display().to_string();
-    if let Some(object) = args.object.open()? {
-        object.download(packed)?;
-        name = object.uri;
-    }
-    let done = unpack(packed, &unpacked)
-        .and_then(|was_packed| restore(args, if was_packed { &unpacked } else { packed }));
-    // Most restores have no such file.
-    let _ = fs::remove_file(&unpacked);
-    done.map_err(|error| {
-        let [packed, unpacked] = [packed, &unpacked].map(|path| path.display().to_string());
-        let parts: Vec<_> = error
-            .to_string()
-            .split(&unpacked)
-            .map(|part| part.replace(&packed, &name))
-            .collect();
-        AgentError::Snapshot(parts.join(&format!("the file in {name}")))
-    })
-}
-
 fn restore(args: &RestoreArgs, snapshot: &Path) -> Result<(), AgentError> {
-    let found = describe(&args.ballast, snapshot)?;
-    if let Some(wanted) = args.sha256.clone().filter(|wanted| *wanted != found.sha256) {
-        return Err(AgentError::HashMismatch {
-            path: snapshot.to_owned(),
-            found: found.sha256,
-            wanted,
-        });
-    }
+    let found = status(&args.ballast, snapshot)?;
     let (data_dir, part) = (&args.data_dir, part_path(&args.data_dir));
     if let Some(real) = fill(args, snapshot, &part, found.revision)? {
         fill(args, snapshot, &part, real)?;
@@ -163,7 +126,7 @@ fn start_revision(printed: &str) -> Option<i64> {
     rest.split_once(',')?.0.parse().ok()
 }
 
-fn write_durably(folder: &Path, name: &str, content: &str) -> Result<(), AgentError> {
+pub(super) fn write_durably(folder: &Path, name: &str, content: &str) -> Result<(), AgentError> {
     let path = folder.join(name);
     fs::write(&path, content)
         .and_then(|()| File::open(&path)?.sync_all())

@@ -1,20 +1,23 @@
-//! Takes a snapshot out of the packing that another backup tool gave it.
+//! Takes a snapshot out of the packing that the agent or another backup tool gave it.
 //!
 //! The content decides, not the name. Nothing but the one snapshot is written, and never to a path
 //! that the archive names. Memory is bounded by the decoders' windows, and disk use by the free
 //! space.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Seek, Write};
+use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
 use std::path::Path;
 
+use ballast_archive::pack::{self, UnpackError};
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 
+use super::identity::IdentityArgs;
 use super::{AgentError, io_error, zip};
 use crate::quantity::human;
 
 /// Enough to recognise every format.
 const HEAD_BYTES: u64 = 512;
+const DATABASE_MAGIC: &[u8] = b"\xed\xda\x0c\xed";
 /// As in a compressed archive of compressed files, compressed again by an upload.
 const DEPTH_MAX: u32 = 4;
 /// The rest of the node's free disk is left to other pods.
@@ -23,6 +26,7 @@ const FREE_DISK_PERCENT: u64 = 75;
 #[derive(Clone, Copy)]
 enum Format {
     Database,
+    Age,
     Gzip,
     Zlib,
     Zstd,
@@ -33,10 +37,9 @@ enum Format {
     Unknown,
 }
 
-/// The offset and the bytes by which each format is known.
+/// The offset and the bytes by which each format is known. The packings come first, because zstd
+/// may leave a database's magic number as it is, even at its usual offset.
 const MAGIC: [(usize, &[u8], Format); 18] = [
-    (16, b"\xed\xda\x0c\xed", Format::Database),
-    (257, b"ustar", Format::Tar),
     (0, b"\x1f\x8b\x08", Format::Gzip),
     (0, b"\x78\x01", Format::Zlib),
     (0, b"\x78\x9c", Format::Zlib),
@@ -45,6 +48,9 @@ const MAGIC: [(usize, &[u8], Format); 18] = [
     // A frame to skip, with which pzstd begins.
     (0, b"\x50\x2a\x4d\x18", Format::Zstd),
     (0, zip::FILE_MAGIC, Format::Zip),
+    (0, b"age-encryption.org/", Format::Age),
+    (16, DATABASE_MAGIC, Format::Database),
+    (257, b"ustar", Format::Tar),
     (
         0,
         b"\xfd7zXZ\0",
@@ -60,11 +66,6 @@ const MAGIC: [(usize, &[u8], Format); 18] = [
         0,
         b"7z\xbc\xaf",
         Format::Other("compressed with 7-Zip: unpack it"),
-    ),
-    (
-        0,
-        b"age-encryption.org/",
-        Format::Other("encrypted with age: decrypt it"),
     ),
     (
         0,
@@ -88,22 +89,31 @@ const MAGIC: [(usize, &[u8], Format); 18] = [
     ),
 ];
 
-/// Writes the snapshot in `packed` to `to`. Returns false, and writes nothing, if the file is not
-/// packed.
-pub(super) fn unpack(packed: &Path, to: &Path) -> Result<bool, AgentError> {
+/// Whether the file needs `unpack`. A file that is known to hold no snapshot is an error.
+pub(super) fn is_packed(path: &Path) -> Result<bool, AgentError> {
+    let refuse = |why: &str| Err(AgentError::Damaged(format!("{} {why}", path.display())));
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return refuse("does not exist"),
+        opened => opened.map_err(io_error("open", path))?,
+    };
+    match recognise(&mut file).map_err(io_error("read", path))?.0 {
+        Format::Database | Format::Unknown => Ok(false),
+        Format::Other(what) => refuse(&format!("is not a snapshot: it is {what}")),
+        Format::Age | Format::Gzip | Format::Zlib | Format::Zstd | Format::Tar | Format::Zip => {
+            Ok(true)
+        }
+    }
+}
+
+/// Writes the snapshot in `packed` to `to`.
+pub(super) fn unpack(packed: &Path, to: &Path, identity: &IdentityArgs) -> Result<(), AgentError> {
     let file = File::open(packed).map_err(io_error("open", packed))?;
     let (format, _) = recognise(&mut &file).map_err(io_error("read", packed))?;
-    let refuse = |why: String| AgentError::Snapshot(format!("{} {why}", packed.display()));
-    match format {
-        Format::Database | Format::Unknown => return Ok(false),
-        Format::Other(what) => return Err(refuse(format!("is not a snapshot: it is {what}"))),
-        Format::Gzip | Format::Zlib | Format::Zstd | Format::Tar | Format::Zip => {}
-    }
     let search = || {
         let out = File::create(to)?;
         let disk = rustix::fs::fstatvfs(&out)?;
         let room = disk.f_bavail.saturating_mul(disk.f_frsize) / 100 * FREE_DISK_PERCENT;
-        let mut search = Search::new(BufWriter::with_capacity(1 << 20, out), room);
+        let mut search = Search::new(BufWriter::with_capacity(1 << 20, out), room, identity);
         (&file).rewind()?;
         match format {
             Format::Zip => zip::each_file(&file, |name, content| search.visit(name, content, 1))?,
@@ -111,8 +121,16 @@ pub(super) fn unpack(packed: &Path, to: &Path) -> Result<bool, AgentError> {
         }
         search.finish()
     };
-    search().map_err(|why| refuse(format!("cannot be unpacked: {why}")))?;
-    Ok(true)
+    search().map_err(|error| {
+        let why = format!("{} cannot be unpacked: {error}", packed.display());
+        let lacks = [ErrorKind::PermissionDenied, ErrorKind::StorageFull];
+        // A key, room or a working disk is missing, which says nothing about the file.
+        if lacks.contains(&error.kind()) || error.raw_os_error().is_some() {
+            AgentError::Snapshot(why)
+        } else {
+            AgentError::Damaged(why)
+        }
+    })
 }
 
 /// The format of the content, and the bytes that were read to tell it.
@@ -129,19 +147,21 @@ fn recognise(content: &mut dyn Read) -> io::Result<(Format, Vec<u8>)> {
 }
 
 /// Looks for the one database among the files of a packing.
-struct Search<W> {
+struct Search<'a, W> {
     out: W,
     room: u64,
+    identity: &'a IdentityArgs,
     found: Option<String>,
     /// What the last other file was, for the message if there is no database.
     other: Option<String>,
 }
 
-impl<W: Write> Search<W> {
-    fn new(out: W, room: u64) -> Self {
+impl<'a, W: Write> Search<'a, W> {
+    fn new(out: W, room: u64, identity: &'a IdentityArgs) -> Self {
         Self {
             out,
             room,
+            identity,
             found: None,
             other: None,
         }
@@ -156,6 +176,7 @@ impl<W: Write> Search<W> {
             Format::Unknown => "not a snapshot",
             Format::Zip => "a zip archive inside another packing: unpack it",
             _ if depth == DEPTH_MAX => "packed too many times: unpack it",
+            Format::Age => return self.decrypt(name, &mut content, inner),
             Format::Gzip => return self.visit(name, &mut MultiGzDecoder::new(content), inner),
             Format::Zlib => return self.visit(name, &mut ZlibDecoder::new(content), inner),
             Format::Zstd => return self.visit(name, &mut zstd::Decoder::new(content)?, inner),
@@ -171,16 +192,30 @@ impl<W: Write> Search<W> {
         Ok(())
     }
 
+    fn decrypt(&mut self, name: &str, content: &mut dyn Read, depth: u32) -> io::Result<()> {
+        let locked = |why: String| {
+            let why = format!("it is encrypted with age, but {why}");
+            io::Error::new(ErrorKind::PermissionDenied, why)
+        };
+        let keys = self.identity.keys(&[]).map_err(locked)?;
+        match pack::decrypt(content, &keys) {
+            Ok(mut plain) => self.visit(name, &mut plain, depth),
+            Err(UnpackError::Unreadable(why)) => Err(io::Error::other(why)),
+            Err(UnpackError::NoKey | UnpackError::WrongKey) => {
+                Err(locked(format!("to no key of {}", self.identity.name())))
+            }
+        }
+    }
+
     fn keep(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
         if let Some(first) = self.found.replace(name.to_owned()) {
             let why = format!("it holds both {first} and {name}: upload one of them by itself");
             return Err(io::Error::other(why));
         }
         if io::copy(&mut content.take(self.room + 1), &mut self.out)? > self.room {
-            return Err(io::Error::other(format!(
-                "the snapshot is larger than the {} that the node has room for",
-                human(self.room as i64)
-            )));
+            let room = human(self.room as i64);
+            let why = format!("the snapshot is larger than the {room} that the node has room for");
+            return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
         Ok(())
     }
@@ -201,7 +236,7 @@ mod tests {
 
     fn database(length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
-        bytes[16..20].copy_from_slice(MAGIC[0].1);
+        bytes[16..20].copy_from_slice(DATABASE_MAGIC);
         bytes
     }
 
@@ -211,7 +246,8 @@ mod tests {
 
     #[test]
     fn unpacking_stops_when_the_room_is_used_up() {
-        let mut search = Search::new(Vec::new(), 4096);
+        let identity = IdentityArgs::default();
+        let mut search = Search::new(Vec::new(), 4096, &identity);
         let error = search.visit("a", &mut &pack(&database(1 << 20))[..], 0);
         assert!(error.unwrap_err().to_string().contains("4.0 KiB"));
         assert_eq!(search.out.len(), 4097);
@@ -221,7 +257,8 @@ mod tests {
     fn packings_are_followed_only_to_a_fixed_depth() {
         for (depth, found) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false)] {
             let packed = (0..depth).fold(database(512), |bytes, _| pack(&bytes));
-            let mut search = Search::new(Vec::new(), 4096);
+            let identity = IdentityArgs::default();
+            let mut search = Search::new(Vec::new(), 4096, &identity);
             search.visit("a", &mut &packed[..], 0).unwrap();
             assert_eq!(search.finish().is_ok(), found);
         }

@@ -1,4 +1,4 @@
-//! Builds the pods that write, look for and remove the file of a StoreBackup. Pure.
+//! Builds the pods that write, look for, prove and remove the file of a StoreBackup. Pure.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -6,7 +6,9 @@ use kube::{Resource, ResourceExt};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::build::backup::{BACKUP_CONTAINER, run_pod_name};
-use crate::cluster::build::backup_file::{BACKUP_MOUNT, BackupFile};
+use crate::cluster::build::backup_file::{
+    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, grant_identity, mount_scratch,
+};
 use crate::cluster::build::helper::{
     AGENT_BINARY, GRACE_SECS, agent_container, empty_volume, in_operator_image, in_store_image,
 };
@@ -16,7 +18,9 @@ use crate::cluster::build::{BACKUP_COMPONENT, COMPONENT_LABEL, MANAGED_BY_LABEL,
 use crate::cluster::desired::names::Holder;
 use crate::cluster::desired::pod_settings::PodSettings;
 use crate::cluster::desired::{Desired, Settings};
-use crate::crd::labels::{CLUSTER_LABEL, CLUSTER_UID_LABEL, SOURCE_MEMBER_ANNOTATION};
+use crate::crd::labels::{
+    CLUSTER_LABEL, CLUSTER_UID_LABEL, SOURCE_MEMBER_ANNOTATION, VERIFY_REQUEST,
+};
 use crate::crd::{ExtraMetadata, MemberStatus, StoreBackup};
 use crate::objects::{MANAGER, has_label};
 use crate::pod_state;
@@ -26,6 +30,8 @@ use crate::store::Scheme;
 pub const REMOVE_CONTAINER: &str = "remove";
 /// The container that looks for the file; also the agent's subcommand.
 pub const FIND_CONTAINER: &str = "find";
+/// The container that proves the file; also the agent's subcommand.
+pub const VERIFY_CONTAINER: &str = "verify";
 /// Time that one pod gets to remove a file.
 pub const REMOVE_DEADLINE_SECS: i64 = 300;
 
@@ -115,17 +121,91 @@ pub fn build_backup_pod(
         volume_mounts: Some(mounts),
         ..in_store_image(BACKUP_CONTAINER, desired, &pod)
     };
-    Pod {
+    let mut pod = file.grant_access(Pod {
         metadata,
-        spec: Some(file.grant_access(PodSpec {
+        spec: Some(PodSpec {
             init_containers: Some(vec![agent_container(&desired.settings, &pod)]),
             containers: vec![agent],
             volumes: Some(volumes),
             active_deadline_seconds: desired.backup.as_ref().map(|b| b.deadline_secs),
             ..pod.spec("Never", GRACE_SECS)
-        })),
+        }),
         status: None,
+    });
+    pack_as_named(&mut pod, backup, file);
+    pod
+}
+
+/// The file's name decides, so a file named as encrypted is never written without a key.
+fn pack_as_named(pod: &mut Pod, backup: &StoreBackup, file: &BackupFile) {
+    if file.is_packed() {
+        mount_scratch(pod, None);
+        add_flags(pod, [format!("--compress-in={SCRATCH_MOUNT}")]);
     }
+    if !file.is_encrypted() {
+        return;
+    }
+    add_flags(pod, ["--encrypt".to_owned()]);
+    if let Some(keys) = backup.status.as_ref().and_then(|s| s.encryption.as_ref()) {
+        grant_identity(pod, &keys.identity_secret_ref);
+        let recipients = keys.recipients.iter();
+        add_flags(pod, recipients.map(|key| format!("--recipient={key}")));
+    }
+}
+
+/// The pod in which the agent runs the store's `snapshot prove` on a backup file.
+pub fn build_verify_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desired) -> Pod {
+    let Inherited {
+        pod: settings,
+        metadata: mut extra,
+    } = Inherited::of(desired);
+    let request = backup.annotations().get_key_value(VERIFY_REQUEST);
+    (extra.annotations).extend(request.map(|(key, value)| (key.clone(), value.clone())));
+    let mut mounts = vec![mount("agent", "/agent", true)];
+    let mut volumes = vec![empty_volume("agent")];
+    let snapshot = if matches!(file, BackupFile::Claim(_)) {
+        mounts.push(mount("backup", BACKUP_MOUNT, true));
+        volumes.push(file.volume(true));
+        file.path()
+    } else {
+        format!("{SCRATCH_MOUNT}/download")
+    };
+    let agent = Container {
+        command: Some(vec![AGENT_BINARY.to_owned()]),
+        args: Some(vec!["agent".to_owned(), VERIFY_CONTAINER.to_owned()]),
+        volume_mounts: Some(mounts),
+        ..in_store_image(VERIFY_CONTAINER, desired, &settings)
+    };
+    let mut pod = file.grant_access(Pod {
+        metadata: metadata(backup, run_pod_name(&backup.name_any()), extra),
+        spec: Some(PodSpec {
+            init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
+            containers: vec![agent],
+            volumes: Some(volumes),
+            ..settings.spec("Never", GRACE_SECS)
+        }),
+        status: None,
+    });
+    let (status, spec) = (backup.status.clone().unwrap_or_default(), &desired.backup);
+    mount_scratch(
+        &mut pod,
+        spec.as_ref().and_then(|s| s.verify_scratch.as_ref()),
+    );
+    let flags = [
+        Some(format!("--ballast={STORE_BINARY}")),
+        Some(format!("--snapshot={snapshot}")),
+        Some(format!("--scratch-dir={SCRATCH_MOUNT}")),
+        status.sha256.map(|hash| format!("--sha256={hash}")),
+        status.witness.map(|witness| format!("--witness={witness}")),
+    ];
+    add_flags(&mut pod, flags.into_iter().flatten());
+    // Users can edit the record from which a status is handed back.
+    let recorded = status.encryption.as_ref().filter(|_| !status.handed_back);
+    let keys = recorded.or_else(|| spec.as_ref()?.encryption.as_ref());
+    if let Some(keys) = keys.filter(|_| file.is_encrypted()) {
+        grant_identity(&mut pod, &keys.identity_secret_ref);
+    }
+    pod
 }
 
 /// The pod that reports the length of a backup file, or that it is missing.
@@ -139,15 +219,15 @@ pub fn build_find_pod(backup: &StoreBackup, file: &BackupFile, desired: &Desired
         volume_mounts: Some(vec![mount("backup", BACKUP_MOUNT, true)]),
         ..in_operator_image(FIND_CONTAINER, Some(flag), &desired.settings, &pod)
     };
-    Pod {
+    file.grant_access(Pod {
         metadata: metadata(backup, run_pod_name(&backup.name_any()), extra),
-        spec: Some(file.grant_access(PodSpec {
+        spec: Some(PodSpec {
             containers: vec![container],
             volumes: Some(vec![file.volume(true)]),
             ..pod.spec("Never", GRACE_SECS)
-        })),
+        }),
         status: None,
-    }
+    })
 }
 
 /// The pod that removes a backup file.
@@ -163,17 +243,17 @@ pub fn build_remove_pod(
         volume_mounts: Some(vec![mount("backup", BACKUP_MOUNT, false)]),
         ..in_operator_image(REMOVE_CONTAINER, Some(flag), settings, &inherited.pod)
     };
-    Pod {
+    file.grant_access(Pod {
         // No cluster UID label: deleting the StoreCluster deletes all pods that have it.
         metadata: metadata(backup, name, inherited.metadata.clone()),
-        spec: Some(file.grant_access(PodSpec {
+        spec: Some(PodSpec {
             containers: vec![container],
             volumes: Some(vec![file.volume(false)]),
             active_deadline_seconds: Some(REMOVE_DEADLINE_SECS),
             ..inherited.pod.spec("OnFailure", GRACE_SECS)
-        })),
+        }),
         status: None,
-    }
+    })
 }
 
 fn metadata(backup: &StoreBackup, name: String, mut extra: ExtraMetadata) -> ObjectMeta {

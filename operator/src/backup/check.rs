@@ -55,6 +55,7 @@ pub(super) fn plan(view: &View, status: &StoreBackupStatus) -> BackupStep {
 }
 
 /// The finding, or the step that leads to one.
+#[expect(clippy::result_large_err, reason = "a pass calls it once")]
 pub(super) fn look(
     view: &View,
     file: &BackupFile,
@@ -116,14 +117,14 @@ fn own_pod(view: &View) -> Option<&Pod> {
 }
 
 /// The store, if its settings reach the file.
-fn access<'a>(view: &'a View, file: &BackupFile) -> Option<&'a Desired> {
+pub(super) fn access<'a>(view: &'a View, file: &BackupFile) -> Option<&'a Desired> {
     let store = view.cluster.as_ref().ok().filter(|store| !store.paused)?;
     let reaches = match (&store.backup.as_ref()?.destination, file) {
         (Destination::Claim(claim, _), BackupFile::Claim(location)) => {
             *claim == location.claim_name
         }
-        (Destination::Bucket(current), BackupFile::Object { s3, .. }) => {
-            (&current.endpoint, &current.bucket) == (&s3.endpoint, &s3.bucket)
+        (Destination::Bucket(current), BackupFile::Object { bucket, .. }) => {
+            current.is_same_bucket(bucket)
         }
         _ => false,
     };

@@ -8,3 +8,4 @@ pub(crate) mod check;
 pub(crate) mod plan;
 pub(crate) mod record;
 pub(crate) mod status;
+pub(crate) mod verify;

@@ -8,16 +8,17 @@ use kube::ResourceExt;
 
 use super::build::{backup_pod_hash, build_backup_pod};
 use super::check::{self, Finding};
-use super::record;
+use super::{record, verify};
 use crate::agent::BackupReport;
 use crate::clock::is_in_future;
 use crate::cluster::build::backup::BACKUP_CONTAINER;
-use crate::cluster::build::backup_file::BackupFile;
+use crate::cluster::build::backup_file::{BackupFile, COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 use crate::cluster::desired::{Desired, Destination};
 use crate::crd::conditions::{self, READY, backup_reason};
 use crate::crd::labels::HASH_ANNOTATION;
 use crate::crd::{
-    BackupLocation, MemberStatus, StoreBackup, StoreBackupStatus, StoreClusterStatus, role,
+    BackupLocation, BackupProof, MemberStatus, StoreBackup, StoreBackupStatus, StoreClusterStatus,
+    role,
 };
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
@@ -26,7 +27,7 @@ use crate::store::AlarmType;
 /// How long a StoreBackup waits for a StoreCluster that does not exist.
 const CLUSTER_WAIT_SECS: i64 = 600;
 /// Deadline of a running backup after `spec.backup` was removed from its StoreCluster.
-const FALLBACK_DEADLINE_SECS: i64 = 3600;
+pub(super) const FALLBACK_DEADLINE_SECS: i64 = 3600;
 /// The pause before each attempt but the first. The backup fails when no attempt is left.
 const PAUSES_SECS: [i64; 2] = [15, 60];
 
@@ -76,6 +77,9 @@ pub(crate) enum BackupStep {
     /// Set the time of the first check of the file.
     ScheduleCheck,
     Checked(Finding),
+    /// Record that a proof has started, before its pod is created.
+    BeginProof,
+    Proved(BackupProof),
     Fail {
         reason: &'static str,
         message: String,
@@ -88,7 +92,7 @@ pub(crate) fn plan(view: &View) -> BackupStep {
     let pod = view.pod.as_ref().filter(|pod| !is_terminating(*pod));
     let status = view.backup.status.clone().unwrap_or_default();
     if view.backup.is_finished() {
-        return check::plan(view, &status);
+        return verify::plan(view, &status).unwrap_or_else(|| check::plan(view, &status));
     }
     match record::read(&view.backup).filter(|_| !view.backup.has_started()) {
         Some(Ok(record)) => return recover(view, record),
@@ -191,14 +195,20 @@ fn begin(view: &View) -> BackupStep {
     if let Some(message) = blocker {
         return BackupStep::Wait { message };
     }
-    let name = record::file_name(&view.backup);
+    let suffix = match spec.encryption {
+        Some(_) => ENCRYPTED_SUFFIX,
+        None if spec.compressed => COMPRESSED_SUFFIX,
+        None => "",
+    };
+    let name = record::file_name(&view.backup) + suffix;
     let file = match &spec.destination {
         Destination::Claim(claim, _) => BackupFile::Claim(BackupLocation {
             claim_name: claim.clone(),
             path: format!("{}/{name}", cluster.uid),
         }),
-        Destination::Bucket(s3) => {
-            BackupFile::object(s3, s3.key(&format!("{}/{name}", cluster.bucket_folder())))
+        Destination::Bucket(bucket) => {
+            let key = bucket.key(&format!("{}/{name}", cluster.bucket_folder()));
+            BackupFile::object(bucket, key)
         }
     };
     BackupStep::Begin {

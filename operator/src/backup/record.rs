@@ -7,7 +7,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::build::backup_file::BackupFile;
+use crate::cluster::build::backup_file::{BackupFile, COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX};
 use crate::crd::labels::{CLUSTER_UID_LABEL, RECORD_ANNOTATION, SCHEDULED_AT_ANNOTATION};
 use crate::crd::{StoreBackup, StoreBackupStatus, StoreClusterStatus};
 
@@ -33,6 +33,7 @@ pub(crate) fn update(backup: &StoreBackup) -> Option<String> {
         failed_attempts: 0,
         next_attempt_time: None,
         next_check_time: None,
+        verify_start_time: None,
         message: None,
         ..status.clone()
     };
@@ -84,7 +85,8 @@ pub(crate) fn sign_of_a_past(
     }
 }
 
-/// The name of the file that this object writes. With the UID in it, no other object has it.
+/// The name of the file that this object writes, without the suffix of a packed file. With the UID
+/// in it, no other object has it.
 pub(crate) fn file_name(backup: &StoreBackup) -> String {
     let uid = backup.uid().unwrap_or_default();
     format!("{}-{uid:.8}.db", backup.name_any())
@@ -94,6 +96,10 @@ pub(crate) fn file_name(backup: &StoreBackup) -> String {
 ///
 /// Users can edit the annotation, so a status that came from it proves nothing.
 pub(crate) fn is_writer(backup: &StoreBackup, file: &BackupFile) -> bool {
+    let (uri, name) = (file.uri(), file_name(backup));
+    let has = |suffix| uri.ends_with(&format!("/{name}{suffix}"));
     backup.status.as_ref().is_some_and(|s| !s.handed_back)
-        && file.uri().ends_with(&format!("/{}", file_name(backup)))
+        && ["", COMPRESSED_SUFFIX, ENCRYPTED_SUFFIX]
+            .into_iter()
+            .any(has)
 }

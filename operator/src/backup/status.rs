@@ -61,7 +61,9 @@ fn progress(
         | BackupStep::DeletePod
         | BackupStep::Pause
         | BackupStep::ScheduleCheck
-        | BackupStep::Checked(_) => return None,
+        | BackupStep::Checked(_)
+        | BackupStep::BeginProof
+        | BackupStep::Proved(_) => return None,
         BackupStep::Wait { message } => running(message),
         BackupStep::Begin { cluster_uid, file } => {
             status.start_time = Some(now);
@@ -69,6 +71,7 @@ fn progress(
             file.record(status);
             let store = view.cluster.as_ref().ok();
             status.pod_settings = store.map(|c| serde_json::json!(Inherited::of(c)));
+            status.encryption = store.and_then(|c| c.backup.as_ref()?.encryption.clone());
             let message = "the backup has started";
             ConditionState::new(Status::Unknown, backup_reason::RUNNING, message)
         }
@@ -90,6 +93,7 @@ fn progress(
             status.total_keys = Some(report.total_keys);
             status.size_bytes = Some(report.size_bytes);
             status.sha256 = Some(report.sha256.clone());
+            status.witness.clone_from(&report.witness);
             of_file(view, status, &Finding::Present)
         }
         BackupStep::Recover { record, finding } => {
@@ -112,7 +116,7 @@ fn progress(
     })
 }
 
-/// Only a check of its file changes a finished backup.
+/// Only a check or a proof of its file changes a finished backup.
 fn after_the_end(
     view: &View,
     step: &BackupStep,
@@ -122,6 +126,15 @@ fn after_the_end(
         status.next_check_time = Some(clock::at(check::next_time(view)));
     }
     match step {
+        BackupStep::BeginProof => {
+            status.verify_start_time = Some(clock::at(view.now));
+            None
+        }
+        BackupStep::Proved(proof) => {
+            status.verify_start_time = None;
+            status.verified = Some(proof.clone());
+            None
+        }
         BackupStep::Checked(Finding::Unknown(_)) if view.backup.outcome() == Some(false) => None,
         BackupStep::Checked(finding) => Some(of_file(view, status, finding)),
         _ => None,

@@ -22,7 +22,8 @@ use crate::cluster::validate::validate;
 use crate::cluster::view::Defragmentation;
 use crate::cluster::{cleanup, observe, status};
 use crate::crd::conditions::{
-    self, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, DEGRADED, NO_SPACE, READY,
+    self, ARCHIVING, BACKUP_VERIFIED, CERTIFICATE_WARNING, CLIENT_RESTART_NEEDED, DEGRADED,
+    NO_SPACE, READY,
 };
 use crate::crd::labels::CLUSTER_FINALIZER;
 use crate::crd::{StoreCluster, StoreClusterStatus};
@@ -38,7 +39,7 @@ impl Reconcile for StoreCluster {
         name: &str,
         ctx: &Context,
     ) -> Result<Action, ReconcileError> {
-        dispatch(objects, name, ctx).await
+        Box::pin(dispatch(objects, name, ctx)).await
     }
 
     fn log_failure(name: &str, error: &ReconcileError) {
@@ -143,11 +144,13 @@ async fn pass(
         &new,
         view.largest().map(MemberReport::sizes),
     );
+    ctx.metrics.observed_archive(&new, view);
     objects
         .write_status::<StoreCluster>(&cluster.metadata, json!(cluster.status), json!(new))
         .await
         .map_err(in_stage("status"))?;
     publish_condition_changes(&desired.reference, &view.last_status, &new, ctx).await;
+    publish_archive_changes(&desired.reference, &view.last_status, &new, ctx).await;
     // Drop the defragmentation's result only after the status has recorded it.
     if let Some(run) = view
         .defragmentation
@@ -270,6 +273,36 @@ async fn publish_condition_changes(
         } else {
             ctx.events
                 .normal(about, type_, reason, &condition.message)
+                .await;
+        }
+    }
+}
+
+/// Both conditions pass through Unknown whenever a pod starts, which is no news.
+async fn publish_archive_changes(
+    about: &ObjectReference,
+    old: &StoreClusterStatus,
+    new: &StoreClusterStatus,
+    ctx: &Context,
+) {
+    for type_ in [ARCHIVING, BACKUP_VERIFIED] {
+        let before = conditions::get(&old.conditions, type_).map(|c| &c.reason);
+        let changed = conditions::get(&new.conditions, type_).filter(|c| Some(&c.reason) != before);
+        match changed.map(|c| (c.status.as_str(), &c.reason, &c.message)) {
+            Some(("True", reason, note)) => ctx.events.normal(about, type_, reason, note).await,
+            Some(("False", reason, note)) => ctx.events.warning(about, type_, reason, note).await,
+            _ => {}
+        }
+    }
+    let restore = new.restore.as_ref().filter(|_| old.restore.is_none());
+    if let Some(point) = restore.and_then(|restore| restore.point.as_ref()) {
+        let (uri, time, revision) = (&point.uri, point.time.0, point.revision);
+        let note = format!("restored {uri} as of {time}, revision {revision}");
+        ctx.events.normal(about, "Restore", "Restored", &note).await;
+        if !point.warnings.is_empty() {
+            let note = point.warnings.join("; ");
+            ctx.events
+                .warning(about, "Restore", "RestoreWarning", &note)
                 .await;
         }
     }

@@ -7,8 +7,10 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+use crate::cluster::status::Proofs;
+use crate::cluster::view::View;
 use crate::cluster::wait::Reason;
-use crate::crd::conditions::{self, CLIENT_RESTART_NEEDED, DEGRADED, READY};
+use crate::crd::conditions::{self, ARCHIVING, CLIENT_RESTART_NEEDED, DEGRADED, READY};
 use crate::crd::{StoreClusterStatus, StoreSizes, role};
 
 /// Every metric of the operator.
@@ -29,6 +31,87 @@ pub struct Metrics {
     degraded: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
     client_restart_needed: IntGaugeVec,
+    /// One for each of `ARCHIVE_GAUGES`.
+    archive: [IntGaugeVec; ARCHIVE_GAUGES.len()],
+}
+
+/// What the gauges of a store's archive and proofs are computed from.
+struct Protection<'a> {
+    status: &'a StoreClusterStatus,
+    view: &'a View,
+    proofs: Vec<Proofs>,
+}
+
+/// A gauge's name, its help, and its value. Without a value the store has no such series.
+type Gauge = (
+    &'static str,
+    &'static str,
+    fn(&Protection<'_>) -> Option<i64>,
+);
+
+const ARCHIVE_GAUGES: [Gauge; 8] = [
+    (
+        "ballast_operator_cluster_archiving",
+        "1 while the archive is current; absent while hibernated.",
+        |store| {
+            let is_archiving = conditions::is_true(&store.status.conditions, ARCHIVING);
+            store.should_archive().then_some(is_archiving.into())
+        },
+    ),
+    (
+        "ballast_operator_cluster_archive_lag_seconds",
+        "Age of the newest point that the archive can restore.",
+        |store| store.lag().filter(|_| store.should_archive()),
+    ),
+    (
+        "ballast_operator_cluster_archive_restorable_from_timestamp_seconds",
+        "The oldest point that the archive can restore.",
+        |store| {
+            let oldest = store.status.archive.as_ref()?.restorable_from.as_ref();
+            Some(oldest?.0.as_second())
+        },
+    ),
+    (
+        "ballast_operator_cluster_archive_gaps",
+        "Intervals that the archive cannot restore.",
+        |store| Some(store.view.archiver.state()?.gaps.len() as i64),
+    ),
+    (
+        "ballast_operator_cluster_proof_failed",
+        "1 while the newest proof of the archive or of a backup has failed.",
+        |store| store.proofs.iter().map(|p| p.has_failed().into()).max(),
+    ),
+    (
+        "ballast_operator_cluster_last_proof_timestamp_seconds",
+        "When a proof last passed; the older of the archive's and the backups'.",
+        |store| store.proofs.iter().filter_map(|p| p.passed).min(),
+    ),
+    (
+        "ballast_operator_cluster_proof_deadline_timestamp_seconds",
+        "When no proof will have passed for two periods.",
+        |store| store.proofs.iter().filter_map(|p| p.deadline).min(),
+    ),
+    (
+        "ballast_operator_cluster_restore_seconds",
+        "Duration of the restore in the newest proof.",
+        |store| store.proofs.iter().filter_map(|p| p.restore_secs).max(),
+    ),
+];
+
+impl Protection<'_> {
+    fn should_archive(&self) -> bool {
+        self.view.desired.archive().is_some() && self.view.desired.replicas > 0
+    }
+
+    /// Without an answer from the archiver, the status gives an upper bound.
+    fn lag(&self) -> Option<i64> {
+        let recorded = || {
+            let newest = self.status.archive.as_ref()?.restorable_to.as_ref()?;
+            Some(self.view.now - newest.0.as_second())
+        };
+        let reported = self.view.archiver.state().and_then(|s| s.lag_seconds);
+        reported.map(|lag| lag.ceil() as i64).or_else(recorded)
+    }
 }
 
 const CLUSTER: [&str; 2] = ["namespace", "name"];
@@ -110,6 +193,7 @@ impl Metrics {
                 "ballast_operator_cluster_client_restart_needed",
                 "1 while clients must restart to load a new authority.",
             ),
+            archive: ARCHIVE_GAUGES.map(|(name, help, _)| gauge(name, help)),
             registry,
         }
     }
@@ -174,6 +258,22 @@ impl Metrics {
         }
     }
 
+    /// Updates the gauges of one store's archive and proofs.
+    pub fn observed_archive(&self, status: &StoreClusterStatus, view: &View) {
+        let labels = [view.desired.namespace.as_str(), &view.desired.name];
+        let store = Protection {
+            status,
+            view,
+            proofs: Proofs::all(status, view),
+        };
+        for (gauge, (_, _, value)) in self.archive.iter().zip(ARCHIVE_GAUGES) {
+            match value(&store) {
+                Some(value) => gauge.with_label_values(&labels).set(value),
+                None => drop(gauge.remove_label_values(&labels)),
+            }
+        }
+    }
+
     /// Drops the series of a deleted StoreCluster.
     pub fn forget(&self, namespace: &str, name: &str) {
         let gauges = [
@@ -189,7 +289,7 @@ impl Metrics {
             &self.certificate_expiry,
             &self.client_restart_needed,
         ];
-        for gauge in gauges {
+        for gauge in gauges.into_iter().chain(&self.archive) {
             // Fails only if the series does not exist.
             let _ = gauge.remove_label_values(&[namespace, name]);
         }

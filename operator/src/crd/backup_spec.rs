@@ -1,4 +1,4 @@
-//! Defines the sections of a StoreCluster that configure backups and a restore.
+//! Defines the sections of a StoreCluster that configure backups and the archive.
 #![expect(
     unreachable_pub,
     reason = "KubeSchema copies each struct into a function's body"
@@ -9,20 +9,46 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, S3Target};
 use super::{Resources, size_rule, size_schema};
+
+/// Requires exactly one of a section's fields.
+pub(super) fn exactly_one(fields: &[&str]) -> kube::core::Rule {
+    let count = |field| format!("(has(self.{field}) ? 1 : 0)");
+    let counts: Vec<String> = fields.iter().map(count).collect();
+    let (last, others) = fields.split_last().expect("a choice has fields");
+    let message = format!("must set exactly one of {} and {last}", others.join(", "));
+    kube::core::Rule::new(counts.join(" + ") + " == 1").message(message.as_str())
+}
+
+fn schedule_rule() -> kube::core::Rule {
+    let five_fields = "([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$";
+    kube::core::Rule::new(format!("self.matches('^[[:space:]]*(@|{five_fields})')"))
+        .message("must have five cron fields or begin with @; a time zone belongs in timeZone")
+}
+
+/// Catches a missing unit at once. `ballast_archive::point::parse_duration` has the last word.
+fn duration_rule() -> kube::core::Rule {
+    kube::core::Rule::new("self.matches('^ *([0-9][0-9.]* *[A-Za-z]+ *)+$')")
+        .message("must be a duration with a unit, such as 6h, 7d or 2w")
+}
 
 /// Backups of a StoreCluster.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("!has(self.archive) || has(self.archive.storage) || !has(self.storage.pvc)").message("archive.storage must name a bucket when storage is a claim"),
+    validation = Rule::new("!has(self.encryption) || !has(self.compression) || self.compression != 'None'").message("compression must not be None with encryption")
+)]
 pub struct BackupSpec {
     /// Backup schedule: five cron fields, a macro such as `@hourly`, or `@every 30m`. If omitted,
     /// backups are taken only on demand, by creating a StoreBackup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
-    #[x_kube(validation = Rule::new("self.matches('^[[:space:]]*(@|([^[:space:]]+[[:space:]]+){4}[^[:space:]]+[[:space:]]*$)')").message("must have five cron fields or begin with @; a time zone belongs in timeZone"))]
+    #[x_kube(validation = schedule_rule())]
     pub schedule: Option<String>,
 
-    /// IANA name of the schedule's time zone. Defaults to UTC.
+    /// IANA name of the schedules' time zone. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub time_zone: Option<String>,
@@ -35,11 +61,11 @@ pub struct BackupSpec {
     #[serde(default)]
     pub retention: RetentionSpec,
 
-    /// Destination of backups: exactly one of `pvc` and `s3`.
+    /// Destination of backups: exactly one of `pvc`, `s3`, `gcs` and `azure`.
     pub storage: BackupStorage,
 
-    /// CPU and memory of the pods that write and remove backups. Defaults to the store's limits,
-    /// and its requests capped at 100m and 128Mi.
+    /// CPU and memory of the pods that write, prove and remove backups. Defaults to the store's
+    /// limits, and its requests capped at 100m and 128Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
@@ -47,6 +73,36 @@ pub struct BackupSpec {
     #[serde(default = "default_backup_deadline")]
     #[schemars(range(min = 10, max = 86400))]
     pub deadline_seconds: i32,
+
+    /// Compression of new StoreBackups. The archive is always compressed. Defaults to `Zstd` with
+    /// `encryption`, and otherwise `None`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compression: Option<Compression>,
+
+    /// Encrypts new StoreBackups and the archive with age. Defaults to no encryption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionSpec>,
+
+    /// Proves the newest StoreBackup on a schedule, by restoring it. The archive proves itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify: Option<VerifySpec>,
+
+    /// Copies every change to a bucket, so that any second of the last days can be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveSpec>,
+}
+
+impl BackupSpec {
+    /// Whether new StoreBackups are compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.encryption.is_some() || self.compression == Some(Compression::Zstd)
+    }
+
+    /// The bucket that holds the archive, or that would if `archive` were set.
+    pub fn archive_bucket(&self) -> Option<BucketTarget> {
+        let own = self.archive.as_ref().and_then(|a| a.storage.as_ref());
+        own.map_or_else(|| self.storage.bucket(), BucketStorage::bucket)
+    }
 }
 
 fn default_backup_deadline() -> i32 {
@@ -87,7 +143,7 @@ impl Default for RetentionSpec {
 /// Destination of backups.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.pvc) != has(self.s3)").message("must set exactly one of pvc and s3"))]
+#[x_kube(validation = exactly_one(&["pvc", "s3", "gcs", "azure"]))]
 pub struct BackupStorage {
     /// A PersistentVolumeClaim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,127 +152,115 @@ pub struct BackupStorage {
     /// A bucket of Amazon S3 or of a compatible service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Target>,
+
+    /// A bucket of Google Cloud Storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gcs: Option<GcsTarget>,
+
+    /// A container of Azure Blob Storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub azure: Option<AzureTarget>,
 }
 
-/// A bucket, and how to reach it.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.credentialsSecretRef) || has(self.serviceAccountName)").message("must set credentialsSecretRef, or serviceAccountName to use the pod's identity"))]
-pub struct S3Target {
-    /// Name of an existing bucket.
-    #[schemars(length(min = 1, max = 255))]
-    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9][A-Za-z0-9._-]*$')").message("must be a bucket's name, without s3:// or a path"))]
-    pub bucket: String,
-
-    /// Folder in the bucket for new backups. Stores may share one. Defaults to the bucket's root.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 512))]
-    pub prefix: Option<String>,
-
-    /// URL of the service, without the bucket. Defaults to Amazon S3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 512))]
-    #[x_kube(validation = Rule::new("self.matches('^https?://[^/@?#[:space:]][^@?#[:space:]]*$')").message("must be an http:// or https:// URL, without credentials or a query"))]
-    pub endpoint: Option<String>,
-
-    /// Region of the bucket. Defaults to that of the pod's identity, or else us-east-1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 64))]
-    #[x_kube(validation = Rule::new("self.matches('^[A-Za-z0-9._-]+$')").message("must be a region's code, such as eu-west-1"))]
-    pub region: Option<String>,
-
-    /// Puts the bucket in the URL's path instead of its host name. Defaults to `true` with an
-    /// `endpoint` or with a dot in the bucket's name, and otherwise `false`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path_style: Option<bool>,
-
-    /// Sends `x-amz-checksum-sha256` with uploads. Object Lock requires it, and some compatible
-    /// services refuse it. Defaults to `false`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checksums: Option<bool>,
-
-    /// A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN.
-    /// Required without `serviceAccountName`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
-
-    /// ServiceAccount of the pods that use the bucket. Without `credentialsSecretRef` they
-    /// authenticate with the identity that the platform gives them. Defaults to the namespace's
-    /// `default`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 253))]
-    pub service_account_name: Option<String>,
-
-    /// A Secret whose `ca.crt` is trusted in addition to the public certificate authorities.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca_secret_ref: Option<SecretRef>,
-
-    /// The HTTP proxy through which the bucket is reached.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proxy: Option<ProxySpec>,
-
-    /// URL of the service at which a web identity is exchanged for credentials. Defaults to
-    /// `https://sts.<region>.amazonaws.com`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 512))]
-    #[x_kube(validation = Rule::new("self.matches('^https://[^/@?#[:space:]][^@?#[:space:]]*$')").message("must be an https:// URL, without credentials or a query"))]
-    pub sts_endpoint: Option<String>,
-
-    /// Sends `x-amz-server-side-encryption` with uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
-    /// Defaults to `aws:kms` with a `kmsKeyID`, and otherwise the bucket's default encryption.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 16))]
-    #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms', 'aws:kms:dsse']").message("must be AES256, aws:kms or aws:kms:dsse"))]
-    pub server_side_encryption: Option<String>,
-
-    /// ID, alias or ARN of the KMS key with which the service encrypts new backups.
-    #[serde(default, rename = "kmsKeyID", skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 2048))]
-    #[x_kube(validation = Rule::new("self.matches('^[!-~]+$')").message("must be a key's ID, alias or ARN, without spaces"))]
-    pub kms_key_id: Option<String>,
+impl BackupStorage {
+    pub fn bucket(&self) -> Option<BucketTarget> {
+        BucketTarget::among(self.s3.as_ref(), self.gcs.as_ref(), self.azure.as_ref())
+    }
 }
 
-/// An HTTP proxy.
+/// Compression of a backup's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Compression {
+    None,
+    Zstd,
+}
+
+/// The keys that backups are encrypted to.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ProxySpec {
-    /// URL of the proxy, such as `http://proxy.example.com:3128`.
-    #[schemars(length(max = 512))]
-    #[x_kube(validation = Rule::new("self.matches('^https?://[^/@?#[:space:]]+/?$')").message("must be an http:// or https:// URL; a user and a password belong in credentialsSecretRef"))]
-    pub url: String,
+pub struct EncryptionSpec {
+    /// A Secret whose `identity` is a file from `age-keygen`. Its first key encrypts, and all its
+    /// keys decrypt. Keep a copy outside the cluster.
+    pub identity_secret_ref: SecretRef,
 
-    /// Domains and address ranges that are reached directly, separated by commas as in NO_PROXY.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 4096))]
-    pub no_proxy: Option<String>,
-
-    /// A Secret with PROXY_USERNAME and PROXY_PASSWORD.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    /// Public keys (`age1...`) that can decrypt too, such as that of an offline escrow key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(min = 1, max = 256)))]
+    #[x_kube(validation = Rule::new("self.all(key, key.startsWith('age1'))").message("must be public keys, which begin with age1"))]
+    pub recipients: Vec<String>,
 }
 
-impl S3Target {
-    /// The key of `path` under the prefix.
-    pub fn key(&self, path: &str) -> String {
-        let folders = self.prefix.iter().flat_map(|prefix| prefix.split('/'));
-        let parts: Vec<&str> = folders
-            .filter(|part| !matches!(*part, "" | "."))
-            .chain([path])
-            .collect();
-        parts.join("/")
-    }
+/// Proofs of StoreBackups.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VerifySpec {
+    /// When the newest backup is proved, in the form of `backup.schedule`. The first backup is
+    /// proved at once. Defaults to `@daily`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 128))]
+    #[x_kube(validation = schedule_rule())]
+    pub schedule: Option<String>,
 
-    /// A key that a user gave, who may have pasted the object's whole URI.
-    pub fn plain_key<'a>(&self, key: &'a str) -> &'a str {
-        let (key, root) = (key.trim_end(), format!("s3://{}/", self.bucket));
-        key.strip_prefix(&root)
-            .unwrap_or(key)
-            .trim_start_matches('/')
-    }
+    /// Limit on the node's disk that a proof uses. Defaults to no limit of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "size_schema")]
+    #[x_kube(validation = size_rule(">"))]
+    pub scratch_size: Option<Quantity>,
+}
 
-    pub fn uri(&self, key: &str) -> String {
-        format!("s3://{}/{}", self.bucket, self.plain_key(key))
+impl VerifySpec {
+    pub fn schedule(&self) -> &str {
+        self.schedule.as_deref().unwrap_or("@daily")
     }
+}
+
+/// The archive of a store.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiveSpec {
+    /// Seconds between uploads of changes, which is about what the loss of all members loses. `0`
+    /// takes only bases. Defaults to `5`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 60))]
+    pub interval_seconds: Option<i32>,
+
+    /// Longest time between two bases, which are full snapshots. Defaults to `6h`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32))]
+    #[x_kube(validation = duration_rule())]
+    pub base_every: Option<String>,
+
+    /// How far back every second can be restored. Defaults to `7d`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32))]
+    #[x_kube(validation = duration_rule())]
+    pub keep: Option<String>,
+
+    /// Number of days for which one base each is kept, also beyond `keep`. Defaults to `0`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 3660))]
+    pub keep_daily: Option<i32>,
+
+    /// Number of weeks for which one base each is kept, also beyond `keep`. Defaults to `0`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 520))]
+    pub keep_weekly: Option<i32>,
+
+    /// The archive's bucket. Defaults to `backup.storage`, which must then be a bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<BucketStorage>,
+
+    /// Limit on the node's disk that proofs use. They need about three times the size of a
+    /// snapshot. Defaults to no limit of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "size_schema")]
+    #[x_kube(validation = size_rule(">"))]
+    pub scratch_size: Option<Quantity>,
+
+    /// CPU and memory of the archive's pod, in which the proofs run too. Defaults to
+    /// `backup.resources`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
 }
 
 /// A Secret in the same namespace.
@@ -252,64 +296,4 @@ pub struct PvcTarget {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
-}
-
-/// Initial data of a store.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct BootstrapSpec {
-    /// Restores the store from a backup.
-    pub restore: RestoreSpec,
-}
-
-/// A restore into a new StoreCluster.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("has(self.backupRef) != has(self.s3)").message("must set exactly one of backupRef and s3"),
-    validation = Rule::new("has(self.key) == has(self.s3)").message("s3 and key must be set together")
-)]
-pub struct RestoreSpec {
-    /// The backup, in the same namespace. Set either this, or `s3` and `key`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup_ref: Option<BackupRef>,
-
-    /// The bucket of a backup that has no StoreBackup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub s3: Option<S3Target>,
-
-    /// The whole key of the backup in that bucket. `s3.prefix` is not added to it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 1024))]
-    pub key: Option<String>,
-
-    /// A restored store starts at a revision that follows the clock, so that no revision is served
-    /// twice. Only if the backup is ahead of the clock is this amount added to its revision
-    /// instead, and at least 1000000000.
-    #[serde(default = "default_bump")]
-    #[schemars(range(min = 1, max = 1_000_000_000_000_i64))]
-    pub bump_revision: i64,
-}
-
-impl RestoreSpec {
-    /// The name of the StoreBackup, or the URI of the object.
-    pub fn source_name(&self) -> Option<String> {
-        match &self.backup_ref {
-            Some(backup) => Some(backup.name.clone()),
-            None => Some(self.s3.as_ref()?.uri(self.key.as_ref()?)),
-        }
-    }
-}
-
-fn default_bump() -> i64 {
-    1_000_000_000
-}
-
-/// A StoreBackup in the same namespace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupRef {
-    /// Name of the StoreBackup.
-    #[schemars(length(min = 1, max = 253))]
-    pub name: String,
 }

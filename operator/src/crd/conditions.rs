@@ -10,6 +10,11 @@ pub const READY: &str = "Ready";
 pub const PROGRESSING: &str = "Progressing";
 /// Backups are configured and the last one that was due succeeded.
 pub const BACKUP_READY: &str = "BackupReady";
+/// The archive is seconds behind the store. Present only with `spec.backup.archive`.
+pub const ARCHIVING: &str = "Archiving";
+/// The archive and the backups were restored recently, and equalled the store. Present only if the
+/// spec asks for either proof.
+pub const BACKUP_VERIFIED: &str = "BackupVerified";
 /// The store has reached its quota and refuses writes, or is about to.
 pub const NO_SPACE: &str = "NoSpace";
 /// A problem needs manual intervention.
@@ -51,6 +56,17 @@ pub mod reason {
     pub const BUCKET_CHECK_FAILED: &str = "BucketCheckFailed";
     pub const TIME_IN_FUTURE: &str = "TimeInFuture";
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
+    pub const ARCHIVE_CURRENT: &str = "ArchiveCurrent";
+    pub const ARCHIVE_BEHIND: &str = "ArchiveBehind";
+    pub const ARCHIVE_IN_USE: &str = "ArchiveInUse";
+    pub const ARCHIVER_STARTING: &str = "ArchiverStarting";
+    pub const ARCHIVER_FAILING: &str = "ArchiverFailing";
+    pub const ARCHIVER_UNREACHABLE: &str = "ArchiverUnreachable";
+    pub const PROOF_PASSED: &str = "ProofPassed";
+    pub const PROOF_FAILED: &str = "ProofFailed";
+    pub const PROOF_COULD_NOT_RUN: &str = "ProofCouldNotRun";
+    pub const PROOF_OVERDUE: &str = "ProofOverdue";
+    pub const WAITING_FOR_FIRST_PROOF: &str = "WaitingForFirstProof";
     pub const DEFRAGMENTATION_FAILING: &str = "DefragmentationFailing";
 }
 

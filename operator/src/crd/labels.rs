@@ -11,6 +11,8 @@ pub const CLUSTER_LABEL: &str = "ballast.dev/cluster";
 pub const CLUSTER_UID_LABEL: &str = "ballast.dev/cluster-uid";
 /// On the pod of a voter that may serve clients.
 pub const SERVING_LABEL: &str = "ballast.dev/serving";
+/// On the pod that runs a store's archiver.
+pub const ARCHIVER_LABEL: &str = "ballast.dev/archiver";
 /// On a scheduled StoreBackup. Retention counts these.
 pub const SCHEDULED_LABEL: &str = "ballast.dev/scheduled";
 
@@ -35,6 +37,8 @@ pub const DEFRAGMENT_REQUEST: &str = "ballast.dev/defragment";
 pub const REPLACE_REQUEST: &str = "ballast.dev/replace";
 /// On a StoreBackup, with the value `true`: remove its file when the object is deleted.
 pub const DELETE_FILE_REQUEST: &str = "ballast.dev/delete-file";
+/// On a StoreBackup that succeeded: prove it now, once for each new value.
+pub const VERIFY_REQUEST: &str = "ballast.dev/verify";
 /// On a new StoreBackup: read the member that the value names, even if it has no quorum.
 pub const WITHOUT_QUORUM_REQUEST: &str = "ballast.dev/without-quorum";
 
@@ -74,6 +78,8 @@ pub const RESTORED_FROM_ANNOTATION: &str = "ballast.dev/restored-from";
 pub const RESTORED_FOR_ANNOTATION: &str = "ballast.dev/restored-for";
 /// On the restore pod, and then on the claim: the backup's revision.
 pub const RESTORED_REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
+/// On a claim: the archive's point that was restored onto it, as JSON; `null` if there was none.
+pub const RESTORED_POINT_ANNOTATION: &str = "ballast.dev/restored-point";
 
 // Annotations of Secrets. A holder is a member, a client, the operator or the backup pods.
 

@@ -3,22 +3,29 @@
 //! Types only: nothing here talks to a cluster. The CRDs in `crds/` and in the chart are generated
 //! from these types (`crdgen/`), and a test fails when they are stale.
 
+mod archive_status;
 mod backup_spec;
+mod bucket_spec;
 pub mod conditions;
 pub mod labels;
 mod lifecycle_spec;
+mod restore_spec;
 mod store_backup;
 mod store_cluster;
 mod store_cluster_status;
 mod tls_spec;
 
+pub use archive_status::{ArchiveGap, ArchiveProof, ArchiveStatus, RestoredPoint};
 pub use backup_spec::{
-    BackupRef, BackupSpec, BackupStorage, BootstrapSpec, ProxySpec, PvcTarget, RestoreSpec,
-    RetentionSpec, S3Target, SecretRef,
+    ArchiveSpec, BackupSpec, BackupStorage, Compression, EncryptionSpec, PvcTarget, RetentionSpec,
+    SecretRef, VerifySpec,
 };
+pub use bucket_spec::{AzureTarget, BucketStorage, BucketTarget, GcsTarget, ProxySpec, S3Target};
 pub use lifecycle_spec::{RepairMode, RepairSpec, UpdateSpec, UpdateStrategy};
+pub use restore_spec::{ArchiveSource, BackupRef, BootstrapSpec, RestoreSpec};
 pub use store_backup::{
-    BackupArtifact, BackupLocation, ClusterRef, StoreBackup, StoreBackupSpec, StoreBackupStatus,
+    BackupArtifact, BackupLocation, BackupProof, ClusterRef, ProofOutcome, StoreBackup,
+    StoreBackupSpec, StoreBackupStatus,
 };
 pub use store_cluster::{
     CompactionMode, CompactionSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec,

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::labels::WITHOUT_QUORUM_REQUEST;
-use super::{S3Target, conditions};
+use super::{AzureTarget, BucketTarget, EncryptionSpec, GcsTarget, S3Target, conditions};
 use crate::clock::is_in_future;
 
 /// The store to back up. Immutable.
@@ -38,6 +38,7 @@ use crate::clock::is_in_future;
     printcolumn(name = "Revision", type_ = "integer", json_path = ".status.revision"),
     printcolumn(name = "Size", type_ = "string", json_path = ".status.size"),
     printcolumn(name = "Completed", type_ = "date", json_path = ".status.completionTime"),
+    printcolumn(name = "Proof", type_ = "string", json_path = ".status.verified.outcome", priority = 1),
     printcolumn(name = "Path", type_ = "string", json_path = ".status.location.path", priority = 1),
     printcolumn(name = "URI", type_ = "string", json_path = ".status.artifact.uri", priority = 1),
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message", priority = 1),
@@ -79,11 +80,27 @@ impl StoreBackup {
         self.annotations().get(WITHOUT_QUORUM_REQUEST)
     }
 
+    /// The latest proof.
+    pub fn proof(&self) -> Option<&BackupProof> {
+        self.status.as_ref()?.verified.as_ref()
+    }
+
+    pub fn is_being_proved(&self) -> bool {
+        self.status.iter().any(|s| s.verify_start_time.is_some())
+    }
+
+    /// Whether the latest proof found the file damaged.
+    pub fn is_disproved(&self) -> bool {
+        self.proof()
+            .is_some_and(|proof| proof.outcome == ProofOutcome::Failed)
+    }
+
     /// Whether the backup can be relied on to hold all that its store had at its time.
     pub fn is_good(&self, now: i64) -> bool {
         self.outcome() == Some(true)
             && self.metadata.deletion_timestamp.is_none()
             && self.survivor().is_none()
+            && !self.is_disproved()
             && self.ended(now).is_some()
     }
 
@@ -177,6 +194,23 @@ pub struct StoreBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
 
+    /// The keys that the file is encrypted to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionSpec>,
+
+    /// What a proof must match: `<member ID>:<hash>:<compact revision>`, from a second member if
+    /// the store has one. Absent if no member could give it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<String>,
+
+    /// Time at which the proof that is running started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_start_time: Option<Time>,
+
+    /// The latest proof by restoring.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<BackupProof>,
+
     /// The member that the latest attempt read from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
@@ -200,17 +234,79 @@ pub struct StoreBackupStatus {
     pub message: Option<String>,
 }
 
+/// The result of restoring a backup.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupProof {
+    /// Time at which the proof ended.
+    pub time: Time,
+    /// `Failed` means that the file is damaged or differs from the store. `CouldNotRun` says
+    /// nothing about the file.
+    pub outcome: ProofOutcome,
+    /// Hash of the restored keys, as `etcdctl endpoint hashkv` prints it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash: Option<i64>,
+    /// ID of the member whose hash was compared. Absent if the backup has no witness.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<String>,
+    /// Seconds that the download and the restore took, rounded up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duration_seconds: Option<i64>,
+    /// The cause, unless the proof passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// The value of the annotation `ballast.dev/verify` when the proof started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+}
+
+impl BackupProof {
+    /// A proof that ended before the backup was restored.
+    pub fn stopped(time: Time, outcome: ProofOutcome, why: String) -> Self {
+        Self {
+            time,
+            outcome,
+            hash: None,
+            witness: None,
+            duration_seconds: None,
+            message: Some(why),
+            request: None,
+        }
+    }
+}
+
+/// The outcome of a proof.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ProofOutcome {
+    Passed,
+    Failed,
+    CouldNotRun,
+}
+
 /// Where a backup is stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupArtifact {
-    /// `s3://<bucket>/<key>` or `pvc://<claim>/<path>`.
+    /// `s3://<bucket>/<key>`, `gs://<bucket>/<key>`, `az://<container>/<key>` or
+    /// `pvc://<claim>/<path>`.
     pub uri: String,
-    /// The bucket, as it was configured when the backup was taken.
+    /// The S3 bucket, as it was configured when the backup was taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Target>,
+    /// The Google Cloud Storage bucket, as it was configured when the backup was taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gcs: Option<GcsTarget>,
+    /// The Azure container, as it was configured when the backup was taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub azure: Option<AzureTarget>,
     /// The object's key in that bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+}
+
+impl BackupArtifact {
+    pub fn bucket(&self) -> Option<BucketTarget> {
+        BucketTarget::among(self.s3.as_ref(), self.gcs.as_ref(), self.azure.as_ref())
+    }
 }
 
 /// A file on a claim.

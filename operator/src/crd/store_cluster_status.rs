@@ -7,6 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{ArchiveStatus, RestoredPoint};
+
 /// Observed state of the store, and the history of its backups, defragmentations and restore.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -16,7 +18,8 @@ pub struct StoreClusterStatus {
     pub observed_generation: Option<i64>,
 
     /// Ready, Progressing, BackupReady, NoSpace, Degraded, Encrypted; ClientRestartNeeded,
-    /// CertificateWarning, Reconciling and Stalled while they are true.
+    /// CertificateWarning, Reconciling and Stalled while they are true; Archiving and
+    /// BackupVerified if the spec asks for an archive or for proofs.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -101,6 +104,10 @@ pub struct StoreClusterStatus {
     /// The last test of `spec.backup.storage.s3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket_check: Option<BucketCheck>,
+
+    /// What `spec.backup.archive` can restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
 
     /// The backup from which the store was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -297,10 +304,13 @@ pub struct BucketCheck {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreStatus {
-    /// Name of the StoreBackup, or URI of the object.
+    /// Name of the StoreBackup, or URI of the object or the archive.
     pub backup_name: String,
     /// Revision of the backup, before the restore raised it.
     pub backup_revision: i64,
     /// Time at which the restored store first answered.
     pub time: Time,
+    /// The point that was restored, if the source was an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point: Option<RestoredPoint>,
 }

@@ -18,7 +18,7 @@ use crate::tls::Credentials;
 
 pub(super) const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// A member on a lost node delays a command by this much.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A way to one member, open until it is dropped.
 pub(super) struct Tunnel {
@@ -63,7 +63,7 @@ pub(super) async fn open(
     credentials: Option<Arc<Credentials>>,
 ) -> Result<Tunnel> {
     let url: http::Uri = member.endpoint.parse()?;
-    let mut kubectl = command(session, &member.name, 0);
+    let mut kubectl = command(session, &member.name, 0, CLIENT_PORT);
     let (kubectl, port) = start(kubectl.stderr(Stdio::piped()), CONNECT_TIMEOUT).await?;
     let target = Target {
         address: SocketAddr::from((LOOPBACK, port)),
@@ -76,14 +76,14 @@ pub(super) async fn open(
     })
 }
 
-/// The command that forwards a local port to the pod. Port 0 selects a free one.
-pub(super) fn command(session: &Session<'_>, pod: &str, port: u16) -> Command {
+/// The command that forwards a local port to one of the pod. Port 0 selects a free one.
+pub(super) fn command(session: &Session<'_>, pod: &str, local: u16, remote: u16) -> Command {
     let mut command = Command::new(session.kubectl);
     command
         .args(session.cluster_flags())
         .args(["port-forward", "-n", session.objects.namespace])
         .args(["--address", &LOOPBACK.to_string()])
-        .args([format!("pod/{pod}"), format!("{port}:{CLIENT_PORT}")])
+        .args([format!("pod/{pod}"), format!("{local}:{remote}")])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .kill_on_drop(true);

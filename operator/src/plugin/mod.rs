@@ -3,7 +3,10 @@
 //! The plugin never changes a member itself. It records a request on a Kubernetes object
 //! (`crd/requests.rs`), and watches the operator carry it out when that is safe.
 
+mod archive;
 mod backup;
+mod backups;
+mod bucket;
 mod forward;
 mod live;
 mod members;
@@ -15,7 +18,9 @@ mod restore;
 mod session;
 mod shell;
 mod status;
+mod tool;
 mod top;
+mod verify;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -97,7 +102,11 @@ enum Command {
         #[arg(long)]
         name: Option<String>,
     },
-    /// Create a new store from a backup.
+    /// List what can be restored: a store's archive and backups, or all in a bucket.
+    Backups(Box<backups::BackupsArgs>),
+    /// Prove a store's archive or a backup now, by restoring it.
+    Verify(verify::VerifyArgs),
+    /// Create a new store from a backup, or from a point of an archive.
     Restore(Box<restore::RestoreArgs>),
     /// Open a local shell, or run a command, in which etcdctl reaches the store.
     Shell(shell::ShellArgs),
@@ -185,6 +194,8 @@ impl Cli {
             Command::Backup { store, name } => {
                 backup::backup(session, store, name.as_deref()).await
             }
+            Command::Backups(args) => Box::pin(backups::backups(session, args)).await,
+            Command::Verify(args) => Box::pin(verify::verify(session, args)).await,
             Command::Restore(args) => restore::restore(session, args).await,
             Command::Report { store, logs } => report::report(session, store, *logs).await,
             Command::Shell(args) => return shell::shell(session, args).await,

@@ -53,6 +53,17 @@ fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")
 }
 
+/// A label and its value.
+pub(super) type Row = (&'static str, Option<String>);
+
+/// One line for each row that has a value.
+pub(super) fn summary(rows: Vec<Row>) -> String {
+    let lines = rows
+        .into_iter()
+        .filter_map(|(label, value)| Some(format!("{label:16}{}", value?)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 /// Aligns rows under a header, as kubectl does. An empty cell shows a dash.
 pub(super) fn table<const N: usize>(
     header: [&str; N],

@@ -15,7 +15,9 @@ use super::session::{Session, Store};
 use crate::agent::revision_floor;
 use crate::clock;
 use crate::cluster::wait::Reason;
-use crate::crd::conditions::{self, BACKUP_READY, DEGRADED, NO_SPACE, READY, reason};
+use crate::crd::conditions::{
+    self, ARCHIVING, BACKUP_READY, BACKUP_VERIFIED, DEGRADED, NO_SPACE, READY, reason,
+};
 use crate::objects::request;
 
 /// Selects the Deployment of the operator's chart.
@@ -45,6 +47,8 @@ pub(super) async fn find(session: &Session<'_>, store: &Store) -> Vec<Problem> {
         (READY, "Unknown"),
         (NO_SPACE, "True"),
         (BACKUP_READY, "False"),
+        (ARCHIVING, "False"),
+        (BACKUP_VERIFIED, "False"),
     ] {
         if let Some(condition) = conditions::get(&store.status.conditions, type_)
             && condition.status == bad
@@ -95,9 +99,14 @@ fn has_advice(name: &str) -> bool {
     ];
     let others = [
         reason::ALARM_RAISED,
+        reason::ARCHIVE_BEHIND,
+        reason::ARCHIVE_IN_USE,
+        reason::ARCHIVER_FAILING,
         reason::BACKUP_OVERDUE,
         reason::BUCKET_CHECK_FAILED,
         reason::LAST_BACKUP_FAILED,
+        reason::PROOF_FAILED,
+        reason::PROOF_OVERDUE,
     ];
     waits.map(Reason::name).contains(&name) || others.contains(&name)
 }
@@ -123,14 +132,17 @@ pub(super) async fn warn_of_operator(session: &Session<'_>) {
     }
 }
 
-/// Reports an operator that is not running. None also if the user may not list Deployments.
-async fn operator(session: &Session<'_>) -> Option<Problem> {
+/// None if the user may not list Deployments.
+pub(super) async fn operator_deployments(session: &Session<'_>) -> Option<Vec<Deployment>> {
     let api = Api::<Deployment>::all(session.objects.client.clone());
     let params = ListParams::default().labels(OPERATOR_SELECTOR);
-    let all = request::<Deployment, _>("list", OPERATOR_SELECTOR, api.list(&params))
-        .await
-        .ok()?
-        .items;
+    let listed = request::<Deployment, _>("list", OPERATOR_SELECTOR, api.list(&params)).await;
+    Some(listed.ok()?.items)
+}
+
+/// Reports an operator that is not running. None also if the user may not list Deployments.
+async fn operator(session: &Session<'_>) -> Option<Problem> {
+    let all = operator_deployments(session).await?;
     if all
         .iter()
         .any(|d| d.status.as_ref().and_then(|s| s.ready_replicas) > Some(0))

@@ -16,9 +16,11 @@ use super::problems;
 use super::session::Session;
 use crate::clock;
 use crate::cluster::build::COMPONENT_LABEL;
+use crate::cluster::build::archive::ARCHIVE_CONTAINER;
 use crate::crd::StoreBackup;
 use crate::crd::labels::CLUSTER_LABEL;
 use crate::objects::{RequestError, request};
+use crate::pod_state;
 
 const REDACTED: &str = "REDACTED";
 /// The value of a flag or an option is redacted if its name contains one of these.
@@ -75,12 +77,16 @@ fn or_error(read: Result<impl Serialize, RequestError>) -> Value {
     )
 }
 
-/// The log of the pod's own container, which is named after its component, and of its previous run.
+/// The log of the pod's own container, and of its previous run.
 async fn read_logs(session: &Session<'_>, pod: &Pod) -> Value {
     let (api, name) = (session.api::<Pod>(), pod.name_any());
+    let container = match pod_state::container(pod, ARCHIVE_CONTAINER) {
+        Some(archiver) => Some(&archiver.name),
+        None => pod.labels().get(COMPONENT_LABEL),
+    };
     let read = async |previous| {
         let params = LogParams {
-            container: pod.labels().get(COMPONENT_LABEL).cloned(),
+            container: container.cloned(),
             tail_lines: Some(LOG_LINES_MAX),
             limit_bytes: Some(LOG_BYTES_MAX),
             previous,

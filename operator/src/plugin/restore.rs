@@ -1,15 +1,20 @@
-//! The `restore` command: creates a StoreCluster that starts from a backup.
+//! The `restore` command: creates a StoreCluster that starts from a backup or an archive.
 //!
 //! The spec is copied as JSON, so that fields which this release does not know are kept.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use ballast_archive::point::Point;
 use clap::Args;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, PostParams};
 use serde_json::{Map, Value, json};
 
+use super::bucket::{BucketArgs, KINDS, Place, is_url};
 use super::output::{Output, note};
 use super::session::{Progress, Session, Store};
+use super::tool::Tool;
+use crate::agent::{ArchiveNote, newest_archive};
+use crate::clock;
 use crate::cluster::quorum::FAULT_TOLERANT_SIZE;
 use crate::cluster::wait::Reason;
 use crate::crd::conditions::{self, DEGRADED, READY};
@@ -22,10 +27,20 @@ type Fields = Map<String, Value>;
 pub(super) struct RestoreArgs {
     /// Name of the new StoreCluster.
     new_name: String,
-    /// The name of a StoreBackup, or s3://BUCKET/KEY.
+    /// A StoreBackup, or the s3://, gs:// or az:// URL of a backup. With --at: a store, or the URL
+    /// of its archive.
     #[arg(long)]
     from: String,
-    /// The store whose spec is copied. Defaults to the one that the StoreBackup was taken of.
+    /// The point of an archive: latest, an age such as 10m-ago, a time, or revision:N.
+    #[arg(long, value_name = "POINT")]
+    at: Option<Point>,
+    /// The archive's timeline, if several have the point.
+    #[arg(long, requires = "at")]
+    timeline: Option<String>,
+    /// The Secret whose `identity` decrypts. Defaults to that of the copied spec.
+    #[arg(long, value_name = "SECRET")]
+    identity_secret: Option<String>,
+    /// The store whose spec is copied. Defaults to the one that the backup was taken of.
     #[arg(long, value_name = "STORE")]
     like: Option<String>,
     /// Number of members.
@@ -45,29 +60,6 @@ pub(super) struct RestoreArgs {
     dry_run: bool,
     #[command(flatten)]
     bucket: BucketArgs,
-}
-
-#[derive(Debug, Default, PartialEq, Args)]
-#[command(next_help_heading = "With --from s3://BUCKET/KEY")]
-struct BucketArgs {
-    /// URL of the service. Defaults to Amazon S3.
-    #[arg(long)]
-    endpoint: Option<String>,
-    /// Region of the bucket.
-    #[arg(long)]
-    region: Option<String>,
-    /// The Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
-    #[arg(long)]
-    credentials_secret: Option<String>,
-    /// The ServiceAccount whose identity may read the object.
-    #[arg(long)]
-    service_account: Option<String>,
-    /// The Secret whose ca.crt signed the service's certificate.
-    #[arg(long)]
-    ca_secret: Option<String>,
-    /// URL of the HTTP proxy through which the restore pod reaches the service.
-    #[arg(long)]
-    proxy: Option<String>,
 }
 
 pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result<Output> {
@@ -102,34 +94,39 @@ pub(super) async fn restore(session: &Session<'_>, args: &RestoreArgs) -> Result
 }
 
 async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
-    let object = args.from.strip_prefix("s3://");
-    let backup = match object {
-        Some(_) => None,
-        None => Some(usable_backup(session, args).await?),
+    ensure!(
+        is_url(&args.from) || args.bucket == BucketArgs::default(),
+        "the flags for a bucket need --from URL"
+    );
+    let is_backup = !is_url(&args.from) && args.at.is_none();
+    let backup = if is_backup {
+        Some(usable_backup(session, args).await?)
+    } else {
+        None
     };
-    let like = args
-        .like
-        .as_ref()
-        .or(backup.as_ref().map(|b| &b.spec.cluster_ref.name));
-    let original = match like {
-        Some(name) => session.objects.get_untyped::<StoreCluster>(name).await?,
-        None => None,
-    };
-    let mut spec = Value::from(match (original, &args.like) {
-        (Some(original), _) => copied(&original.data["spec"]),
-        (None, Some(like)) => bail!("--like: StoreCluster {like} does not exist"),
-        (None, None) if args.size.is_some() => minimal(backup.clone()),
-        (None, None) => {
-            bail!("there is no store to copy the spec from: give --size, or --like STORE")
+    let mut spec = model(session, args, backup.as_ref()).await?;
+    let source = match args.at {
+        Some(point) => json!({ "archive": archive_source(session, args, point, &spec).await? }),
+        None if is_backup => json!({ "backupRef": { "name": args.from } }),
+        None => {
+            let Place {
+                kind,
+                settings,
+                key,
+            } = args.bucket.place(&args.from, &spec["backup"])?;
+            json!({ kind: settings, "key": key })
         }
-    });
-    let source = match object {
-        Some(path) => object_source(path, &spec["backup"]["storage"]["s3"], &args.bucket)?,
-        None => json!({ "backupRef": { "name": args.from } }),
     };
     spec["bootstrap"] = json!({ "restore": source });
+    // A StoreBackup names its own key.
+    let inherited = spec["backup"]["encryption"].get("identitySecretRef");
+    let given = args.identity_secret.as_ref().map(|n| json!({ "name": n }));
+    let identity = given.or_else(|| inherited.filter(|_| !is_backup).cloned());
     if !args.with_backups {
         drop_shared_backups(&mut spec, backup.as_ref());
+    }
+    if let Some(secret) = identity {
+        spec["bootstrap"]["restore"]["identitySecretRef"] = secret;
     }
     let copied_replicas = spec["replicas"].as_u64().filter(|count| *count > 0);
     spec["replicas"] = json!(
@@ -150,18 +147,116 @@ async fn new_spec(session: &Session<'_>, args: &RestoreArgs) -> Result<Value> {
     Ok(spec)
 }
 
-async fn usable_backup(session: &Session<'_>, args: &RestoreArgs) -> Result<StoreBackup> {
+/// The spec from which the new store's is made.
+async fn model(
+    session: &Session<'_>,
+    args: &RestoreArgs,
+    backup: Option<&StoreBackup>,
+) -> Result<Value> {
+    let from = &args.from;
+    let names_folder = from.ends_with('/') || from.matches('/').count() < 3;
     ensure!(
-        args.bucket == BucketArgs::default(),
-        "the flags for a bucket need --from s3://BUCKET/KEY"
+        !(is_url(from) && names_folder) || args.at.is_some(),
+        "--from must name one object, as in s3://BUCKET/KEY; an archive needs --at"
     );
+    let archived = Some(from).filter(|_| args.at.is_some() && !is_url(from));
+    let of_backup = backup.map(|backup| &backup.spec.cluster_ref.name);
+    let original = match args.like.as_ref().or(of_backup).or(archived) {
+        Some(name) => session.objects.get_untyped::<StoreCluster>(name).await?,
+        None => None,
+    };
+    Ok(Value::from(match (original, &args.like) {
+        (Some(original), _) => copied(&original.data["spec"]),
+        (None, Some(like)) => bail!("--like: StoreCluster {like} does not exist"),
+        (None, None) if archived.is_some() => bail!(
+            "with --at, --from names a store or its archive's URL, and there is no store {from}: \
+             find the URL with `kubectl ballast backups --from s3://BUCKET`"
+        ),
+        (None, None) if args.size.is_some() => minimal(backup.cloned()),
+        (None, None) if args.at.is_some() => recorded(session, args).await?,
+        (None, None) => {
+            bail!("there is no store to copy the spec from: give --size, or --like STORE")
+        }
+    }))
+}
+
+/// The spec that the operator has recorded in the archive.
+async fn recorded(session: &Session<'_>, args: &RestoreArgs) -> Result<Fields> {
+    let place = args.bucket.place(&args.from, &Value::Null)?;
+    let tool = Tool::new(session, None, args.image.as_ref()).await?;
+    let listing = Box::pin(tool.list(session, &place)).await?;
+    let mut archives: Vec<_> = listing.archives.iter().collect();
+    archives.retain(|archive| archive.restorable_to.is_some());
+    ensure!(
+        !archives.is_empty(),
+        "there is no archive with a point in {}",
+        args.from
+    );
+    let archive = newest_archive(&archives).map_err(anyhow::Error::msg)?;
+    let recorded = ArchiveNote::all_of(archive).last();
+    let recorded = recorded.filter(|note| note.spec["storage"]["size"].is_string());
+    let recorded = recorded.context("the archive records no spec: give --size, or --like STORE")?;
+    let mut spec = minimal(None);
+    spec.extend(fields(&recorded.spec));
+    Ok(spec)
+}
+
+/// The section `archive`. An age has become a time, so that a repeated attempt restores the same.
+async fn archive_source(
+    session: &Session<'_>,
+    args: &RestoreArgs,
+    point: Point,
+    spec: &Value,
+) -> Result<Value> {
+    let from = &args.from;
+    let mut source = if is_url(from) {
+        let place = args.bucket.place(from, &spec["backup"])?;
+        json!({ "storage": place.storage(), "folder": from })
+    } else {
+        let store = session.store(from).await?;
+        let backup = store.object.spec.backup.as_ref();
+        let found = backup.and_then(|b| b.archive_bucket().zip(store.status.archive.as_ref()));
+        let (bucket, archive) = found.with_context(|| {
+            format!("{from} has no archive; see `kubectl ballast backups {from}`")
+        })?;
+        if let (Point::Time(time), Some(oldest)) = (point, &archive.restorable_from) {
+            let oldest = oldest.0;
+            ensure!(
+                time.as_second() >= oldest.as_second(),
+                "{time} is before the oldest point of {from}, {oldest}"
+            );
+        }
+        json!({ "storage": { bucket.kind(): bucket }, "folder": archive.uri })
+    };
+    match point {
+        Point::Latest => {}
+        Point::Revision(revision) => source["revision"] = json!(revision),
+        Point::Time(time) => {
+            ensure!(
+                time.as_second() <= clock::now().0.as_second(),
+                "{time} is in the future; give --at latest"
+            );
+            source["time"] = json!(time);
+        }
+    }
+    if let Some(timeline) = &args.timeline {
+        source["timeline"] = json!(timeline);
+    }
+    Ok(source)
+}
+
+async fn usable_backup(session: &Session<'_>, args: &RestoreArgs) -> Result<StoreBackup> {
     let name = &args.from;
     ensure!(
         !name.contains(['/', ':']),
         "--from takes the name of a StoreBackup or s3://BUCKET/KEY: upload a local file to a \
          bucket first, and give a service's URL as --endpoint"
     );
-    let backup: StoreBackup = session.existing(name).await?;
+    let found = session.existing::<StoreBackup>(name).await;
+    if found.is_err() && session.store(name).await.is_ok() {
+        bail!("{name} is a store: give --at latest, or another point of its archive");
+    }
+    let backup = found?;
     ensure!(!is_terminating(&backup), "backup {name} is being deleted");
     ensure!(
         backup.outcome() != Some(false),
@@ -187,8 +282,12 @@ fn copied(original: &Value) -> Fields {
 /// taken from `spec.backup` is set elsewhere.
 fn drop_shared_backups(spec: &mut Value, source: Option<&StoreBackup>) {
     const ROOM: &str = "ephemeral-storage";
-    let storage = &spec["backup"]["storage"];
-    if storage["s3"].is_null() && storage["pvc"]["claimName"].is_null() {
+    let (storage, archive) = (&spec["backup"]["storage"], &spec["backup"]["archive"]);
+    let kind = KINDS
+        .iter()
+        .map(|(_, kind, _)| *kind)
+        .find(|kind| !storage[kind].is_null());
+    if kind.is_none() && storage["pvc"]["claimName"].is_null() && archive.is_null() {
         return;
     }
     let Some(backup) = spec.as_object_mut().and_then(|spec| spec.remove("backup")) else {
@@ -206,16 +305,20 @@ fn drop_shared_backups(spec: &mut Value, source: Option<&StoreBackup>) {
         }
     }
     // The settings that the StoreBackup recorded may name a Secret that has been replaced.
-    let current = &backup["storage"]["s3"];
-    if let Some(artifact) = source.and_then(|backup| backup.status.as_ref()?.artifact.as_ref())
-        && source.and_then(StoreBackup::outcome) == Some(true)
-        && let (recorded, Some(key)) = (json!(artifact.s3), &artifact.key)
-        && ["endpoint", "bucket"]
+    if let Some(source) = source.filter(|backup| backup.outcome() == Some(true))
+        && let Some(kind) = kind
+        && let status = json!(source.status)
+        && let (recorded, current) = (&status["artifact"][kind], &backup["storage"][kind])
+        && ["endpoint", "bucket", "account", "container"]
             .iter()
             .all(|field| recorded[field] == current[field])
-        && recorded != *current
+        && recorded != current
     {
-        spec["bootstrap"]["restore"] = json!({ "s3": current, "key": key });
+        let restore = &mut spec["bootstrap"]["restore"];
+        *restore = json!({ kind: current, "key": status["artifact"]["key"] });
+        if let Some(secret) = status["encryption"].get("identitySecretRef") {
+            restore["identitySecretRef"] = secret.clone();
+        }
     }
 }
 
@@ -232,35 +335,6 @@ fn minimal(backup: Option<StoreBackup>) -> Fields {
     // The default quota could be smaller than the data. This one leaves room to defragment.
     spec.insert("quota".to_owned(), json!("45%"));
     spec
-}
-
-/// The `restore` section for `BUCKET/KEY`. The flags override the copied store's bucket settings.
-fn object_source(path: &str, inherited: &Value, args: &BucketArgs) -> Result<Value> {
-    let parts = path
-        .split_once('/')
-        .filter(|(bucket, _)| !bucket.is_empty() && !path.ends_with('/'));
-    let (bucket, key) = parts.context("--from must name one object: s3://BUCKET/KEY")?;
-    let mut s3 = fields(inherited);
-    s3.remove("prefix");
-    if args.service_account.is_some() {
-        s3.remove("credentialsSecretRef");
-    }
-    let secret = |name: &String| json!({ "name": name });
-    let given = fields(&json!({
-        "bucket": bucket,
-        "endpoint": args.endpoint,
-        "region": args.region,
-        "serviceAccountName": args.service_account,
-        "credentialsSecretRef": args.credentials_secret.as_ref().map(secret),
-        "proxy": args.proxy.as_ref().map(|url| json!({ "url": url })),
-        "caSecretRef": args.ca_secret.as_ref().map(secret),
-    }));
-    s3.extend(given.into_iter().filter(|(_, value)| !value.is_null()));
-    ensure!(
-        s3.contains_key("credentialsSecretRef") || s3.contains_key("serviceAccountName"),
-        "give --credentials-secret or --service-account to read the bucket"
-    );
-    Ok(json!({ "s3": s3, "key": key }))
 }
 
 fn fields(object: &Value) -> Fields {
@@ -288,11 +362,12 @@ fn progress(store: &Store) -> Result<Progress> {
     let usable = conditions::is_true(&status.conditions, READY)
         && (secret.is_some() || status.operations.is_empty());
     let endpoint = status.endpoint.as_deref().unwrap_or_default();
-    Ok(store.progress(
-        usable,
-        format!(
-            "restored; connect to {endpoint}{}",
-            secret.unwrap_or_default()
-        ),
-    ))
+    let point = status.restore.as_ref().and_then(|r| r.point.as_ref());
+    let as_of = point.map(|point| format!(" as of {}, revision {}", point.time.0, point.revision));
+    let [as_of, secret] = [as_of, secret].map(Option::unwrap_or_default);
+    let mut result = format!("restored{as_of}; connect to {endpoint}{secret}");
+    for warning in point.iter().flat_map(|point| &point.warnings) {
+        result += &format!("\nwarning: {warning}");
+    }
+    Ok(store.progress(usable, result))
 }

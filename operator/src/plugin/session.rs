@@ -15,7 +15,7 @@ use crate::clock;
 use crate::crd::{MemberStatus, StoreCluster, StoreClusterStatus};
 use crate::objects::{Kind, Objects, RequestError, is_terminating, request};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The namespace and the global flags of one command.
 pub(super) struct Session<'a> {
@@ -126,8 +126,17 @@ impl Session<'_> {
 
     /// Sets one of the annotations of `crd::requests`, and returns the object that has it.
     pub(super) async fn annotate<K: Kind>(&self, name: &str, annotation: &str) -> Result<K> {
-        let patch =
-            Patch::Merge(json!({ "metadata": { "annotations": { annotation: clock::now() } } }));
+        let now = clock::now().0.to_string();
+        self.set_annotation(name, annotation, &now).await
+    }
+
+    pub(super) async fn set_annotation<K: Kind>(
+        &self,
+        name: &str,
+        annotation: &str,
+        value: &str,
+    ) -> Result<K> {
+        let patch = Patch::Merge(json!({ "metadata": { "annotations": { annotation: value } } }));
         let (api, params) = (self.api::<K>(), PatchParams::default());
         Ok(request::<K, _>("annotate", name, api.patch(name, &params, &patch)).await?)
     }

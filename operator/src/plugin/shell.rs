@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::forward::{self, LOOPBACK};
 use super::output::note;
 use super::session::Session;
+use crate::cluster::desired::names::CLIENT_PORT;
 use crate::store::Scheme;
 
 const CERTIFICATE_VARIABLES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
@@ -88,7 +89,7 @@ pub(super) async fn shell(session: &Session<'_>, args: &ShellArgs) -> Result<Exi
 }
 
 async fn forward(session: &Session<'_>, pod: &str, port: u16) -> Result<(Child, u16)> {
-    let mut kubectl = forward::command(session, pod, port);
+    let mut kubectl = forward::command(session, pod, port, CLIENT_PORT);
     // Out of the reach of Ctrl-C.
     let started = forward::start(kubectl.process_group(0), FORWARD_TIMEOUT).await;
     started.with_context(|| format!("cannot forward a port to {pod}"))

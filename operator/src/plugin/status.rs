@@ -7,15 +7,14 @@ use clap::Args;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
+use super::archive::Archive;
 use super::live::Live;
-use super::output::{Output, relative, table};
-use super::problems;
+use super::output::{Output, Row, relative, summary, table};
 use super::session::{Session, Store, list};
+use super::{backups, problems};
 use crate::cluster::build::backup_file::BackupFile;
 use crate::crd::conditions::{self, BACKUP_READY, ENCRYPTED, READY};
-use crate::crd::labels::CLUSTER_LABEL;
 use crate::crd::{LastBackup, MemberStatus, StoreBackup, StoreClusterStatus, StoreSizes};
-use crate::objects::is_terminating;
 use crate::quantity::human;
 use crate::store::MemberReport;
 
@@ -31,9 +30,6 @@ pub(super) struct StatusArgs {
     secret: Option<String>,
 }
 
-/// A label and its value. A row without a value is left out.
-type Row = (&'static str, Option<String>);
-
 /// A backup that can be restored, and the URI of its folder.
 type Kept = (LastBackup, String);
 
@@ -42,11 +38,14 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
     let (status, namespace) = (&store.status, session.objects.namespace);
     let live = Live::ask(session, &store, args.secret.as_ref()).await;
     let kept = kept_backups(session, name).await;
+    let archive = Archive::of(session, &store).await;
     let mut problems = problems::find(session, &store).await;
     problems.extend(problems::ahead_of_clock(&live));
     let rows = [
         store_rows(namespace, &store, &live),
         backup_rows(status, &live, &kept),
+        archive.rows(&store),
+        restore_rows(status),
     ];
     let operations = status.operations.iter().filter(|o| {
         !problems
@@ -96,6 +95,7 @@ pub(super) async fn status(session: &Session<'_>, args: &StatusArgs) -> Result<O
         "revision": live.revision(),
         "members": member_data(&store, &live),
         "backups": backups,
+        "archive": archive.status,
     });
     Ok(Output::new(text, data))
 }
@@ -112,11 +112,7 @@ pub(super) async fn members(session: &Session<'_>, args: &StatusArgs) -> Result<
 
 /// The successful backups of the stores of this name, oldest first.
 async fn kept_backups(session: &Session<'_>, name: &str) -> Result<Vec<Kept>> {
-    let selector = format!("{CLUSTER_LABEL}={name}");
-    let all = session.objects.list::<StoreBackup>(&selector).await?;
-    let usable = all
-        .iter()
-        .filter(|b| b.outcome() == Some(true) && !is_terminating(*b));
+    let all = backups::succeeded(session, name).await?;
     let describe = |backup: &StoreBackup| {
         let status = backup.status.as_ref()?;
         let uri = BackupFile::recorded(status)?.uri();
@@ -127,21 +123,12 @@ async fn kept_backups(session: &Session<'_>, name: &str) -> Result<Vec<Kept>> {
         };
         Some((described, uri[..=uri.rfind('/')?].to_owned()))
     };
-    let mut kept: Vec<_> = usable.filter_map(describe).collect();
-    kept.sort_by(|a, b| a.0.time.cmp(&b.0.time));
-    Ok(kept)
+    Ok(all.iter().filter_map(describe).collect())
 }
 
 fn section(title: &str, lines: impl Iterator<Item = String>) -> Option<String> {
     let lines: Vec<_> = lines.collect();
     (!lines.is_empty()).then(|| format!("{title}:\n  {}", lines.join("\n  ")))
-}
-
-fn summary(rows: Vec<Row>) -> String {
-    let lines = rows
-        .into_iter()
-        .filter_map(|(label, value)| Some(format!("{label:16}{}", value?)));
-    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The sizes that a member has just reported, or else the recorded ones with their mark.
@@ -233,11 +220,18 @@ fn backup_rows(status: &StoreClusterStatus, live: &Live, kept: &Result<Vec<Kept>
             "Next backup:",
             status.next_backup_time.as_ref().map(relative),
         ),
-        (
-            "Restored from:",
-            status.restore.as_ref().map(|r| r.backup_name.clone()),
-        ),
     ]
+}
+
+fn restore_rows(status: &StoreClusterStatus) -> Vec<Row> {
+    let restore = status.restore.as_ref();
+    let mut rows = vec![("Restored from:", restore.map(|r| r.backup_name.clone()))];
+    if let Some(point) = restore.and_then(|restore| restore.point.as_ref()) {
+        let (time, revision) = (point.time.0, point.revision);
+        rows.push(("Restored to:", Some(format!("{time}, revision {revision}"))));
+        rows.extend(point.warnings.iter().map(|w| ("Warning:", Some(w.clone()))));
+    }
+    rows
 }
 
 fn member_table(store: &Store, live: &Live) -> String {

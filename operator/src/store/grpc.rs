@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use ballast_api::error::Error;
 use ballast_api::supervision::status as metadata;
 use ballast_api::{ClusterId, MemberId, etcdserverpb as pb};
+use ballast_archive::report::State;
 use pb::alarm_request::AlarmAction;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
@@ -17,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::pool::Pool;
 use super::{
-    Alarm, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError, Target,
+    Alarm, Change, Group, Member, MemberReport, Progress, StoreClient, StoreError, Target, archiver,
 };
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,6 +82,12 @@ impl StoreClient for GrpcStoreClient {
                 .map(drop)
         };
         self.call(member, DEFRAGMENT_TIMEOUT, run).await
+    }
+
+    async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError> {
+        let read = tokio::time::timeout(STATUS_TIMEOUT, archiver::read_state(address)).await;
+        let read = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        read.map_err(|error| StoreError::Unreachable(error.root_cause().to_string()))
     }
 }
 

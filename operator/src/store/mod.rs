@@ -1,7 +1,8 @@
-//! The calls that the operator makes to the members of a store.
+//! The calls that the operator makes to the members of a store, and to its archiver.
 //!
 //! None of them reads or writes a key, and the operator's certificate permits no others.
 
+mod archiver;
 mod grpc;
 mod pool;
 mod progress;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 pub use ballast_api::etcdserverpb::AlarmType;
 use ballast_api::{ClusterId, MemberId};
+use ballast_archive::report::State;
 pub use grpc::{GrpcStoreClient, root_cause};
 pub use pool::endpoint;
 pub use progress::Progress;
@@ -184,4 +186,6 @@ pub trait StoreClient: Send + Sync {
     async fn change(&self, voter: &Target, change: Change) -> Result<(), StoreError>;
     /// Returns the database's free space to the file system, and waits for the end.
     async fn defragment(&self, member: &Target) -> Result<(), StoreError>;
+    /// Reads what a store's archiver reports about itself and its archive.
+    async fn archiver_state(&self, address: SocketAddr) -> Result<State, StoreError>;
 }

@@ -6,6 +6,9 @@ use std::path::Path;
 
 use crate::support::{CREATED, UID, backup, desired, desired_with, healthy, settings};
 use ballast_operator::backup::build::{Inherited, build_backup_pod, build_remove_pod};
+use ballast_operator::cluster::build::archive::{
+    ArchiveRestore, build_archive_restore_pod, build_archiver,
+};
 use ballast_operator::cluster::build::backup::build_scheduled_backup;
 use ballast_operator::cluster::build::backup_file::BackupFile;
 use ballast_operator::cluster::build::helper::{RestoreSource, build_check_pod, build_restore_pod};
@@ -17,7 +20,7 @@ use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_v
 use ballast_operator::cluster::desired::Desired;
 use ballast_operator::cluster::desired::names::Ordinal;
 use ballast_operator::cluster::view::{Transport, VolumeMarks};
-use ballast_operator::crd::{BackupLocation, MemberStatus};
+use ballast_operator::crd::{ArchiveSource, BackupLocation, MemberStatus};
 use ballast_operator::store::Scheme;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde::Serialize;
@@ -158,7 +161,7 @@ fn backup_pods_match_the_golden_files() {
         "serviceAccountName": "uploader",
     });
     let object = BackupFile::object(
-        &serde_json::from_value(s3).unwrap(),
+        &ballast_operator::crd::BucketTarget::S3(serde_json::from_value(s3).unwrap()),
         "$(HOME)/b.db".to_owned(),
     );
     golden(
@@ -216,4 +219,31 @@ fn a_retained_volume_has_no_owner_and_backups_never_have_one() {
     assert_eq!(owners(data_volume(&retain)), 0);
     let backup = desired().backup.unwrap();
     assert_eq!(owners(build_backup_volume(&desired(), &backup).unwrap()), 0);
+}
+
+#[test]
+fn archive_pods_match_the_golden_files() {
+    let mut spec = crate::archive::spec(json!({
+        "archive": { "keepDaily": 30, "scratchSize": "10Gi" },
+        "encryption": { "identitySecretRef": { "name": "key" } },
+    }));
+    spec["version"] = json!("0.2.0");
+    spec["tls"] = json!({ "mode": "Enabled" });
+    spec["tolerations"] = json!([{ "operator": "Exists" }]);
+    spec["bootstrap"] = json!({ "restore": { "archive": { "ifExists": true } } });
+    let desired = desired_with(spec);
+    let (mut view, archive) = (healthy(&desired), desired.archive().unwrap());
+    view.transport = Transport::Tls;
+    view.slot_mut(Ordinal(0)).pod = None;
+    golden("pod-archive.yaml", &build_archiver(&view, archive));
+    let restore = ArchiveRestore {
+        bucket: archive.bucket.clone(),
+        folder: "all/default/sample".to_owned(),
+        source: ArchiveSource {
+            if_exists: Some(true),
+            ..ArchiveSource::default()
+        },
+    };
+    let pod = build_archive_restore_pod(&view, "data-sample-0", &restore);
+    golden("pod-restore-archive.yaml", &pod);
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod agent;
+mod archive;
 mod backups;
 mod build_golden;
 mod cel;

@@ -98,6 +98,40 @@ tests:
     - {labels: '{alertname="BallastBackupTooOld", name="old"}', value: 1}
     - {labels: '{alertname="BallastCertificateExpiring", name="old"}', value: 1}
     - {labels: '{alertname="BallastClientRestartNeeded", name="rotating"}', value: 1}
+- name: archives and proofs
+  interval: 1m
+  input_series:
+  - series: up{job="ballast-operator"}
+    values: 1x30
+  - series: ballast_operator_cluster_archiving{name="well"}
+    values: 1x30
+  - series: ballast_operator_cluster_archiving{name="restarting"}
+    values: 1x27 0x2
+  - series: ballast_operator_cluster_archiving{name="behind"}
+    values: 1x10 0x19
+  - series: ballast_operator_cluster_proof_failed{name="well"}
+    values: 0x30
+  - series: ballast_operator_cluster_proof_failed{name="damaged"}
+    values: 0x25 1x4
+  # With a period of five minutes: proofs go on passing, or the last one passed at minute 0.
+  - series: ballast_operator_cluster_proof_deadline_timestamp_seconds{name="well"}
+    values: 600+60x30
+  - series: ballast_operator_cluster_proof_deadline_timestamp_seconds{name="unproved"}
+    values: 600x30
+  - series: ballast_operator_cluster_proof_deadline_timestamp_seconds{name="woken"}
+    values: _x25 -86400x5
+  - series: ballast_archive_clock_corrections_total{job="ballast-archiver/a/b", name="well"}
+    values: 7x30
+  - series: ballast_archive_clock_corrections_total{job="ballast-archiver/a/c", name="early"}
+    values: 0+60x30
+  promql_expr_test:
+  - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="BallastStoreNotArchiving", name="behind"}', value: 1}
+    - {labels: '{alertname="BallastBackupProofFailed", name="damaged"}', value: 1}
+    - {labels: '{alertname="BallastBackupProofOverdue", name="unproved"}', value: 1}
+    - {labels: '{alertname="BallastStoreClockAhead", name="early"}', value: 1}
 - name: members
   interval: 1m
   input_series:

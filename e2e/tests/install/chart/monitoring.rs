@@ -21,6 +21,12 @@ use super::harness::{items, render, text};
 /// A job name as the members' PodMonitor builds it.
 const JOB: &str = "ballast-etcd/default/sample";
 const OPERATOR_PREFIX: &str = "ballast_operator_";
+const ARCHIVER_PREFIX: &str = "ballast_archive_";
+/// The files that define the metrics of the operator and of the archiver.
+const DEFINITIONS: [&str; 2] = [
+    "operator/src/controller/metrics.rs",
+    "server/src/archive/run/http.rs",
+];
 
 /// Runs a promtool test, with `rules` as the rule file that it names.
 fn promtool(test: &str, rules: &Value) -> Result<()> {
@@ -143,17 +149,24 @@ fn etcds_alerts_pass_their_tests_under_the_charts_job_name() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_and_dashboards_select_only_series_that_are_exported() -> Result<()> {
     let expressions = all_expressions()?;
-    let (of_operator, of_members): (BTreeSet<_>, BTreeSet<_>) = (expressions.iter())
+    let (of_others, of_members): (BTreeSet<_>, BTreeSet<_>) = (expressions.iter())
         .flat_map(|expression| selectors(expression))
-        .partition(|selector| selector.starts_with(OPERATOR_PREFIX));
-    ensure!(!of_operator.is_empty() && !of_members.is_empty());
+        .partition(|selector| {
+            selector.starts_with(OPERATOR_PREFIX) || selector.starts_with(ARCHIVER_PREFIX)
+        });
+    ensure!(!of_others.is_empty() && !of_members.is_empty());
 
     // The operator exports most of its series only for a store that runs in a pod.
-    let defined =
-        fs::read_to_string(paths::repository().join("operator/src/controller/metrics.rs"))?;
-    for selector in of_operator {
+    let read = |file| fs::read_to_string(paths::repository().join(file));
+    let defined = DEFINITIONS
+        .into_iter()
+        .map(read)
+        .collect::<Result<String, _>>()?;
+    for selector in of_others {
         let name = selector.split_once('{').map_or(selector, |(name, _)| name);
-        let name = name.trim_end_matches("_bucket");
+        let name = name
+            .trim_end_matches("_bucket")
+            .trim_start_matches(ARCHIVER_PREFIX);
         assert!(defined.contains(&format!("{name:?}")), "{name}");
     }
 

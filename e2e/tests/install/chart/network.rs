@@ -128,7 +128,7 @@ fn a_store_works_where_all_else_is_denied() -> Result<()> {
     let (network, chart) = Network::new("")?;
     let (operator, member) = (operator(&chart)?, golden("pod-new")?);
     let client = pod_of(&read("docs/kubernetes/samples/apiserver.yaml")?[0]);
-    let backup = golden("backup-pod-s3")?;
+    let (backup, archiver) = (golden("backup-pod-s3")?, golden("pod-archive")?);
     let mut neighbour = member.clone();
     neighbour["metadata"]["labels"]["ballast.dev/cluster"] = json!("other");
     for (pod, expected) in [
@@ -136,12 +136,17 @@ fn a_store_works_where_all_else_is_denied() -> Result<()> {
         (&operator, &["client", "metrics"]),
         (&client, &["client"]),
         (&backup, &["client"]),
+        (&archiver, &["client"]),
         (&golden("pod-check")?, &[]),
         (&neighbour, &[]),
         (OUTSIDE, &[]),
     ] {
         let mut reached = vec!["peer", "client", "metrics"];
         reached.retain(|name| network.connects(pod, &member, &port(&member, name)));
+        assert_eq!(reached, expected, "{}", pod["metadata"]);
+    }
+    for (pod, expected) in [(&operator, true), (&client, false), (OUTSIDE, false)] {
+        let reached = network.connects(pod, &archiver, &port(&archiver, "metrics"));
         assert_eq!(reached, expected, "{}", pod["metadata"]);
     }
     assert!(network.resolves(&member) && network.resolves(&client));
@@ -151,14 +156,18 @@ fn a_store_works_where_all_else_is_denied() -> Result<()> {
     let mut outgoing: Vec<Value> = jobs.map(pod_of).collect();
     assert_eq!(outgoing.len(), 2);
     let helpers = [backup, golden("pod-restore")?, golden("remove-pod")?];
-    outgoing.extend(helpers.into_iter().chain([operator.clone()]));
+    outgoing.extend(
+        helpers
+            .into_iter()
+            .chain([operator.clone(), archiver.clone()]),
+    );
     for pod in &outgoing {
         let works = network.resolves(pod) && network.connects(pod, OUTSIDE, &json!(443));
         assert!(works, "{}", pod["metadata"]);
     }
 
     let prometheus = json!({ "metadata": { "namespace": "monitoring" } });
-    for pod in [&member, &operator] {
+    for pod in [&member, &operator, &archiver] {
         assert!(network.allows(pod, "Ingress", &prometheus, &port(pod, "metrics"), "TCP"));
     }
     Ok(())

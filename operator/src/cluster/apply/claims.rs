@@ -17,7 +17,8 @@ use crate::cluster::build::volume::build_backup_volume;
 use crate::cluster::desired::names::Ordinal;
 use crate::crd::WhenDeleted;
 use crate::crd::labels::{
-    PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
+    PROGRESS_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
+    RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
 };
 
 impl Applier<'_> {
@@ -68,10 +69,14 @@ impl Applier<'_> {
 
     pub(super) async fn record_restore(&self) -> Applied {
         let pod = required(self.view.backups.restore_pod.as_deref())?;
-        let restored = json!({
-            RESTORED_FOR_ANNOTATION: self.view.desired.uid,
-            RESTORED_REVISION_ANNOTATION: restored_revision(pod),
-        });
+        let desired = &self.view.desired;
+        // The pod of an archive's restore reports a point in place of a revision.
+        let result = match required(desired.restore.as_ref())?.archive {
+            Some(_) => RESTORED_POINT_ANNOTATION,
+            None => RESTORED_REVISION_ANNOTATION,
+        };
+        let restored =
+            json!({ RESTORED_FOR_ANNOTATION: desired.uid, result: restored_revision(pod) });
         self.annotate(self.claim(Ordinal::FIRST)?, restored).await
     }
 

@@ -15,6 +15,7 @@ pub(crate) use pods::create_helper;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::build::archive::{build_archive_restore_pod, build_archiver};
 use super::build::backup::{build_backup, build_scheduled_backup, build_survivor_backup};
 use super::build::budget::build_budget;
 use super::build::helper::{build_bucket_pod, build_restore_pod};
@@ -148,6 +149,11 @@ impl Applier<'_> {
                 ))
                 .await
             }
+            Step::RestoreArchive(restore) => {
+                let claim = &self.volume(Ordinal::FIRST)?.name;
+                self.create_helper(&build_archive_restore_pod(view, claim, restore))
+                    .await
+            }
             Step::RecordRestore => self.record_restore().await,
             Step::CreateBackup { name, due } => {
                 self.create(&build_scheduled_backup(desired, name, *due))
@@ -163,6 +169,16 @@ impl Applier<'_> {
                 self.annotate(backup, json!({ DELETE_FILE_REQUEST: "true" }))
                     .await?;
                 self.delete(Some(backup)).await
+            }
+
+            Step::StartArchiver => {
+                self.create_helper(&build_archiver(view, required(desired.archive())?))
+                    .await
+            }
+            Step::StopArchiver(_) => self.delete(view.archiver.pod.as_deref()).await,
+            Step::AbandonArchiver => {
+                let pod = required(view.archiver.pod.as_deref())?;
+                Ok(self.objects.force_delete(pod).await?)
             }
         }
     }

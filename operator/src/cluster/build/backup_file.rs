@@ -1,52 +1,75 @@
 //! Describes where a backup is stored, and gives a pod access to it.
 //!
-//! The kubelet mounts a bucket's Secrets into the pod. The operator never reads them.
+//! The kubelet mounts a bucket's Secrets and the age identity into the pod. The operator never
+//! reads them.
 
+use ballast_archive::bucket::{AZURE_KEYS, CA_KEY, GCS_KEYS, PROXY_KEYS, S3_KEYS};
 use k8s_openapi::api::core::v1::{
-    KeyToPath, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeProjection,
+    KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeProjection,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt;
 use serde_json::json;
 
 use super::hash;
-use super::helper::empty_volume;
+use super::helper::{empty_volume, scratch_volume};
 use super::pod::{claim_volume, mount};
-use crate::agent::{CA_KEY, CREDENTIAL_KEYS, PROXY_KEYS, S3_SECRETS_MOUNT};
+use crate::agent::secrets_mount;
 use crate::cluster::desired::Desired;
-use crate::crd::{BackupArtifact, BackupLocation, S3Target, SecretRef, StoreBackupStatus};
+use crate::crd::{BackupArtifact, BackupLocation, BucketTarget, SecretRef, StoreBackupStatus};
 
 /// Mount point of the backup claim, or of the volume for an object's working copy.
 pub const BACKUP_MOUNT: &str = "/backup";
+/// Mount point of the volume for a packed backup's plain copy, and for a proof.
+pub const SCRATCH_MOUNT: &str = "/scratch";
+/// The ends of the names of a compressed file, and of one that is encrypted too.
+pub const COMPRESSED_SUFFIX: &str = ".zst";
+pub const ENCRYPTED_SUFFIX: &str = ".zst.age";
+/// The key of `identitySecretRef`.
+pub const IDENTITY_KEY: &str = "identity";
+const IDENTITY_MOUNT: &str = "/etc/ballast/age";
+/// Azure's webhook gives a workload identity only to pods with this label.
+const AZURE_IDENTITY_LABEL: &str = "azure.workload.identity/use";
 
 /// A backup on a claim or in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupFile {
     Claim(BackupLocation),
-    Object { s3: Box<S3Target>, key: String },
+    Object {
+        bucket: Box<BucketTarget>,
+        key: String,
+    },
 }
 
 impl BackupFile {
-    pub fn object(s3: &S3Target, key: String) -> Self {
-        let s3 = Box::new(s3.clone());
-        Self::Object { s3, key }
+    pub fn object(bucket: &BucketTarget, key: String) -> Self {
+        let bucket = Box::new(bucket.clone());
+        Self::Object { bucket, key }
     }
 
     /// The file of a backup that has started. Release 0.1 recorded only a `location`.
     pub fn recorded(status: &StoreBackupStatus) -> Option<Self> {
         status.location.clone().map(Self::Claim).or_else(|| {
             let artifact = status.artifact.as_ref()?;
-            Some(Self::object(artifact.s3.as_ref()?, artifact.key.clone()?))
+            Some(Self::object(&artifact.bucket()?, artifact.key.clone()?))
         })
     }
 
     pub fn record(&self, status: &mut StoreBackupStatus) {
         let mut artifact = BackupArtifact {
             uri: self.uri(),
-            s3: None,
-            key: None,
+            ..BackupArtifact::default()
         };
         match self.clone() {
             Self::Claim(location) => status.location = Some(location),
-            Self::Object { s3, key } => (artifact.s3, artifact.key) = (Some(*s3), Some(key)),
+            Self::Object { bucket, key } => {
+                artifact.key = Some(key);
+                match *bucket {
+                    BucketTarget::S3(s3) => artifact.s3 = Some(s3),
+                    BucketTarget::Gcs(gcs) => artifact.gcs = Some(gcs),
+                    BucketTarget::Azure(azure) => artifact.azure = Some(azure),
+                }
+            }
         }
         status.artifact = Some(artifact);
     }
@@ -56,9 +79,7 @@ impl BackupFile {
     #[must_use]
     pub fn with_access_of(self, desired: &Desired) -> Self {
         match (self, desired.bucket()) {
-            (Self::Object { s3, key }, Some(current))
-                if (&s3.endpoint, &s3.bucket) == (&current.endpoint, &current.bucket) =>
-            {
+            (Self::Object { bucket, key }, Some(current)) if bucket.is_same_bucket(current) => {
                 Self::object(current, key)
             }
             (file, _) => file,
@@ -70,8 +91,18 @@ impl BackupFile {
             Self::Claim(BackupLocation { claim_name, path }) => {
                 format!("pvc://{claim_name}/{path}")
             }
-            Self::Object { s3, key } => s3.uri(key),
+            Self::Object { bucket, key } => bucket.uri(key),
         }
+    }
+
+    /// Whether the name says that the file is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.uri().ends_with(ENCRYPTED_SUFFIX)
+    }
+
+    /// Whether the name says that the file is compressed, and perhaps encrypted.
+    pub fn is_packed(&self) -> bool {
+        self.is_encrypted() || self.uri().ends_with(COMPRESSED_SUFFIX)
     }
 
     /// The path of the file, or of its working copy, in a pod. No other backup has it.
@@ -91,45 +122,115 @@ impl BackupFile {
     }
 
     /// Adds the flags, Secrets and identity that the pod's agent needs to reach a bucket.
-    pub fn grant_access(&self, mut pod: PodSpec) -> PodSpec {
-        let (Self::Object { s3, key }, [agent]) = (self, &mut pod.containers[..]) else {
-            return pod;
-        };
-        pod.service_account_name
-            .clone_from(&s3.service_account_name);
-        let args = agent.args.get_or_insert_default();
-        let end = args
-            .iter()
-            .position(|arg| arg == "--")
-            .unwrap_or(args.len());
-        let flags = [format!("--s3={}", json!(s3)), format!("--s3-key={key}")];
-        // The kubelet would expand `$(NAME)`.
-        args.splice(end..end, flags.map(|flag| flag.replace('$', "$$")));
-
-        let credentials = s3
-            .credentials_secret_ref
-            .iter()
-            .map(|s| project(s, &CREDENTIAL_KEYS));
-        let authority = s3.ca_secret_ref.iter().map(|s| project(s, &[CA_KEY]));
-        let proxy = s3.proxy.iter().flat_map(|p| &p.credentials_secret_ref);
-        let proxy = proxy.map(|s| project(s, &PROXY_KEYS));
-        let sources: Vec<_> = credentials.chain(authority).chain(proxy).collect();
-        if !sources.is_empty() {
-            agent
-                .volume_mounts
-                .get_or_insert_default()
-                .push(mount("s3", S3_SECRETS_MOUNT, true));
-            pod.volumes.get_or_insert_default().push(Volume {
-                name: "s3".to_owned(),
-                projected: Some(ProjectedVolumeSource {
-                    sources: Some(sources),
-                    ..Default::default()
-                }),
-                ..Volume::default()
-            });
+    #[must_use]
+    pub fn grant_access(&self, mut pod: Pod) -> Pod {
+        if let Self::Object { bucket, key } = self {
+            let kind = bucket.kind();
+            let settings = format!("--{kind}={}", json!(bucket));
+            add_flags(&mut pod, [settings, format!("--{kind}-key={key}")]);
+            mount_bucket(&mut pod, bucket);
         }
         pod
     }
+}
+
+/// The hash of a bucket's settings. That of an S3 bucket is the same in every release.
+pub fn bucket_hash(bucket: &BucketTarget) -> String {
+    match bucket {
+        BucketTarget::S3(s3) => hash(s3),
+        other => hash(&(other.kind(), other)),
+    }
+}
+
+/// The flags with which `ballast archive` and `ballast restore` reach a mounted bucket.
+pub fn bucket_flags(bucket: &BucketTarget) -> [String; 2] {
+    [
+        format!("--bucket-settings={}", json!(bucket)),
+        format!("--bucket-secrets={}", secrets_mount(bucket)),
+    ]
+}
+
+/// Adds flags to the pod's first container, before any `--`. The kubelet leaves them as they are.
+pub fn add_flags(pod: &mut Pod, flags: impl IntoIterator<Item = String>) {
+    let Some(container) = spec(pod).containers.first_mut() else {
+        return;
+    };
+    let args = container.args.get_or_insert_default();
+    let end = args.iter().position(|arg| arg == "--");
+    let end = end.unwrap_or(args.len());
+    // The kubelet would expand `$(NAME)`.
+    let escaped = flags.into_iter().map(|flag| flag.replace('$', "$$"));
+    args.splice(end..end, escaped);
+}
+
+/// Gives the pod the bucket's ServiceAccount, and its first container the bucket's Secrets.
+pub fn mount_bucket(pod: &mut Pod, bucket: &BucketTarget) {
+    spec(pod).service_account_name = bucket.service_account().cloned();
+    let keys: &[&str] = match bucket {
+        BucketTarget::S3(_) => &S3_KEYS,
+        BucketTarget::Gcs(_) => &GCS_KEYS,
+        BucketTarget::Azure(_) => &AZURE_KEYS,
+    };
+    if matches!(bucket, BucketTarget::Azure(_)) && bucket.credentials().is_none() {
+        pod.labels_mut()
+            .insert(AZURE_IDENTITY_LABEL.to_owned(), "true".to_owned());
+    }
+    let proxy = bucket
+        .proxy()
+        .and_then(|p| p.credentials_secret_ref.as_ref());
+    let secrets = [
+        bucket.credentials().map(|secret| project(secret, keys)),
+        bucket.authority().map(|secret| project(secret, &[CA_KEY])),
+        proxy.map(|secret| project(secret, &PROXY_KEYS)),
+    ];
+    let sources: Vec<_> = secrets.into_iter().flatten().collect();
+    if !sources.is_empty() {
+        mount_secrets(pod, bucket.kind(), &secrets_mount(bucket), sources);
+    }
+}
+
+/// Mounts an age identity in the pod's first container. Returns the flag `--identity`, whose file
+/// is missing if the Secret or its key is.
+pub fn mount_identity(pod: &mut Pod, secret: &SecretRef) -> String {
+    let sources = vec![project(secret, &[IDENTITY_KEY])];
+    mount_secrets(pod, "age", IDENTITY_MOUNT, sources);
+    format!("--identity={IDENTITY_MOUNT}/{IDENTITY_KEY}")
+}
+
+/// Gives the pod's agent an age identity, and the Secret's name for its errors.
+pub fn grant_identity(pod: &mut Pod, secret: &SecretRef) {
+    let file = mount_identity(pod, secret);
+    add_flags(pod, [file, format!("--identity-secret={}", secret.name)]);
+}
+
+/// Mounts an empty volume at `SCRATCH_MOUNT` in the pod's first container.
+pub fn mount_scratch(pod: &mut Pod, size: Option<&Quantity>) {
+    add_volume(pod, scratch_volume("scratch", size), SCRATCH_MOUNT, false);
+}
+
+fn mount_secrets(pod: &mut Pod, name: &str, path: &str, sources: Vec<VolumeProjection>) {
+    let volume = Volume {
+        name: name.to_owned(),
+        projected: Some(ProjectedVolumeSource {
+            sources: Some(sources),
+            ..Default::default()
+        }),
+        ..Volume::default()
+    };
+    add_volume(pod, volume, path, true);
+}
+
+fn add_volume(pod: &mut Pod, volume: Volume, path: &str, read_only: bool) {
+    let spec = spec(pod);
+    if let Some(container) = spec.containers.first_mut() {
+        let mounts = container.volume_mounts.get_or_insert_default();
+        mounts.push(mount(&volume.name, path, read_only));
+    }
+    spec.volumes.get_or_insert_default().push(volume);
+}
+
+fn spec(pod: &mut Pod) -> &mut PodSpec {
+    pod.spec.get_or_insert_default()
 }
 
 /// Optional, so that the agent can name a missing Secret or key. The pod would otherwise stay in

@@ -7,10 +7,13 @@ use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
     PreferredSchedulingTerm, Volume,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use super::arguments::{cluster_args, member_args};
-use super::backup_file::{BACKUP_MOUNT, BackupFile};
+use super::backup_file::{
+    BACKUP_MOUNT, BackupFile, SCRATCH_MOUNT, add_flags, bucket_hash, grant_identity, mount_scratch,
+};
 use super::inputs::PodInputs;
 use super::neighbours::{keep_undisturbed, skip_in_velero};
 use super::pod::{
@@ -22,8 +25,8 @@ use crate::cluster::desired::names::Ordinal;
 use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
 use crate::cluster::desired::{Desired, Settings};
 use crate::cluster::view::{self, View};
-use crate::crd::S3Target;
 use crate::crd::labels::RESTORED_REVISION_ANNOTATION;
+use crate::crd::{BucketTarget, SecretRef};
 use crate::pod_state;
 
 /// Path of the binary in the operator's image.
@@ -111,8 +114,16 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         ]),
         ..desired.pod.spec("OnFailure", GRACE_SECS)
     };
-    let spec = file.grant_access(spec);
-    let mut pod = helper_pod(desired, Helper::Restore, hash(&spec), spec);
+    let mut pod = file.grant_access(helper_pod(desired, Helper::Restore, String::new(), spec));
+    // The claim is mounted read-only.
+    if matches!(file, BackupFile::Claim(_)) && file.is_packed() {
+        mount_scratch(&mut pod, None);
+        add_flags(&mut pod, [format!("--scratch-dir={SCRATCH_MOUNT}")]);
+    }
+    if let Some(secret) = restore_identity(view) {
+        grant_identity(&mut pod, secret);
+    }
+    set_hash(&mut pod.metadata, hash(&pod.spec));
     if let Some(revision) = source.revision {
         pod.annotations_mut().insert(
             RESTORED_REVISION_ANNOTATION.to_owned(),
@@ -122,11 +133,26 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
     pod
 }
 
-/// A member's settings, but with a backup pod's room for the copy of a file from a bucket.
-fn restore_settings(desired: &Desired, file: &BackupFile) -> PodSettings {
+/// The Secret that decrypts what the store is restored from.
+pub fn restore_identity(view: &View) -> Option<&SecretRef> {
+    let named = view.desired.restore.as_ref()?.identity_secret_ref.as_ref();
+    let encryption = match &view.backups.restore_source {
+        Some(backup) => backup.status.as_ref().and_then(|s| s.encryption.as_ref()),
+        None => view
+            .desired
+            .backup
+            .as_ref()
+            .and_then(|b| b.encryption.as_ref()),
+    };
+    named.or(encryption.map(|keys| &keys.identity_secret_ref))
+}
+
+/// A member's settings, but with a backup pod's room for a downloaded or unpacked copy.
+pub(super) fn restore_settings(desired: &Desired, file: &BackupFile) -> PodSettings {
     const ROOM: &str = "ephemeral-storage";
     let mut settings = desired.pod.clone();
-    if let (BackupFile::Object { .. }, Some(own)) = (file, &mut settings.resources) {
+    let is_copied = matches!(file, BackupFile::Object { .. }) || file.is_packed();
+    if let Some(own) = settings.resources.as_mut().filter(|_| is_copied) {
         let backup = desired.backup_pod().resources.unwrap_or_default();
         for (to, from) in [
             (&mut own.requests, backup.requests),
@@ -154,18 +180,16 @@ pub fn restored_revision(pod: &Pod) -> Option<&String> {
 }
 
 /// The pod that tests a bucket, in the folder that the store's backups go to.
-pub fn build_bucket_pod(desired: &Desired, s3: &S3Target) -> Pod {
+pub fn build_bucket_pod(desired: &Desired, bucket: &BucketTarget) -> Pod {
     let settings = desired.backup_pod();
-    let probe = BackupFile::object(
-        s3,
-        s3.key(&format!("{}/access-check", desired.bucket_folder())),
-    );
+    let key = bucket.key(&format!("{}/access-check", desired.bucket_folder()));
     let agent = in_operator_image(Helper::Bucket.name(), None, &desired.settings, &settings);
-    let spec = probe.grant_access(PodSpec {
+    let spec = PodSpec {
         containers: vec![agent],
         ..settings.spec("Never", GRACE_SECS)
-    });
-    helper_pod(desired, Helper::Bucket, hash(s3), spec)
+    };
+    let pod = helper_pod(desired, Helper::Bucket, bucket_hash(bucket), spec);
+    BackupFile::object(bucket, key).grant_access(pod)
 }
 
 /// The pod that runs the new image and flags with `--version` while `member` still serves. It
@@ -227,7 +251,8 @@ fn prefer_node(node: String) -> PreferredSchedulingTerm {
     }
 }
 
-fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) -> Pod {
+/// A helper pod that is out of date when its `hash` changes.
+pub fn helper_pod(desired: &Desired, helper: Helper, hash: String, spec: PodSpec) -> Pod {
     let mut metadata = owned(desired, helper.pod_name(desired));
     let labels = metadata.labels.get_or_insert_default();
     // Keeps the pod out of the Services and of anti-affinity rules among the members.
@@ -303,9 +328,17 @@ pub fn agent_container(settings: &Settings, pod: &PodSettings) -> Container {
 
 /// A volume that lasts as long as its pod.
 pub fn empty_volume(name: &str) -> Volume {
+    scratch_volume(name, None)
+}
+
+/// A volume that lasts as long as its pod. The kubelet evicts a pod that writes more than `size`.
+pub fn scratch_volume(name: &str, size: Option<&Quantity>) -> Volume {
     Volume {
         name: name.to_owned(),
-        empty_dir: Some(EmptyDirVolumeSource::default()),
+        empty_dir: Some(EmptyDirVolumeSource {
+            size_limit: size.cloned(),
+            ..EmptyDirVolumeSource::default()
+        }),
         ..Volume::default()
     }
 }

@@ -3,6 +3,7 @@
 //! Promises: the same input gives the same bytes, because their hash decides whether a live object
 //! is up to date. No builder reads a clock or the network.
 
+pub mod archive;
 mod arguments;
 pub mod backup;
 pub mod backup_file;

@@ -70,6 +70,12 @@ pub(crate) fn keep_undisturbed(meta: &mut ObjectMeta) {
     set_default(annotations, DO_NOT_DISRUPT, "true");
 }
 
+/// For a pod that loses nothing when it moves. cluster-autoscaler would keep its node.
+pub(crate) fn allow_eviction(meta: &mut ObjectMeta) {
+    let annotations = meta.annotations.get_or_insert_default();
+    set_default(annotations, SAFE_TO_EVICT, "true");
+}
+
 /// For a helper pod. Restored by Velero, it would write or remove its file a second time.
 pub(crate) fn skip_in_velero(meta: &mut ObjectMeta) {
     set_default(meta.labels.get_or_insert_default(), VELERO_EXCLUDE, "true");

@@ -247,7 +247,7 @@ pub fn container_security() -> SecurityContext {
     }
 }
 
-fn port(name: &str, number: u16) -> ContainerPort {
+pub(super) fn port(name: &str, number: u16) -> ContainerPort {
     ContainerPort {
         name: Some(name.to_owned()),
         container_port: number.into(),
@@ -256,7 +256,7 @@ fn port(name: &str, number: u16) -> ContainerPort {
     }
 }
 
-fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
+pub(super) fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
     Probe {
         http_get: Some(HTTPGetAction {
             path: Some(path.to_owned()),

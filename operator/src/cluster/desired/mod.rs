@@ -8,19 +8,20 @@ pub mod pod_settings;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ObjectReference, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use self::names::Ordinal;
 use self::pod_settings::PodSettings;
 use super::wait::Wait;
 use crate::crd::{
-    CompactionSpec, ExtraMetadata, IssuerRef, PvcTarget, RestoreSpec, S3Target, StorageSpec,
-    TlsSecrets, Trust,
+    BucketTarget, CompactionSpec, EncryptionSpec, ExtraMetadata, IssuerRef, PvcTarget, RestoreSpec,
+    StorageSpec, TlsSecrets, Trust,
 };
 use crate::schedule::Schedule;
 
 /// The operator's flags that affect the objects it builds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// Repository of the store's image; a StoreCluster's version is the tag.
     pub store_repository: String,
@@ -83,6 +84,31 @@ pub struct DesiredBackup {
     pub min_age_secs: i64,
     pub deadline_secs: i64,
     pub destination: Destination,
+    /// Whether new StoreBackups are compressed.
+    pub compressed: bool,
+    pub encryption: Option<EncryptionSpec>,
+    /// When the newest StoreBackup is proved.
+    pub verify_schedule: Option<Schedule>,
+    pub verify_scratch: Option<Quantity>,
+    pub archive: Option<DesiredArchive>,
+    /// Where a restore looks for an archive by default, even if this store keeps none.
+    pub archive_bucket: Option<BucketTarget>,
+}
+
+/// `spec.backup.archive` with its defaults.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DesiredArchive {
+    pub bucket: BucketTarget,
+    /// 0 takes only bases.
+    pub interval_secs: u32,
+    pub base_every_secs: u64,
+    pub keep_secs: u64,
+    pub keep_daily: u32,
+    pub keep_weekly: u32,
+    pub scratch_size: Option<Quantity>,
+    pub resources: Option<ResourceRequirements>,
+    /// The parts of the store's spec that the archive records for a restore.
+    pub portable_spec: serde_json::Value,
 }
 
 /// Where new backups are written.
@@ -90,7 +116,7 @@ pub struct DesiredBackup {
 pub enum Destination {
     /// The claim's name, given or derived, and its spec.
     Claim(String, PvcTarget),
-    Bucket(Box<S3Target>),
+    Bucket(Box<BucketTarget>),
 }
 
 impl DesiredBackup {
@@ -162,11 +188,15 @@ pub struct DesiredTls {
 
 impl Desired {
     /// The bucket that backups go to.
-    pub fn bucket(&self) -> Option<&S3Target> {
+    pub fn bucket(&self) -> Option<&BucketTarget> {
         match &self.backup.as_ref()?.destination {
-            Destination::Bucket(s3) => Some(s3),
+            Destination::Bucket(bucket) => Some(bucket),
             Destination::Claim(..) => None,
         }
+    }
+
+    pub fn archive(&self) -> Option<&DesiredArchive> {
+        self.backup.as_ref()?.archive.as_ref()
     }
 
     /// The settings of the pods that write and remove backups.

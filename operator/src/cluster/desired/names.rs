@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::Desired;
+use super::{Desired, DesiredArchive};
 use crate::store::Scheme;
 
 /// Port of etcd's client API.
@@ -104,6 +104,17 @@ impl Desired {
     /// a user can find it after the Kubernetes cluster is lost.
     pub fn bucket_folder(&self) -> String {
         format!("{}/{}/{}", self.namespace, self.name, self.uid)
+    }
+
+    /// URL of the archive. The UID in it keeps a restored store out of the original's archive.
+    pub fn archive_uri(&self, archive: &DesiredArchive) -> String {
+        let folder = format!("{}/archive", self.bucket_folder());
+        archive.bucket.uri(&archive.bucket.key(&folder))
+    }
+
+    /// Name of the archiver's pod.
+    pub fn archiver_pod(&self) -> String {
+        format!("{}-archive", self.name)
     }
 
     /// Never reused, so that a member of an older cluster of that name cannot join this one.

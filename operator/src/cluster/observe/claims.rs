@@ -17,7 +17,7 @@ use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::labels::{
     CLUSTER_UID_LABEL, PROGRESS_ANNOTATION, REPLACE_REQUEST, RESTORED_FOR_ANNOTATION,
-    RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
+    RESTORED_POINT_ANNOTATION, RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
 };
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, request};
 use crate::pod_state;
@@ -102,6 +102,10 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
         retired: annotations.contains_key(RETIRED_ANNOTATION),
         replace_requested: annotations.contains_key(REPLACE_REQUEST),
         restored_revision: restored.then_some(revision.unwrap_or(0)),
+        restored_point: annotations
+            .get(RESTORED_POINT_ANNOTATION)
+            .filter(|_| restored)
+            .and_then(|json| serde_json::from_str(json).ok()),
         progress: annotations.get(PROGRESS_ANNOTATION).and_then(|text| {
             let (time, applied) = text.split_once('/')?;
             time.parse().ok().zip(applied.parse().ok())

@@ -79,7 +79,7 @@ async fn group(store: &dyn StoreClient, view: &mut View, live: &Live) -> Option<
     None
 }
 
-fn address(pod: &Pod) -> Option<SocketAddr> {
+pub(super) fn address(pod: &Pod) -> Option<SocketAddr> {
     let ip = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
     (pod_state::phase(pod) == "Running").then_some(SocketAddr::new(ip, CLIENT_PORT))
 }

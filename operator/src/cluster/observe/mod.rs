@@ -1,11 +1,12 @@
 //! Reads the current state of a store and its Kubernetes objects, on every pass.
 //!
 //! ```text
-//! pods and claims -> each member's status -> the group -> Secrets, Services and the budget
+//! pods and claims -> each member's status -> the group -> Secrets, Services, budget, archiver
 //! ```
 //!
 //! Reads go to the API server, not to a cache: a stale cache makes an operator create twice.
 
+mod archive;
 mod backups;
 mod claims;
 mod members;
@@ -98,6 +99,7 @@ pub(crate) async fn observe(
     pods::observe_check(objects, &mut view, &mut live).await?;
     view.certificates = live.secrets.observe(objects, &view).await?;
     network::observe(objects, &mut view, &mut live).await?;
+    archive::observe(objects, store, &mut view, &mut live).await?;
     Ok((view, live))
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A scheduled backup waits while another backup runs. Of several missed backups only the latest is
 //! taken. Retention counts only the successful scheduled backups of this store; a few others are
-//! kept besides. A backup that is being restored is never pruned.
+//! kept besides. A backup that is being restored is never pruned, nor is the newest proved one.
+//! After a failed proof no successful backup is pruned, until a proof passes.
 
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -13,8 +14,8 @@ use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::hash;
 use crate::cluster::view::{MemberPod, Slot, View};
 use crate::cluster::wait::{Reason, Wait};
-use crate::crd::StoreBackup;
 use crate::crd::labels::{CLUSTER_UID_LABEL, SCHEDULED_LABEL};
+use crate::crd::{ProofOutcome, StoreBackup};
 use crate::objects::{has_label, is_terminating};
 use crate::store::{AlarmType, MemberReport};
 
@@ -241,7 +242,7 @@ pub fn expired_backups(view: &View) -> Vec<&StoreBackup> {
     let is_rescue = |backup: &StoreBackup| {
         backup.survivor().is_some() && backup.labels().contains_key(CLUSTER_UID_LABEL)
     };
-    [
+    let mut expired = [
         beyond(spec.keep, &|b| is_scheduled(b) && b.outcome() == Some(true)),
         beyond(OTHERS_KEPT_MAX, &|b| {
             (is_scheduled(b) || is_rescue(b)) && b.outcome() == Some(false)
@@ -250,7 +251,21 @@ pub fn expired_backups(view: &View) -> Vec<&StoreBackup> {
             is_rescue(b) && b.outcome() == Some(true)
         }),
     ]
-    .concat()
+    .concat();
+    // Without a schedule no later proof would ever release the backups that this keeps.
+    if spec.verify_schedule.is_some() {
+        let ours = || (view.backups.all.iter()).filter(|b| !is_terminating(*b) && is_ours(b));
+        let newest = |outcome| {
+            ours()
+                .filter(|b| b.proof().is_some_and(|proof| proof.outcome == outcome))
+                .filter_map(|b| Some((b.ended(view.now)?, b.name_any())))
+                .max()
+        };
+        let (passed, failed) = (newest(ProofOutcome::Passed), newest(ProofOutcome::Failed));
+        let is_proved = |b: &StoreBackup| passed.as_ref().is_some_and(|p| p.1 == b.name_any());
+        expired.retain(|b| b.outcome() == Some(false) || !(failed > passed || is_proved(b)));
+    }
+    expired
 }
 
 /// `YYYYMMDDhhmmss` in UTC.

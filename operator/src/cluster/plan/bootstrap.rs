@@ -57,13 +57,14 @@ pub(super) fn pod(view: &View) -> Option<Step> {
         return (matches!(pod.state, PodState::Failing { .. }) && !may_hold_data)
             .then_some(Step::DeletePod(Ordinal::FIRST, StopCause::Terminated));
     }
-    slot.usable_volume()?;
+    let volume = slot.usable_volume()?;
     if slot.pod.is_some() || view.is_fenced(slot) || !certificates::are_ready(view, slot) {
         return None;
     }
-    let start = match view.desired.restore {
-        Some(_) => restore::is_done(view).then_some(Start::Joining)?,
-        None => Start::New,
+    let start = match &view.desired.restore {
+        Some(_) if !restore::is_done(view) => return None,
+        Some(spec) if !spec.is_optional() || volume.restored_point.is_some() => Start::Joining,
+        _ => Start::New,
     };
     Some(Step::CreatePod {
         ordinal: Ordinal::FIRST,

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 
 use super::{Step, blocker};
 use crate::agent::VERSIONED;
-use crate::cluster::build::hash;
+use crate::cluster::build::backup_file::bucket_hash;
 use crate::cluster::build::helper::Helper;
 use crate::cluster::ownership::presence;
 use crate::cluster::view::{Presence, View};
@@ -49,13 +49,13 @@ pub fn bucket_check(view: &View) -> Option<BucketCheck> {
 
 fn recorded(view: &View) -> Option<&BucketCheck> {
     let last = view.last_status.bucket_check.as_ref()?;
-    (last.settings_hash == hash(view.desired.bucket()?)).then_some(last)
+    (last.settings_hash == bucket_hash(view.desired.bucket()?)).then_some(last)
 }
 
 /// `Current` while the pod tests the current settings and its result is not recorded.
 fn pod_presence(view: &View, pod: &Pod) -> Presence {
     presence(&view.desired, Some(pod), |pod| {
-        pod.annotations().get(HASH_ANNOTATION) == view.desired.bucket().map(hash).as_ref()
+        pod.annotations().get(HASH_ANNOTATION) == view.desired.bucket().map(bucket_hash).as_ref()
             && recorded(view).map(|last| &last.time) != pod.metadata.creation_timestamp.as_ref()
     })
 }
@@ -80,7 +80,7 @@ fn new_result(view: &View) -> Option<BucketCheck> {
     };
     let earlier = recorded(view).map_or(0, |last| last.failures);
     Some(BucketCheck {
-        settings_hash: hash(view.desired.bucket()?),
+        settings_hash: bucket_hash(view.desired.bucket()?),
         time,
         failures: error.as_ref().map_or(0, |_| earlier.saturating_add(1)),
         error,

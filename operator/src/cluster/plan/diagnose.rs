@@ -274,6 +274,13 @@ fn restore_advice(view: &View) -> String {
     if let Some(advice) = backups::survivor_advice(view) {
         return advice;
     }
+    let archive = view.last_status.archive.as_ref();
+    if archive.is_some_and(|archive| archive.restorable_to.is_some()) {
+        return format!(
+            "restore the archive with `kubectl ballast restore NEW-NAME --from {} --at latest`",
+            view.desired.name
+        );
+    }
     let backup = view
         .last_status
         .last_backup

@@ -5,6 +5,7 @@
 //! conditions are computed from the whole list.
 
 mod alarms;
+mod archive;
 mod backups;
 mod bootstrap;
 mod bucket;
@@ -80,6 +81,7 @@ const PROCEDURES: &[Procedure] = &[
     PerSlot(leftovers::volume),
     PerSlot(volumes::growth),
     PerSlot(learner::progress),
+    Single(archive::plan),
     Single(backups::final_backup),
     Single(alarms::corrupt),
     Single(alarms::no_space),

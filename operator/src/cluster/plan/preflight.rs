@@ -6,7 +6,7 @@
 
 use kube::ResourceExt;
 
-use super::{Next, Step, blocker, roll};
+use super::{Next, Step, archive, blocker, roll};
 use crate::cluster::build::helper::Helper;
 use crate::cluster::version::{FIRST_RELEASE, is_release, may_follow};
 use crate::cluster::view::{CheckState, Presence, Slot, View};
@@ -63,7 +63,7 @@ pub(super) fn plan(view: &View, slot: &Slot) -> Next {
     backup(view)
 }
 
-/// Requires a recent backup before the first member gets a new image.
+/// Requires a recent backup, or a current archive, before the first member gets a new image.
 fn backup(view: &View) -> Next {
     let desired = &view.desired;
     let max_age = desired.update.backup_max_age_secs;
@@ -71,7 +71,7 @@ fn backup(view: &View) -> Next {
         && max_age > 0
         && view.group.is_some()
         && view.pods().all(|pod| pod.image != desired.image);
-    if !needed {
+    if !needed || archive::is_current(view, max_age) {
         return Ok(None);
     }
     let good = view.backups.all.iter().filter(|b| b.is_good(view.now));

@@ -1,4 +1,4 @@
-//! Plans the restore of a backup onto the volume of a new store, before the member has a pod.
+//! Plans the restore of a backup or an archive onto a new store's volume, before its first pod.
 //!
 //! ```text
 //! backup succeeded -> a pod restores the volume -> the claim is annotated -> the pod is deleted
@@ -10,6 +10,7 @@ use kube::ResourceExt;
 use super::bootstrap::may_create;
 use super::{Step, blocker};
 use crate::agent::EXIT_NOT_EMPTY;
+use crate::cluster::build::archive::{ArchiveRestore, build_archive_restore_pod};
 use crate::cluster::build::backup_file::BackupFile;
 use crate::cluster::build::helper::{Helper, RestoreSource, build_restore_pod};
 use crate::cluster::desired::names::Ordinal;
@@ -17,7 +18,7 @@ use crate::cluster::ownership::presence;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::labels::HASH_ANNOTATION;
-use crate::crd::{BackupRef, RestoreSpec, conditions};
+use crate::crd::{ArchiveSource, BackupRef, BucketStorage, RestoreSpec, conditions};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
@@ -38,15 +39,12 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     let empty = slot
         .and_then(Slot::usable_volume)
         .filter(|v| v.restored_revision.is_none());
-    let source = resolve(view, spec);
+    let start = start(view, spec);
     let Some(pod) = view.backups.restore_pod.as_deref() else {
         if let Some(volume) = empty.filter(|volume| volume.marks.cluster_id.is_some()) {
             return Some(not_empty(view, &volume.name));
         }
-        return (empty.is_some() && may_create(view)).then_some(match source {
-            Ok(source) => Step::RestorePod(Box::new(source)),
-            Err(why) => Reason::RestoreSourceNotReady.wait(format!("{why}; see `kubectl get stb`")),
-        });
+        return (empty.is_some() && may_create(view)).then_some(start);
     };
     if let Some(wait) = blocker(presence(&view.desired, Some(pod), |_| true), "Pod", || {
         pod.name_any()
@@ -57,7 +55,45 @@ pub(super) fn plan(view: &View) -> Option<Step> {
     let Some(volume) = empty.filter(|_| is_owned_by(pod, &view.desired.uid)) else {
         return Some(DELETE_POD);
     };
-    Some(track_pod(view, &volume.name, pod, source.ok().as_ref()))
+    Some(track_pod(view, &volume.name, pod, &start))
+}
+
+/// The step that creates the restore pod, or the wait for its source.
+fn start(view: &View, spec: &RestoreSpec) -> Step {
+    match &spec.archive {
+        Some(source) => match locate(view, source) {
+            Ok(restore) => Step::RestoreArchive(Box::new(restore)),
+            Err(why) => Reason::InvalidSpec.wait(format!("bootstrap.restore.archive: {why}")),
+        },
+        None => match resolve(view, spec) {
+            Ok(source) => Step::RestorePod(Box::new(source)),
+            Err(why) => Reason::RestoreSourceNotReady.wait(format!("{why}; see `kubectl get stb`")),
+        },
+    }
+}
+
+fn locate(view: &View, source: &ArchiveSource) -> Result<ArchiveRestore, String> {
+    let desired = &view.desired;
+    let of_backups = || desired.backup.as_ref()?.archive_bucket.clone();
+    let bucket = (source.storage.as_ref())
+        .map_or_else(of_backups, BucketStorage::bucket)
+        .ok_or("it has no storage, and spec.backup names no bucket")?;
+    let folder = match source.folder.as_deref().map(|f| bucket.plain_key(f)) {
+        Some(other) if other.contains("://") => {
+            return Err(format!("the folder {other} is not in {}", bucket.root()));
+        }
+        Some(folder) => folder.to_owned(),
+        None => bucket.key(&format!(
+            "{}/{}",
+            (source.store_namespace.as_ref()).unwrap_or(&desired.namespace),
+            source.store_name.as_ref().unwrap_or(&desired.name)
+        )),
+    };
+    Ok(ArchiveRestore {
+        bucket,
+        folder,
+        source: source.clone(),
+    })
 }
 
 /// Whether the first member may start on its volume.
@@ -65,13 +101,18 @@ pub(super) fn is_done(view: &View) -> bool {
     view.volumes().any(|v| v.restored_revision.is_some()) && view.backups.restore_pod.is_none()
 }
 
-fn track_pod(view: &View, claim: &str, pod: &Pod, source: Option<&RestoreSource>) -> Step {
+fn track_pod(view: &View, claim: &str, pod: &Pod, start: &Step) -> Step {
     let exit_code = pod_state::exit(pod, Helper::Restore.name()).map(|exit| exit.exit_code);
     if exit_code == Some(0) {
         return Step::RecordRestore;
     }
     let hash = |pod: &Pod| pod.annotations().get(HASH_ANNOTATION).cloned();
-    let current = source.is_some_and(|s| hash(&build_restore_pod(view, claim, s)) == hash(pod));
+    let wanted = match start {
+        Step::RestorePod(source) => Some(build_restore_pod(view, claim, source)),
+        Step::RestoreArchive(restore) => Some(build_archive_restore_pod(view, claim, restore)),
+        _ => None,
+    };
+    let current = wanted.is_some_and(|wanted| hash(&wanted) == hash(pod));
     // A running restore may finish, even if its backup was deleted meanwhile.
     let running = pod_state::phase(pod) == "Running" && exit_code.is_none();
     if pod_state::has_terminated(pod) || !(current || running) {
@@ -101,10 +142,10 @@ fn not_empty(view: &View, claim: &str) -> Step {
 /// backup may still be running, be created later, or be replaced.
 fn resolve(view: &View, spec: &RestoreSpec) -> Result<RestoreSource, String> {
     let Some(BackupRef { name }) = &spec.backup_ref else {
-        let object = spec.s3.as_ref().zip(spec.key.clone());
-        let (s3, key) = object.ok_or("this release restores only from backupRef and s3")?;
+        let object = spec.bucket().zip(spec.key.clone());
+        let (bucket, key) = object.ok_or("this release does not know the restore's source")?;
         return Ok(RestoreSource {
-            file: BackupFile::object(s3, key),
+            file: BackupFile::object(&bucket, key),
             sha256: None,
             revision: None,
             bump_revision: spec.bump_revision,

@@ -2,6 +2,7 @@
 
 use ballast_api::MemberId;
 
+use crate::cluster::build::archive::ArchiveRestore;
 use crate::cluster::build::helper::{Helper, RestoreSource};
 use crate::cluster::build::pod::Start;
 use crate::cluster::desired::Desired;
@@ -146,6 +147,7 @@ pub enum Step {
     UpdateBackupVolume,
     CheckBucket,
     RestorePod(Box<RestoreSource>),
+    RestoreArchive(Box<ArchiveRestore>),
     /// Annotates the data claim as restored.
     RecordRestore,
     CreateBackup {
@@ -165,6 +167,12 @@ pub enum Step {
     DeleteBackup {
         name: String,
     },
+
+    StartArchiver,
+    /// Deletes the archiver's pod for this reason.
+    StopArchiver(String),
+    /// Deletes the archiver's pod although its node does not confirm that it has stopped.
+    AbandonArchiver,
 }
 
 impl Reason {
@@ -217,12 +225,14 @@ impl Step {
             Self::CreateBackupVolume => "CreateBackupVolume",
             Self::UpdateBackupVolume => "UpdateBackupVolume",
             Self::CheckBucket => "CheckBucket",
-            Self::RestorePod(_) => "RestorePod",
+            Self::RestorePod(_) | Self::RestoreArchive(_) => "RestorePod",
             Self::RecordRestore => "RecordRestore",
             Self::CreateBackup { .. }
             | Self::CreateSafetyBackup { .. }
             | Self::SaveSurvivor { .. } => "CreateBackup",
             Self::DeleteBackup { .. } => "DeleteBackup",
+            Self::StartArchiver => "StartArchiver",
+            Self::StopArchiver(_) | Self::AbandonArchiver => "StopArchiver",
         }
     }
 
@@ -276,13 +286,20 @@ impl Step {
             Self::UpdateBackupVolume => "requesting a larger backup volume".into(),
             Self::CheckBucket => "testing access to the backup bucket".into(),
             Self::RestorePod(_) => "starting to restore the backup".into(),
-            Self::RecordRestore => "the backup is restored".into(),
+            Self::RestoreArchive(_) => "looking for the archive to restore".into(),
+            Self::RecordRestore => "the restore has ended".into(),
             Self::CreateBackup { name, .. }
             | Self::CreateSafetyBackup { name }
             | Self::SaveSurvivor { name, .. } => {
                 format!("taking backup {name}")
             }
             Self::DeleteBackup { name } => format!("deleting expired backup {name}"),
+            Self::StartArchiver => format!("creating pod {}", desired.archiver_pod()),
+            Self::StopArchiver(why) => format!("deleting pod {}: {why}", desired.archiver_pod()),
+            Self::AbandonArchiver => {
+                let pod = desired.archiver_pod();
+                format!("deleting pod {pod}: its node does not answer")
+            }
         }
     }
 

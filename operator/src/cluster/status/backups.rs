@@ -1,4 +1,4 @@
-//! Computes the parts of the status that concern backups and the restore.
+//! Computes the parts of the status that concern backups.
 
 use kube::ResourceExt;
 
@@ -6,39 +6,20 @@ use crate::clock::{self, is_in_future};
 use crate::cluster::plan::{bucket_check, next_backup};
 use crate::cluster::view::View;
 use crate::crd::conditions::{self, ConditionState, Status, reason};
-use crate::crd::{LastBackup, RestoreStatus, StoreBackup, StoreClusterStatus};
+use crate::crd::{LastBackup, StoreBackup, StoreClusterStatus};
 
 pub(super) fn record(status: &mut StoreClusterStatus, view: &View) {
     status.next_backup_time = next_backup(view).map(clock::at);
     status.bucket_check = bucket_check(view);
     // A backup whose object was deleted may still have its file.
     let still_counts = |last: &LastBackup| {
-        let has_failed = |b: &StoreBackup| b.name_any() == last.name && b.outcome() == Some(false);
+        let has_failed = |b: &StoreBackup| {
+            b.name_any() == last.name && (b.outcome() == Some(false) || b.is_disproved())
+        };
         !is_in_future(&last.time, view.now) && !view.backups.all.iter().any(has_failed)
     };
     let earlier = status.last_backup.take().filter(still_counts);
     status.last_backup = newest_success(view).or(earlier);
-    if status.restore.is_none()
-        && view.group.is_some()
-        && let Some(restore) = &view.desired.restore
-    {
-        let revision = view
-            .volumes()
-            .find_map(|volume| volume.restored_revision)
-            .or_else(|| {
-                view.backups
-                    .restore_source
-                    .as_ref()?
-                    .status
-                    .as_ref()?
-                    .revision
-            });
-        status.restore = Some(RestoreStatus {
-            backup_name: restore.source_name().unwrap_or_default(),
-            backup_revision: revision.unwrap_or_default(),
-            time: clock::at(view.now),
-        });
-    }
 }
 
 fn newest_success(view: &View) -> Option<LastBackup> {

@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::backups::backup_ready;
-use super::certificates;
+use super::{archive, certificates, proofs};
 use crate::clock;
 use crate::cluster::desired::names::Holder;
 use crate::cluster::plan::{
@@ -54,7 +54,9 @@ pub(super) fn record(
     let degraded = degraded(status, view, decision, attempts);
     let progressing = progressing(view, decision, attempts);
     let no_space = no_space(view);
-    let (short, message) = summary(&ready, &progressing, &degraded, &no_space, view);
+    let (archiving, verified) = (archive::archiving(view), proofs::verified(status, view));
+    let (short, message) = summary(&ready, &progressing, &degraded, &no_space)
+        .unwrap_or_else(|| remark(archiving.as_ref(), verified.as_ref(), view));
     status.columns.get_or_insert_default().status = Some(short);
     status.message = Some(message);
 
@@ -77,6 +79,8 @@ pub(super) fn record(
     for (type_, state) in [
         (conditions::PROGRESSING, Some(progressing)),
         (conditions::BACKUP_READY, Some(backup_ready(view))),
+        (conditions::ARCHIVING, archiving),
+        (conditions::BACKUP_VERIFIED, verified),
         (conditions::NO_SPACE, Some(no_space)),
         (conditions::DEGRADED, Some(degraded)),
         (conditions::ENCRYPTED, Some(encrypted(view))),
@@ -266,33 +270,44 @@ fn degraded(
     )
 }
 
-/// The state in a few words for `kubectl get`, and in a sentence.
+/// The state in a few words for `kubectl get`, and in a sentence. None if the store is just ready.
 fn summary(
     ready: &ConditionState,
     progressing: &ConditionState,
     degraded: &ConditionState,
     no_space: &ConditionState,
-    view: &View,
-) -> (String, String) {
+) -> Option<(String, String)> {
     let by_priority = [
         (degraded, degraded.status == Status::True),
         (ready, ready.status != Status::True),
         (no_space, no_space.status == Status::True),
         (progressing, progressing.reason != reason::UP_TO_DATE),
     ];
-    if let Some((state, _)) = by_priority.iter().find(|(_, notable)| *notable) {
-        let short = match state.reason.as_str() {
-            reason::ALARM_RAISED => "NOSPACE",
-            reason => reason,
-        };
-        return (short.to_owned(), state.message.clone());
-    }
+    let (state, _) = by_priority.iter().find(|(_, notable)| *notable)?;
+    let short = match state.reason.as_str() {
+        reason::ALARM_RAISED => "NOSPACE",
+        reason => reason,
+    };
+    Some((short.to_owned(), state.message.clone()))
+}
+
+/// The summary of a store that is ready and has its spec.
+fn remark(
+    archiving: Option<&ConditionState>,
+    verified: Option<&ConditionState>,
+    view: &View,
+) -> (String, String) {
+    let is_false = |state: &&ConditionState| state.status == Status::False;
     let with = |short: &str, detail: String| (short.to_owned(), format!("{short}{detail}"));
     let backups = backup_ready(view);
     if backups.status == Status::False
         && ![reason::NOT_CONFIGURED, reason::SUSPENDED].contains(&backups.reason.as_str())
     {
         with("ready, but backups fail", format!(": {}", backups.message))
+    } else if let Some(state) = archiving.filter(is_false) {
+        with("ready, but not archiving", format!(": {}", state.message))
+    } else if let Some(state) = verified.filter(is_false) {
+        with("ready, but proofs fail", format!(": {}", state.message))
     } else if let Some(backup) = active_backup(view) {
         with("ready, taking backup", format!(" {}", backup.name_any()))
     } else if is_defragmenting(view) {

@@ -6,12 +6,16 @@
 //! The status is written only when it changes. Sizes change constantly, so they are refreshed only
 //! after a significant change; otherwise every pass would write.
 
+pub(crate) mod archive;
 mod backups;
 mod certificates;
 mod conditions;
 mod members;
+mod proofs;
+mod restore;
 
 pub use conditions::unreadable;
+pub use proofs::Proofs;
 use serde_json::json;
 
 use super::build::inputs::PodInputs;
@@ -48,6 +52,8 @@ pub fn compute(
     }
     members::record(&mut status, view, done);
     backups::record(&mut status, view);
+    archive::record(&mut status, view);
+    restore::record(&mut status, view);
     record_certificates(&mut status, view);
     record_history(&mut status, view, done);
     status.operations = operations(view, decision);

@@ -4,6 +4,7 @@
 //! by section. An invalid section becomes a finding in the conditions and the rest of the spec
 //! still applies, so a typo never stops the operator from managing a running store.
 
+mod backup;
 mod pods;
 mod tls;
 
@@ -13,14 +14,11 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::{Resource, ResourceExt};
 
-use super::desired::{
-    Desired, DesiredBackup, DesiredDefragmentation, DesiredRepair, DesiredUpdate, Destination,
-    Settings,
-};
+use super::desired::{Desired, DesiredDefragmentation, DesiredRepair, DesiredUpdate, Settings};
 use super::wait::Reason;
 use crate::crd::{
-    BackupSpec, DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode,
-    Resources, StoreCluster, StoreClusterSpec, UpdateStrategy,
+    DEFAULT_QUOTA, DefragmentationMode, DefragmentationSpec, PvcTarget, RepairMode, Resources,
+    StoreCluster, StoreClusterSpec, UpdateStrategy,
 };
 use crate::quantity;
 use crate::schedule::Schedule;
@@ -46,10 +44,7 @@ pub fn validate(cluster: &StoreCluster, settings: &Settings) -> Result<Desired, 
         )
     });
     let mut invalid = Vec::new();
-    let backup = spec
-        .backup
-        .as_ref()
-        .and_then(|b| backup(b, &name, &mut invalid));
+    let backup = backup::validate(spec, &name, &mut invalid);
     let quota_percent = spec.quota.0.strip_suffix('%').and_then(|n| n.parse().ok());
     Ok(Desired {
         namespace: cluster.namespace().ok_or(Incomplete("namespace"))?,
@@ -148,39 +143,6 @@ pub fn backup_claim(cluster_name: &str, target: &PvcTarget) -> String {
         .claim_name
         .clone()
         .unwrap_or_else(|| format!("{cluster_name}-backup"))
-}
-
-fn backup(spec: &BackupSpec, name: &str, invalid: &mut Vec<String>) -> Option<DesiredBackup> {
-    let destination = match (&spec.storage.pvc, &spec.storage.s3) {
-        (Some(pvc), _) => Destination::Claim(backup_claim(name, pvc), pvc.clone()),
-        (None, Some(s3)) => Destination::Bucket(Box::new(s3.clone())),
-        (None, None) => {
-            invalid.push("backup.storage: this release supports only pvc and s3".to_owned());
-            return None;
-        }
-    };
-    // A claim was sized for `count` backups, and once it is full every backup fails.
-    let min_age = match destination {
-        Destination::Claim(..) => 0,
-        Destination::Bucket(_) => 86_400,
-    };
-    let parse = |text| Schedule::parse(text, spec.time_zone.as_deref());
-    let schedule = spec.schedule.as_deref().map(parse).transpose();
-    let schedule_error = schedule
-        .as_ref()
-        .err()
-        .map(|error| format!("backup.schedule: {error}"));
-    invalid.extend(schedule_error.clone());
-    Some(DesiredBackup {
-        schedule_error,
-        schedule: schedule.unwrap_or_default(),
-        resources: spec.resources.as_ref().map(requirements),
-        suspend: spec.suspend,
-        keep: usize::try_from(spec.retention.count).unwrap_or(1).max(1),
-        min_age_secs: spec.retention.min_age_seconds.map_or(min_age, i64::from),
-        deadline_secs: i64::from(spec.deadline_seconds),
-        destination,
-    })
 }
 
 fn requirements(resources: &Resources) -> ResourceRequirements {

@@ -7,6 +7,7 @@ use ballast_api::{ClusterId, MemberId};
 
 use super::Transport;
 use crate::cluster::desired::names::{Holder, Ordinal};
+use crate::crd::RestoredPoint;
 
 /// How a live object compares with the one that the operator would build.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +68,8 @@ pub struct Volume {
     pub replace_requested: bool,
     /// The revision of the backup that was restored onto the claim for this StoreCluster.
     pub restored_revision: Option<i64>,
+    /// The archive's point that this restore put there.
+    pub restored_point: Option<Box<RestoredPoint>>,
     /// When a learner was last seen to advance, and its applied index then.
     pub progress: Option<(i64, u64)>,
     pub class: Option<String>,

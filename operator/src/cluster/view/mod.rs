@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ballast_api::ClusterId;
+use ballast_archive::report::State;
 pub use facts::{
     Authority, Cause, Certificates, Check, CheckState, Clients, Expiry, Leaf, MemberPod, PodMarks,
     PodState, Presence, Requests, Supply, Volume, VolumeMarks,
@@ -65,6 +66,7 @@ pub struct View {
     pub certificates: Certificates,
     pub check: Option<Check>,
     pub backups: Backups,
+    pub archiver: Archiver,
     /// The status that the previous pass wrote.
     pub last_status: StoreClusterStatus,
     pub defragmentation: Option<Defragmentation>,
@@ -84,6 +86,20 @@ pub struct Backups {
     pub restore_source: Option<Box<StoreBackup>>,
     pub restore_pod: Option<Box<Pod>>,
     pub bucket_pod: Option<Box<Pod>>,
+}
+
+/// The pod of a store's archiver, and what the archiver reports.
+#[derive(Clone, Debug, Default)]
+pub struct Archiver {
+    pub pod: Option<Box<Pod>>,
+    /// None if the pod does not run.
+    pub response: Option<Result<Box<State>, String>>,
+}
+
+impl Archiver {
+    pub fn state(&self) -> Option<&State> {
+        self.response.as_ref()?.as_deref().ok()
+    }
 }
 
 impl View {
@@ -106,6 +122,7 @@ impl View {
             certificates: Certificates::default(),
             check: None,
             backups: Backups::default(),
+            archiver: Archiver::default(),
             last_status,
             defragmentation: None,
         }
@@ -189,11 +206,13 @@ impl View {
     /// The store's cluster ID, from the status or else from the claims. A restore takes the ID of
     /// volumes that an earlier store left only if that store came from the same backup: the
     /// manifest then describes this store's past, and the volumes hold newer data than the backup.
+    /// With `ifExists` it takes any.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         if let Some(recorded) = &self.last_status.cluster_id {
             return u64::from_str_radix(recorded, 16).ok().map(ClusterId);
         }
-        let source = self.desired.restore.as_ref().map(RestoreSpec::source_name);
+        let restore = self.desired.restore.as_ref().filter(|r| !r.is_optional());
+        let source = restore.map(RestoreSpec::source_name);
         let is_adopted = |volume: &Volume| {
             volume.presence.is_usable()
                 && (source.as_ref()).is_none_or(|name| *name == volume.marks.restored_from)

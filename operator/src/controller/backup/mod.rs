@@ -1,4 +1,4 @@
-//! Reconciles a StoreBackup: writes its file once, checks it from time to time, and may remove it.
+//! Reconciles a StoreBackup: writes its file once, checks and proves it, and may remove it.
 //!
 //! ```text
 //! read -> plan -> apply -> status
@@ -18,17 +18,17 @@ use self::cleanup::Removal;
 use super::{Context, Reconcile, ReconcileError, in_stage};
 use crate::backup::check::Finding;
 use crate::backup::plan::{self, BackupStep, View};
-use crate::backup::{record, status};
+use crate::backup::{record, status, verify};
 use crate::clock;
 use crate::cluster::apply::create_helper;
 use crate::cluster::build::backup::run_pod_name;
 use crate::cluster::desired::Desired;
 use crate::cluster::validate::validate;
 use crate::crd::labels::{BACKUP_FINALIZER, CLUSTER_LABEL, RECORD_ANNOTATION};
-use crate::crd::{StoreBackup, StoreCluster, StoreClusterStatus};
+use crate::crd::{BackupProof, ProofOutcome, StoreBackup, StoreCluster, StoreClusterStatus};
 use crate::objects::{Objects, RequestError, has_label, is_terminating};
 
-/// How often a successful backup looks whether the check of its file is due.
+/// How often a successful backup looks whether a check or a proof of its file is due.
 const FINISHED_REQUEUE: Duration = Duration::from_mins(5);
 
 impl Reconcile for StoreBackup {
@@ -168,7 +168,11 @@ async fn pass(
     };
     match &applied {
         Err(error) if backup.is_finished() && error.is_refusal() => {
-            step = BackupStep::Checked(Finding::Unknown(error.to_string()));
+            step = if backup.is_being_proved() {
+                verify::could_not_run(&view, error.to_string())
+            } else {
+                BackupStep::Checked(Finding::Unknown(error.to_string()))
+            };
             applied = Ok(());
         }
         Err(error) => {
@@ -185,7 +189,10 @@ async fn pass(
     applied?;
     Ok(match step {
         BackupStep::Done if new.next_check_time.is_none() => Action::await_change(),
-        BackupStep::Done => Action::requeue(FINISHED_REQUEUE),
+        BackupStep::Done => {
+            let secs = verify::next_time(&view).map_or(i64::MAX, |time| time - view.now);
+            Action::requeue(Duration::from_secs(secs.max(1) as u64).min(FINISHED_REQUEUE))
+        }
         BackupStep::Wait { .. } | BackupStep::Pause => ctx.requeue(5),
         _ => ctx.requeue(1),
     })
@@ -198,7 +205,10 @@ async fn read(
 ) -> Result<View, RequestError> {
     let cluster = read_cluster(objects, backup, ctx).await?;
     let mut others = Vec::new();
-    if cluster.is_ok() && backup.is_pending() {
+    if let Ok((store, status)) = &cluster
+        && (backup.is_pending()
+            || (backup.is_finished() && verify::needs_others(backup, store, status)))
+    {
         others = read_others(objects, backup).await?;
     }
     let (cluster, status) = match cluster {
@@ -286,6 +296,32 @@ async fn publish_events(backup: &StoreBackup, step: &BackupStep, ctx: &Context) 
                 .warning(&about, "Check", "FileMissing", &note)
                 .await;
         }
+        BackupStep::Proved(proof) => publish_proof(backup, proof, ctx).await,
         _ => {}
     }
+}
+
+async fn publish_proof(backup: &StoreBackup, proof: &BackupProof, ctx: &Context) {
+    let (about, name) = (backup.object_ref(&()), backup.name_any());
+    let why = proof.message.as_deref().unwrap_or_default();
+    let reason = match proof.outcome {
+        ProofOutcome::Passed => {
+            let seconds = proof.duration_seconds.unwrap_or_default();
+            tracing::info!(backup = %name, seconds, "proof of a backup passed");
+            let note = format!("backup {name} was restored in {seconds}s");
+            return ctx
+                .events
+                .normal(&about, "Verify", "ProofPassed", &note)
+                .await;
+        }
+        ProofOutcome::Failed => {
+            tracing::warn!(backup = %name, why, "proof of a backup failed");
+            "ProofFailed"
+        }
+        ProofOutcome::CouldNotRun => {
+            tracing::warn!(backup = %name, why, "proof of a backup could not run");
+            "ProofCouldNotRun"
+        }
+    };
+    ctx.events.warning(&about, "Verify", reason, why).await;
 }

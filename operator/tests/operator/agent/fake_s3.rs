@@ -1,6 +1,7 @@
 //! A small S3 service on loopback that records its requests, and fails on demand as S3 does.
 //!
-//! It also answers requests for other hosts, so it can stand for a proxy.
+//! It also answers requests for other hosts, so it can stand for a proxy. The XML API of Google
+//! Cloud Storage has the same requests, with other credentials and headers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -48,6 +49,7 @@ pub(super) struct State {
     /// From its first request, the service answers SlowDown for this long.
     pub overloaded: Duration,
     pub versioned: bool,
+    pub accepts_unsigned: bool,
     /// A bucket policy refuses uploads without this value in the header `ENCRYPTION`.
     pub encryption: Option<&'static str>,
     first_request: Option<Instant>,
@@ -93,8 +95,9 @@ type Refusal = (u16, &'static str);
 impl State {
     fn answer(&mut self, head: &Parts, body: Bytes) -> Result<Response, Refusal> {
         let Query(query) = Query::<BTreeMap<String, String>>::try_from_uri(&head.uri).unwrap();
-        let path = &head.uri.path()[1..];
-        let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+        // The client of Google Cloud Storage escapes these.
+        let path = head.uri.path()[1..].replace("%2F", "/").replace("%2E", ".");
+        let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
         let operation = match (head.method.as_str(), query.contains_key("uploadId")) {
             ("POST", false) => "begin",
             ("PUT", true) => "part",
@@ -148,7 +151,10 @@ impl State {
             .elapsed();
         let rules = [
             (age < self.overloaded, (503, "SlowDown")),
-            (!signed, (403, "InvalidAccessKeyId")),
+            (
+                !signed && !self.accepts_unsigned,
+                (403, "InvalidAccessKeyId"),
+            ),
             (bucket != "backups", (404, "NoSuchBucket")),
             (
                 operation == self.denied || unencrypted,
@@ -188,7 +194,9 @@ impl State {
         if headers.get("if-match").is_some_and(|tag| *tag != etag) {
             return Err((412, "PreconditionFailed"));
         }
-        let response = Response::builder().header("etag", etag);
+        let response = Response::builder()
+            .header("etag", etag)
+            .header("last-modified", "Sun, 01 Mar 2026 00:00:00 GMT");
         let Some(range) = headers.get("range") else {
             return Ok((response, object.clone()));
         };

@@ -1,10 +1,13 @@
 //! Tests the agent's commands, with a shell script in place of the `ballast` binary.
 
+mod archive;
 mod bucket;
+mod encrypted;
 mod fake_s3;
 mod packed;
 mod revisions;
 mod source;
+mod verify;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -5,6 +5,8 @@
 use std::fs;
 use std::path::Path;
 
+use sha2::{Digest, Sha256};
+
 use super::bucket::{Bucket, KEY};
 use super::{RESTORE, snapshot};
 
@@ -33,6 +35,19 @@ fn a_packed_snapshot_is_restored_and_its_unpacked_copy_removed() {
         bucket.restores(&snapshot());
         assert!(!bucket.sandbox.path("snapshot.unpacked").exists());
     }
+}
+
+#[test]
+fn a_compressed_file_is_unpacked_even_if_it_shows_a_databases_magic_number() {
+    let mut content = snapshot()[..512].to_vec();
+    content.copy_within(16..20, 7);
+    content.extend(Sha256::digest(&content));
+    // A zstd frame with one block of 544 bytes, which is stored as it is.
+    let packed = [b"\x28\xb5\x2f\xfd\0\0\x01\x11\0", &content[..]].concat();
+    assert_eq!(packed[16..20], content[16..20]);
+    let bucket = Bucket::new();
+    bucket.upload(&packed);
+    bucket.restores(&content);
 }
 
 #[test]

@@ -29,7 +29,29 @@ pub(super) fn spec(change: Value) -> Value {
 
 #[test]
 fn the_crd_names_mistakes_in_a_bucket() {
-    cluster_with(spec(json!({}))).validate_cel().unwrap();
+    const TIME: &str = "2027-01-05T14:02:00Z";
+    let archive = |archive: Value| {
+        let mut all = spec(json!({}));
+        all["backup"]["archive"] = archive;
+        all
+    };
+    let encrypted = |recipient: &str, compression: &str| {
+        let keys = json!({ "identitySecretRef": { "name": "k" }, "recipients": [recipient] });
+        json!({ "backup": { "encryption": keys, "compression": compression } })
+    };
+    let point = |point: Value| {
+        let mut all = spec(json!({}));
+        all["bootstrap"]["restore"]["archive"] = point;
+        all
+    };
+    for valid in [
+        archive(json!({ "keep": "2w", "baseEvery": "1h30m" })),
+        encrypted("age1x", "Zstd"),
+        point(json!({ "time": TIME })),
+        point(json!({ "ifExists": true })),
+    ] {
+        cluster_with(valid).validate_cel().unwrap();
+    }
     for (change, fragment) in [
         (spec(json!({ "bucket": "s3://backups" })), "without s3://"),
         (
@@ -50,19 +72,64 @@ fn the_crd_names_mistakes_in_a_bucket() {
         ),
         (
             json!({ "backup": { "storage": { "s3": s3() } } }),
-            "one of pvc and s3",
+            "one of pvc, s3, gcs and azure",
         ),
         (
             json!({ "bootstrap": { "restore": { "s3": s3() } } }),
-            "s3 and key",
+            "and key must be set together",
         ),
         (
             json!({ "bootstrap": { "restore": {} } }),
-            "one of backupRef and s3",
+            "one of backupRef, s3, gcs, azure and archive",
+        ),
+        (
+            json!({ "backup": { "archive": {} } }),
+            "must name a bucket when storage is a claim",
+        ),
+        (archive(json!({ "keep": "7" })), "with a unit"),
+        (
+            archive(json!({ "storage": {} })),
+            "one of s3, gcs and azure",
+        ),
+        (encrypted("age1x", "None"), "must not be None"),
+        (encrypted("AGE-SECRET-KEY-1", "Zstd"), "must be public keys"),
+        (point(json!({ "time": "10m-ago" })), "a time with its zone"),
+        (
+            point(json!({ "time": TIME, "revision": 5 })),
+            "not set both",
+        ),
+        (
+            point(json!({ "time": TIME, "ifExists": true })),
+            "newest point",
         ),
     ] {
         let error = cluster_with(change).validate_cel().unwrap_err().to_string();
         assert!(error.contains(fragment), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn backups_go_to_google_cloud_storage_and_to_azure() {
+    let gcs = json!({ "bucket": "b", "credentialsSecretRef": { "name": "key" } });
+    let azure = json!({ "account": "me", "container": "b", "serviceAccountName": "uploader" });
+    for (kind, section, uri, sign_of_access) in [
+        ("gcs", gcs, "gs://b/default/", "GOOGLE_SERVICE_ACCOUNT_KEY"),
+        ("azure", azure, "az://b/default/", "azure.workload.identity"),
+    ] {
+        let change = json!({ "backup": { "storage": { "pvc": null, kind: section } } });
+        cluster_with(change.clone()).validate_cel().unwrap();
+        let world = with_completed_backup(change).await;
+        let artifact = world.kube.get(BACKUPS, "b").unwrap()["status"]["artifact"].take();
+        assert!(artifact["uri"].as_str().unwrap().starts_with(uri));
+        assert_eq!(artifact[kind], section);
+        ask_to_delete_file(&world, "b");
+        world.kube.delete(BACKUPS, "b");
+        world.settle_backup("b").await;
+        let key = world.flag("b-remove", &format!("--{kind}-key"));
+        assert_eq!(artifact["key"], key.unwrap());
+        for pod in [TEST_POD, "b-remove"] {
+            assert!(world.pod(pod).to_string().contains(sign_of_access), "{pod}");
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 mod bucket;
 mod deletion;
 mod files;
+mod proofs;
 mod schedule;
 
 use serde_json::{Value, json};

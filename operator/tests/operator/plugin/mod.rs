@@ -1,5 +1,6 @@
 //! Tests `kubectl ballast` against the in-memory API server, with and without the operator.
 
+mod archive;
 mod live;
 mod proxy;
 

@@ -19,6 +19,9 @@ use serde_json::{Value, json};
 
 use super::merge;
 
+/// The annotation of a pod whose value is served as its log.
+pub(crate) const LOG_ANNOTATION: &str = "test/log";
+
 /// The objects, by collection path and name.
 #[derive(Default)]
 struct State {
@@ -146,6 +149,12 @@ impl FakeKube {
         }
         let target = Target::parse(&path);
         match (parts.method, target.name.as_deref()) {
+            (Method::GET, Some(name)) if path.ends_with("/log") => {
+                let pod = state.object(&target.collection, name);
+                let log =
+                    pod.and_then(|pod| pod["metadata"]["annotations"][LOG_ANNOTATION].as_str());
+                Response::new(Body::from(log.unwrap_or_default().as_bytes().to_vec()))
+            }
             (Method::GET, Some(name)) => found(state.object(&target.collection, name).cloned()),
             (Method::GET, None) if path == "/version" => success(json!({ "major": "1" })),
             (Method::GET, None) => state.list(&target.collection, &query),

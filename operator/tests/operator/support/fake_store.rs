@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use ballast_api::{ClusterId, MemberId};
+use ballast_archive::report;
 use ballast_operator::clock;
 use ballast_operator::cluster::desired::names::PEER_PORT;
 use ballast_operator::store::{
@@ -75,6 +76,8 @@ pub(crate) struct State {
     pub(crate) leader: Option<MemberId>,
     /// The files that the member of each host has loaded.
     pub(crate) loaded: BTreeMap<String, Credentials>,
+    /// With None, the archiver does not answer.
+    pub(crate) archiver: Option<report::State>,
 }
 
 #[derive(Default)]
@@ -185,6 +188,11 @@ impl StoreClient for FakeStore {
 
     async fn progress(&self, _: SocketAddr) -> Result<Progress, StoreError> {
         Err(StoreError::Unreachable("connection refused".to_owned()))
+    }
+
+    async fn archiver_state(&self, _: SocketAddr) -> Result<report::State, StoreError> {
+        let refused = || StoreError::Unreachable("connection refused".to_owned());
+        self.state().archiver.clone().ok_or_else(refused)
     }
 
     async fn group(&self, _: &Target) -> Result<Group, StoreError> {

@@ -16,6 +16,7 @@ pub(super) const KEY: &str = "bk/a/b.db";
 pub(super) struct Bucket {
     pub sandbox: Sandbox,
     service: FakeS3,
+    kind: &'static str,
     target: Value,
     key: &'static str,
 }
@@ -32,6 +33,7 @@ impl Bucket {
         let me = Self {
             sandbox,
             service,
+            kind: "s3",
             target,
             key: KEY,
         };
@@ -58,10 +60,11 @@ impl Bucket {
     }
 
     fn run(&self, line: &str) -> Result<(), String> {
+        let (kind, target) = (self.kind, &self.target);
         let output = self
             .sandbox
-            .command(&format!("{line} --s3={} --s3-secrets=~", self.target))
-            .arg(format!("--s3-key={}", self.key))
+            .command(&format!("{line} --{kind}={target} --{kind}-secrets=~"))
+            .arg(format!("--{kind}-key={}", self.key))
             .env("AWS_METADATA_ENDPOINT", &self.service.endpoint)
             .output()
             .unwrap();
@@ -112,6 +115,27 @@ fn a_large_backup_is_uploaded_in_bounded_parts_and_restored_whole() {
         bucket.service.state().objects.clear();
     }
     assert!(fs::read(bucket.sandbox.path("data/db")).unwrap() == content);
+}
+
+#[test]
+fn a_backup_in_google_cloud_storage_is_written_in_parts_restored_and_removed() {
+    let (mut bucket, content) = (Bucket::new(), large_snapshot(9));
+    bucket.kind = "gcs";
+    bucket.service.state().accepts_unsigned = true;
+    bucket.fails(BACKUP, "has no GOOGLE_SERVICE_ACCOUNT_KEY");
+    let key = json!({
+        "private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true,
+    });
+    bucket.write("GOOGLE_SERVICE_ACCOUNT_KEY", format!("{key:#}"));
+    bucket.run("agent bucket").unwrap();
+    bucket.write("snapshot", &content);
+    bucket.run(BACKUP).unwrap();
+    assert!(bucket.service.state().objects[KEY] == content);
+    bucket.restores(&content);
+    bucket.run("agent remove --file=~/b.db").unwrap();
+    bucket.fails(RESTORE, "gs://backups/bk/a/b.db: NoSuchKey");
+    bucket.target["bucket"] = json!("other");
+    bucket.fails(RESTORE, "check gcs.bucket");
 }
 
 #[test]

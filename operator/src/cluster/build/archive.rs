@@ -1,0 +1,250 @@
+//! Builds the pod of a store's archiver, and the pod that restores a store from an archive.
+
+use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, PodSpec, Toleration};
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::arguments::cluster_args;
+use super::backup_file::{BackupFile, add_flags, bucket_flags, mount_bucket, mount_identity};
+use super::helper::{
+    AGENT_BINARY, GRACE_SECS, Helper, agent_container, empty_volume, helper_pod, in_store_image,
+    restore_identity, restore_settings, scratch_volume,
+};
+use super::inputs::PodInputs;
+use super::neighbours::{allow_eviction, skip_in_velero};
+use super::pod::{
+    DATA_DIR, DATA_MOUNT, STORE_BINARY, TLS_MOUNT, claim_volume, container_security, mount, port,
+    probe, secret_volume,
+};
+use super::{BACKUP_COMPONENT, COMPONENT_LABEL, hash, owned, set_hash};
+use crate::agent::{ArchiveNote, TERMINATION_LOG};
+use crate::cluster::desired::names::{Holder, METRICS_PORT, Ordinal};
+use crate::cluster::desired::pod_settings::PodSettings;
+use crate::cluster::desired::{Desired, DesiredArchive};
+use crate::cluster::view::View;
+use crate::crd::labels::ARCHIVER_LABEL;
+use crate::crd::{ArchiveSource, BucketTarget, StoreClusterStatus};
+use crate::store::Scheme;
+
+/// The container that runs a command of `ballast archive`.
+pub const ARCHIVE_CONTAINER: &str = "archive";
+const SCRATCH_MOUNT: &str = "/scratch";
+/// Time for the upload of the last changes.
+const ARCHIVER_GRACE_SECS: i64 = 15;
+/// Kubernetes' default would leave the archive without a writer for five minutes.
+const LOST_NODE_SECS: i64 = 10;
+
+/// The image and the settings of a pod that runs `ballast archive`.
+pub struct Runner {
+    pub image: String,
+    pub pull_policy: String,
+    pub settings: PodSettings,
+}
+
+impl Runner {
+    /// What all members last ran. An update thus reaches the archiver last, and one that cannot
+    /// run never does.
+    pub fn of(desired: &Desired, status: &StoreClusterStatus) -> Self {
+        let inputs = PodInputs::stable(status).unwrap_or_else(|| PodInputs::of(desired));
+        let resources = desired.archive().and_then(|a| a.resources.clone());
+        Self {
+            image: inputs.image,
+            pull_policy: inputs.pull_policy,
+            settings: PodSettings {
+                image_pull_secrets: desired.pod.image_pull_secrets.clone(),
+                ..inputs.pod.for_helper(resources)
+            },
+        }
+    }
+
+    /// A pod without metadata that runs `ballast archive <verb> <flags>` on the bucket, once.
+    pub fn pod(
+        &self,
+        verb: &str,
+        flags: Vec<String>,
+        bucket: &BucketTarget,
+        archive: Option<&DesiredArchive>,
+    ) -> Pod {
+        let container = Container {
+            name: ARCHIVE_CONTAINER.to_owned(),
+            image: Some(self.image.clone()),
+            image_pull_policy: Some(self.pull_policy.clone()),
+            command: Some(vec![STORE_BINARY.to_owned()]),
+            args: Some(vec!["archive".to_owned(), verb.to_owned()]),
+            env: Some(scratch_variable()),
+            resources: self.settings.resources.clone(),
+            security_context: Some(container_security()),
+            termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
+            volume_mounts: Some(vec![mount("scratch", SCRATCH_MOUNT, false)]),
+            ..Container::default()
+        };
+        let room = archive.and_then(|archive| archive.scratch_size.as_ref());
+        let mut pod = Pod {
+            spec: Some(PodSpec {
+                containers: vec![container],
+                volumes: Some(vec![scratch_volume("scratch", room)]),
+                ..self.settings.spec("Never", GRACE_SECS)
+            }),
+            ..Pod::default()
+        };
+        add_flags(&mut pod, flags.into_iter().chain(bucket_flags(bucket)));
+        mount_bucket(&mut pod, bucket);
+        pod
+    }
+}
+
+fn scratch_variable() -> Vec<EnvVar> {
+    vec![EnvVar {
+        name: "BALLAST_ARCHIVE_SCRATCH_DIR".to_owned(),
+        value: Some(SCRATCH_MOUNT.to_owned()),
+        value_from: None,
+    }]
+}
+
+/// The pod that runs `ballast archive run`. Any change to it replaces it.
+pub fn build_archiver(view: &View, archive: &DesiredArchive) -> Pod {
+    let desired = &view.desired;
+    let runner = Runner::of(desired, &view.last_status);
+    let flags = archiver_flags(view, archive);
+    let mut pod = runner.pod("run", flags, &archive.bucket, Some(archive));
+    if let Some(keys) = desired.backup.as_ref().and_then(|b| b.encryption.as_ref()) {
+        let identity = mount_identity(&mut pod, &keys.identity_secret_ref);
+        let recipients = keys.recipients.iter().map(|r| format!("--recipient={r}"));
+        add_flags(&mut pod, [identity].into_iter().chain(recipients));
+    }
+    let spec = pod.spec.get_or_insert_default();
+    keep_running(spec);
+    if view.client_scheme() == Scheme::Https {
+        let certificate = secret_volume("tls", desired.secret(&Holder::Backup));
+        spec.volumes.get_or_insert_default().push(certificate);
+        let mounts = spec.containers[0].volume_mounts.get_or_insert_default();
+        mounts.push(mount("tls", TLS_MOUNT, true));
+    }
+
+    let of_bucket = std::mem::take(pod.labels_mut());
+    pod.metadata = owned(desired, desired.archiver_pod());
+    let labels = pod.labels_mut();
+    labels.extend(of_bucket);
+    // As a backup pod it is exempt from the members' anti-affinity, and their NetworkPolicy admits
+    // it, even if both are older than the archive.
+    labels.insert(COMPONENT_LABEL.to_owned(), BACKUP_COMPONENT.to_owned());
+    labels.insert(ARCHIVER_LABEL.to_owned(), "true".to_owned());
+    labels.remove("app.kubernetes.io/instance");
+    skip_in_velero(&mut pod.metadata);
+    allow_eviction(&mut pod.metadata);
+    let hash = hash(&pod);
+    set_hash(&mut pod.metadata, hash);
+    pod
+}
+
+fn archiver_flags(view: &View, archive: &DesiredArchive) -> Vec<String> {
+    let desired = &view.desired;
+    let restored = view.last_status.restore.as_ref();
+    let note = ArchiveNote {
+        spec: archive.portable_spec.clone(),
+        restored_from: restored.and_then(|r| Some(r.point.as_ref()?.cluster_id.clone())),
+    };
+    let mut flags = vec![
+        format!("--to={}", desired.archive_uri(archive)),
+        format!("--name={}/{}", desired.namespace, desired.name),
+        format!("--note={}", json!(note)),
+        match archive.interval_secs {
+            0 => "--interval=off".to_owned(),
+            seconds => format!("--interval={seconds}s"),
+        },
+        format!("--base-every={}s", archive.base_every_secs),
+        format!("--keep={}s", archive.keep_secs),
+        format!("--keep-daily={}", archive.keep_daily),
+        format!("--keep-weekly={}", archive.keep_weekly),
+        format!("--listen=0.0.0.0:{METRICS_PORT}"),
+        format!("--endpoints={}", view.endpoints().join(",")),
+    ];
+    if view.client_scheme() == Scheme::Https {
+        flags.extend([
+            format!("--cacert={TLS_MOUNT}/ca.crt"),
+            format!("--cert={TLS_MOUNT}/tls.crt"),
+            format!("--key={TLS_MOUNT}/tls.key"),
+        ]);
+    }
+    flags
+}
+
+fn keep_running(spec: &mut PodSpec) {
+    spec.restart_policy = Some("Always".to_owned());
+    spec.termination_grace_period_seconds = Some(ARCHIVER_GRACE_SECS);
+    let briefly = ["not-ready", "unreachable"].map(|taint| Toleration {
+        key: Some(format!("node.kubernetes.io/{taint}")),
+        operator: Some("Exists".to_owned()),
+        effect: Some("NoExecute".to_owned()),
+        toleration_seconds: Some(LOST_NODE_SECS),
+        value: None,
+    });
+    // The first toleration that matches a taint counts, and the store's may match every taint.
+    let tolerations = spec.tolerations.get_or_insert_default();
+    tolerations.splice(..0, briefly);
+    let archiver = &mut spec.containers[0];
+    archiver.ports = Some(vec![port("metrics", METRICS_PORT)]);
+    archiver.startup_probe = Some(probe("/livez", 1, 60));
+    archiver.liveness_probe = Some(probe("/livez", 10, 6));
+    // No Service selects the pod. A change of its readiness makes the operator look at once.
+    archiver.readiness_probe = Some(probe("/health", 3, 1));
+}
+
+/// The archives from which a new store is restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveRestore {
+    pub bucket: BucketTarget,
+    /// The whole key of one archive's folder, or of the folder above those of a store's name.
+    pub folder: String,
+    pub source: ArchiveSource,
+}
+
+/// The pod that restores a point of an archive onto the data volume. Like the pod that restores a
+/// backup, it is scheduled like the member.
+pub fn build_archive_restore_pod(view: &View, claim: &str, restore: &ArchiveRestore) -> Pod {
+    let (desired, bucket, source) = (&view.desired, &restore.bucket, &restore.source);
+    let folder = BackupFile::object(bucket, restore.folder.clone());
+    let settings = restore_settings(desired, &folder);
+    let mut args = ["agent", "archive", "--"].map(str::to_owned).to_vec();
+    args.push(format!("--name={}", desired.member_name(Ordinal::FIRST)));
+    args.extend(cluster_args(view, Ordinal::FIRST));
+    let container = Container {
+        command: Some(vec![AGENT_BINARY.to_owned()]),
+        args: Some(args),
+        env: Some(scratch_variable()),
+        volume_mounts: Some(vec![
+            mount("data", DATA_MOUNT, false),
+            mount("scratch", SCRATCH_MOUNT, false),
+            mount("agent", "/agent", true),
+        ]),
+        ..in_store_image(Helper::Restore.name(), desired, &settings)
+    };
+    let spec = PodSpec {
+        init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
+        containers: vec![container],
+        volumes: Some(vec![
+            claim_volume("data", claim, false),
+            empty_volume("scratch"),
+            empty_volume("agent"),
+        ]),
+        ..desired.pod.spec("OnFailure", GRACE_SECS)
+    };
+    let mut pod = helper_pod(desired, Helper::Restore, String::new(), spec);
+    let mut flags = vec![
+        format!("--ballast={STORE_BINARY}"),
+        format!("--from={}", folder.uri()),
+        format!("--at={}", source.point()),
+        format!("--data-dir={DATA_DIR}"),
+        format!("--mark={}/archive", desired.uid),
+        format!("--report={TERMINATION_LOG}"),
+    ];
+    flags.extend(source.timeline.iter().map(|t| format!("--timeline={t}")));
+    flags.extend((source.if_exists == Some(true)).then(|| "--if-exists".to_owned()));
+    flags.extend(bucket_flags(bucket));
+    mount_bucket(&mut pod, bucket);
+    flags.extend(restore_identity(view).map(|secret| mount_identity(&mut pod, secret)));
+    add_flags(&mut pod, flags);
+    let hash = hash(&pod.spec);
+    set_hash(&mut pod.metadata, hash);
+    pod
+}
