@@ -18,8 +18,8 @@ pub const ENDPOINT: &str = "http://s3.kube-system.svc:9000";
 pub const BUCKET: &str = "backups";
 /// The name of the Secret that [`create_secret`] creates.
 pub const SECRET: &str = "s3-credentials";
-const ACCESS_KEY: &str = "ballast";
-const SECRET_KEY: &str = "ballast-e2e";
+pub const ACCESS_KEY: &str = "ballast";
+pub const SECRET_KEY: &str = "ballast-e2e";
 const SERVICE: &str = include_str!("manifests/s3.yaml");
 
 /// Starts the server, unless it is running.

@@ -16,7 +16,7 @@ use ballast_e2e::host::{paths, tools};
 use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::{Cluster, Guard, Options, internal_api_url};
 use ballast_e2e::kubernetes::pki::Pki;
-use ballast_e2e::kubernetes::{addons, registry};
+use ballast_e2e::kubernetes::{addons, registry, s3};
 use ballast_e2e::progress::Progress;
 use ballast_e2e::wait::wait_for_blocking;
 use ballast_packaging::image::Image;
@@ -43,10 +43,21 @@ async fn the_tutorial_works_as_written() -> Result<()> {
         ("APISERVER_IMAGE", &api_server),
     ])?;
 
+    let of_bucket = |step: &&mut Step| step.commands.starts_with("export S3_");
+    let bucket = steps.iter_mut().find(of_bucket);
+    bucket.context("no step names a bucket")?.set_variables(&[
+        ("S3_ENDPOINT", s3::ENDPOINT),
+        ("S3_REGION", "us-east-1"),
+        ("S3_BUCKET", s3::BUCKET),
+        ("AWS_ACCESS_KEY_ID", s3::ACCESS_KEY),
+        ("AWS_SECRET_ACCESS_KEY", s3::SECRET_KEY),
+    ])?;
+
     let guard = Guard("tutorial".to_owned());
     let cluster = Cluster::up(Options::full(&guard.0)?, &progress).await?;
-    progress.stage("A registry with kube-apiserver's image");
-    tools::ensure(&["helm"], &progress)?;
+    progress.stage("A bucket, and a registry with kube-apiserver's image");
+    tools::ensure(&["helm", "s3"], &progress)?;
+    s3::start(&cluster)?;
     registry::start(&cluster)?;
     let image = Image::of_program(&api_server, &tools::path("kube-apiserver")?, &[])?;
     registry::push(&cluster, &images::cached(&image)?, &api_server)?;

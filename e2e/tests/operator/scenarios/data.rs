@@ -64,6 +64,7 @@ pub(crate) fn tenant(store: &Store<'_>) -> Result<()> {
         .map(|m| text(&m["node"]))
         .collect();
     ensure!(nodes.len() == 2 && is(&status, "Encrypted"), "{status}");
+    sample.wait_status("the sample archives", |status| is(status, "Archiving"))?;
     if world.guard.is_some() {
         // The sample is never idle, which would disturb later scenarios.
         sample.kubectl("delete deployment/tenant-apiserver stc/sample --wait=false")?;

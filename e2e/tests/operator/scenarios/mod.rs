@@ -4,6 +4,7 @@
 //! since most of their time is waiting. `BALLAST_STEPS=a,b` selects scenarios or steps by name, and
 //! `BALLAST_E2E_CLUSTER=up` uses the running cluster of `make up`.
 
+mod archive;
 mod cert_manager;
 mod certificates;
 mod crashes;
@@ -124,6 +125,21 @@ const SCENARIOS: &[Scenario] = &[
             ("recover", plugin::recover),
         ],
         load: false,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "archive",
+        create: archive::create,
+        steps: &[("restore-to-a-time", archive::restore_to_a_time)],
+        load: false,
+        ..DEFAULT
+    },
+    Scenario {
+        name: "worst-day",
+        create: archive::create,
+        steps: &[("apply-again", archive::worst_day)],
+        load: false,
+        long_only: true,
         ..DEFAULT
     },
     Scenario {

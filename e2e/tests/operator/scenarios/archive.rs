@@ -1,0 +1,114 @@
+//! Steps about a store's archive in a real bucket: a restore to a time, and the worst day.
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_api::etcdserverpb::{self as pb, kv_client::KvClient};
+use ballast_e2e::kubernetes::s3;
+use serde_json::Value;
+
+use super::data::range;
+use super::store::Store;
+use super::world::{is, list, text, until};
+
+/// A key for these tests only, as `age-keygen` writes it.
+const IDENTITY: &str = "AGE-SECRET-KEY-1FXZTE3H05RA3JQYF3ELWXRRVATZ9SRJ34RXWW06N02R7S6HVZREQZL4V3X";
+
+/// A folder that no earlier run has used.
+fn prefix(store: &Store<'_>) -> Result<String> {
+    Ok(text(&store.get("")?["metadata"]["uid"]).to_owned())
+}
+
+/// One manifest for the first day and the worst.
+fn fields(store: &Store<'_>) -> Result<String> {
+    let (endpoint, bucket, secret) = (s3::ENDPOINT, s3::BUCKET, s3::SECRET);
+    Ok(format!(
+        "replicas: 1, bootstrap: {{restore: {{archive: {{ifExists: true}}}}}}, backup: {{\
+         archive: {{intervalSeconds: 1}}, encryption: {{identitySecretRef: {{name: key}}}}, \
+         storage: {{s3: {{endpoint: '{endpoint}', bucket: {bucket}, prefix: '{}', \
+         credentialsSecretRef: {{name: {secret}}}}}}}}}",
+        prefix(store)?
+    ))
+}
+
+pub(crate) fn create(store: &Store<'_>) -> Result<()> {
+    store.kubectl(&format!(
+        "create secret generic key --from-literal=identity={IDENTITY}"
+    ))?;
+    store.create(&fields(store)?)?;
+    store.wait_status("the archive is current", |status| is(status, "Archiving"))?;
+    Ok(())
+}
+
+/// Writes a value, and returns a time at which the archive has it.
+fn archived(store: &Store<'_>, value: &str) -> Result<String> {
+    let request = pb::PutRequest {
+        key: "greeting/text".into(),
+        value: value.to_owned().into(),
+        ..Default::default()
+    };
+    let put = until("a write", || {
+        Ok(store.call(KvClient::new(store.connect()?).put(request.clone()))?)
+    })?;
+    let revision = put.header.context("no header")?.revision;
+    until("the archive has the write", || {
+        let state = store.get("pods/store-archive:2381/proxy/state")?;
+        ensure!(state["revision"].as_i64() >= Some(revision), "{state}");
+        // The time is rounded up, and the next write must come after it.
+        ensure!(state["lagSeconds"].as_f64() > Some(0.0), "{state}");
+        Ok(text(&state["restorableTo"]).to_owned())
+    })
+}
+
+fn expect_value(store: &Store<'_>, value: &str) -> Result<()> {
+    let found = until("a read", || range(store, store.connect()?, "greeting", 0))?;
+    let values: Vec<&[u8]> = found.kvs.iter().map(|kv| &kv.value[..]).collect();
+    ensure!(values == [value.as_bytes()], "{} has {found:?}", store.name);
+    Ok(())
+}
+
+pub(crate) fn restore_to_a_time(store: &Store<'_>) -> Result<()> {
+    let time = archived(store, "before")?;
+    archived(store, "after")?;
+    store.say(
+        store
+            .plugin(&format!("restore drill --from store --at {time}"))?
+            .trim(),
+    );
+    expect_value(&Store::new(store.world, store.namespace, "drill"), "before")?;
+    store.kubectl("delete stc drill --wait=false")?;
+    store.say(store.plugin("verify store")?.trim());
+    let listed = store.plugin("backups store")?;
+    ensure!(
+        listed.contains("Newest point") && !listed.contains("last recorded"),
+        listed
+    );
+    Ok(())
+}
+
+/// The store and its volumes are deleted, and its manifest is applied again.
+pub(crate) fn worst_day(store: &Store<'_>) -> Result<()> {
+    archived(store, "last")?;
+    let old = store.wait_status("a proof passes", |status| is(status, "BackupVerified"))?;
+    store.kubectl("delete stc store --cascade=foreground --timeout=4m")?;
+    let listing: Value = serde_json::from_str(&store.plugin(&format!(
+        "backups --from s3://{}/{} --endpoint {} --credentials-secret {} -o json",
+        s3::BUCKET,
+        prefix(store)?,
+        s3::ENDPOINT,
+        s3::SECRET
+    ))?)?;
+    let uris: Vec<_> = list(&listing["archives"])
+        .iter()
+        .map(|a| &a["uri"])
+        .collect();
+    ensure!(uris == [&old["archive"]["uri"]], "{listing}");
+
+    store.create(&fields(store)?)?;
+    expect_value(store, "last")?;
+    let new = store.wait_status("the archive is current", |status| is(status, "Archiving"))?;
+    ensure!(
+        new["restore"]["point"]["clusterID"] == old["clusterID"],
+        "{new}"
+    );
+    ensure!(new["archive"]["uri"] != old["archive"]["uri"]);
+    Ok(())
+}
