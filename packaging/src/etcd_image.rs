@@ -20,6 +20,13 @@ const SHELL_PROGRAMS: &str = "\
     head hostname id ln ls mkdir mktemp mv rm sed seq sh sha256sum sleep sort stat tail tar tee \
     test timeout touch tr wc xargs";
 
+/// What a kubeadm machine copies out of the image to archive its store: name, text and mode.
+const KUBEADM_FILES: [(&str, &str, u32); 3] = [
+    ("pod.yaml", include_str!("../kubeadm/pod.yaml"), 0o644),
+    ("ballast", include_str!("../kubeadm/ballast"), 0o755),
+    ("alerts.yaml", include_str!("../archive-alerts.yaml"), 0o644),
+];
+
 /// Begins with the API version, because kubeadm chooses etcd's flags by the tag.
 pub fn tag() -> String {
     format!("{API_VERSION}-ballast.{RELEASE}")
@@ -31,6 +38,9 @@ pub fn plain(server: &Path, etcdctl: &Path) -> Result<Image> {
     image.add_program("/usr/local/bin/etcdctl", etcdctl)?;
     image.add_link("/usr/local/bin/etcd", "ballast");
     image.add_link("/usr/local/bin/etcdutl", "ballast");
+    for (name, text, mode) in KUBEADM_FILES {
+        image.add_text(&format!("/usr/share/ballast-archive/{name}"), text, mode);
+    }
     image.command = vec!["/usr/local/bin/etcd".to_owned()];
     image.working_dir = "/var/lib/etcd";
     Ok(image.data_dir("/var/lib/etcd"))

@@ -28,6 +28,8 @@ pub struct Image {
     /// The user and group it runs as, such as `65532:65532`.
     pub user: String,
     files: BTreeMap<PathBuf, Source>,
+    /// Files of the tree, with their modes.
+    texts: BTreeMap<PathBuf, (&'static str, u32)>,
     links: BTreeMap<PathBuf, PathBuf>,
     data_dir: Option<PathBuf>,
 }
@@ -75,6 +77,7 @@ impl Image {
             working_dir: "/",
             user: format!("{NONROOT_ID}:{NONROOT_ID}"),
             files: BTreeMap::new(),
+            texts: BTreeMap::new(),
             links: BTreeMap::new(),
             data_dir: None,
         }
@@ -113,6 +116,10 @@ impl Image {
         }
         self.files.insert(inside, program);
         Ok(())
+    }
+
+    pub(crate) fn add_text(&mut self, inside: &str, text: &'static str, mode: u32) {
+        self.texts.insert(inside.into(), (text, mode));
     }
 
     pub fn add_link(&mut self, inside: &str, target: &str) {
@@ -196,7 +203,8 @@ impl Image {
         let mut archive = tar::Builder::new(Vec::new());
         let mut folders = BTreeSet::from([PathBuf::from("/tmp")]);
         folders.extend(self.data_dir.clone());
-        for inside in self.files.keys().chain(&self.data_dir) {
+        let files = self.files.keys().chain(self.texts.keys());
+        for inside in files.chain(&self.data_dir) {
             folders.extend(inside.ancestors().skip(1).map(Path::to_path_buf));
         }
         for folder in folders.iter().filter(|folder| folder.parent().is_some()) {
@@ -221,6 +229,10 @@ impl Image {
                 &bytes,
                 0o755,
             )?;
+        }
+        for (inside, (text, mode)) in &self.texts {
+            let path = inside.strip_prefix("/")?.to_string_lossy();
+            append(&mut archive, &path, text.as_bytes(), *mode)?;
         }
         for (inside, target) in &self.links {
             let mut header = header(0, 0o777);
