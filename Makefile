@@ -173,7 +173,7 @@ LATENCY_TABLE ?= --write docs/benchmarks/latency.md
 # The load generator shares the cores with the server, so it is optimised too.
 MEASURE = BALLAST_BIN=$(CARGO_TARGET_DIR)/dist/ballast $(CARGO_TARGET_DIR)/release/ballast-e2e
 
-.PHONY: bench latency shares build-measure diff nemesis planted sim
+.PHONY: bench bench-archive latency shares build-measure diff nemesis planted sim archive-rounds
 build-measure: packages
 	$(BUILD_PRODUCTS) --profile dist --bin ballast
 	cargo build --release --locked -p ballast-e2e
@@ -182,6 +182,12 @@ bench: build-measure ## compare with etcd, to docs/benchmarks; takes ROUNDS, MEM
 	$(MEASURE) bench --rounds $(ROUNDS) --members $(MEMBERS) --size-mib $(SIZE_MIB) --size-keys $(SIZE_KEYS) \
 		$(if $(ROWS),--rows $(ROWS)) $(if $(OTHER),--other $(OTHER)) $(if $(TOGETHER),--together) \
 		$(if $(ROWS)$(OTHER),,--write docs/benchmarks/$(if $(filter-out 1,$(MEMBERS)),three-members,one-member).md)
+
+# With BALLAST_BIN, the harness of `make test` measures that server, and nothing else is built.
+bench-archive: $(if $(BALLAST_BIN),packages,build-measure) ## loss, cost and restore time of the archive, to docs/benchmarks/archive.md; takes ROWS=a,b
+	$(if $(BALLAST_BIN),$(BUILD_QUICK) --bin ballast-e2e)
+	$(if $(BALLAST_BIN),$(QUICK_E2E),$(MEASURE)) bench-archive \
+		$(if $(ROWS),--rows $(ROWS),--write docs/benchmarks/archive.md)
 
 latency: build-measure ## latency during compaction and defrag of KEYS keys, to docs/benchmarks/latency.md
 	$(MEASURE) latency --keys $(KEYS) $(LATENCY_TABLE)
@@ -199,6 +205,10 @@ nemesis: build ## MINUTES of faults on three members under load; writes nemesis.
 sim: packages ## simulate a cluster with SIM_SEEDS seeds, starting at a random one
 	BALLAST_SIM_SEEDS=$(SIM_SEEDS) cargo test --workspace --locked --test sim -- --nocapture \
 		--skip random_histories
+
+archive-rounds: packages ## restore an archive to 100 random points, and prove 100 bases under load
+	BALLAST_TEST_FULL=1 cargo test --workspace --locked --profile $(CHECK_PROFILE) --test cluster \
+		archive:: -- --include-ignored
 
 FUZZ_SCALE ?= 50
 .PHONY: fuzz

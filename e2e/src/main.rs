@@ -62,6 +62,8 @@ enum Command {
     Nemesis(nemesis::Args),
     /// Measure the server under test against real etcd.
     Bench(bench::Args),
+    /// Measure the archive: what a disaster loses, what archiving costs, how long a restore takes.
+    BenchArchive(bench::archive::Args),
     /// Measure request latency during compaction and defragmentation.
     Latency(bench::latency::Args),
     /// Measure a modest client beside a flood, with and without `--client-share`.
@@ -134,6 +136,9 @@ fn run(command: Command) -> Result<()> {
         Command::Nemesis(arguments) => nemesis::run(&arguments),
         Command::Bench(arguments) => {
             tokio::runtime::Runtime::new()?.block_on(bench::run(&arguments))
+        }
+        Command::BenchArchive(arguments) => {
+            tokio::runtime::Runtime::new()?.block_on(Box::pin(bench::archive::run(&arguments)))
         }
         Command::Latency(arguments) => {
             tokio::runtime::Runtime::new()?.block_on(bench::latency::run(&arguments))

@@ -2,13 +2,14 @@
 //!
 //! A row is what `--rows` selects: one workload, or several that share their data. This file runs
 //! the rounds. The rows build on `load`, `requests` and `cost`; `table`, `machine` and `page`
-//! present the results. `latency` and `shares` are separate commands made of the same parts.
+//! present the results. `archive`, `latency` and `shares` are other commands of the same parts.
 //!
 //! Promises: the stores alternate (A B A B) unless `--together` is set, each time on new data. A
 //! round counts only if both completed it. Costs are the server processes', without the client's.
 
 pub mod apiserver;
 pub mod application;
+pub mod archive;
 pub mod cost;
 pub mod disk;
 pub mod kube;

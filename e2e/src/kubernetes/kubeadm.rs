@@ -16,6 +16,7 @@ use super::network;
 use super::node::{Node, NodeId, NodeOptions};
 use super::node_init::NodeProgram;
 use super::pki::Pki;
+use crate::host::netns::NetworkNamespace;
 use crate::host::{command, paths, tools};
 use crate::images;
 use crate::progress::Progress;
@@ -26,6 +27,7 @@ const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 pub struct Machine {
     pub node: Node,
     pub address: Ipv4Addr,
+    pub namespace: NetworkNamespace,
     /// The release of kubeadm and of the control plane's images, such as `v1.34.3`.
     pub version: String,
     /// The KubeletConfiguration with which a kubelet works in the harness.
@@ -41,7 +43,7 @@ impl Machine {
         let state = paths::state(cluster)?;
         let folder = state.join(format!("kubeadm-{number}"));
         let address = network::address(number);
-        network::create(cluster, number)?;
+        let namespace = network::create(cluster, number)?;
         // kubeadm writes its own certificates and kubeconfigs, so the node's stay unused.
         let pki = Pki::create(&folder.join("pki"))?;
         pki.client("admin", "admin", &[])?;
@@ -98,6 +100,7 @@ impl Machine {
         Ok(Self {
             node,
             address,
+            namespace,
             version,
             kubelet,
             programs,

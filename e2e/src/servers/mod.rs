@@ -1,4 +1,6 @@
 //! Runs members of etcd, or of the server under test, alone or as a cluster.
 
+pub mod archiver;
+pub mod buckets;
 pub mod members;
 pub mod store_server;

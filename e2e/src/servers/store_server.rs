@@ -290,6 +290,16 @@ impl StoreServer {
         self.config.peer_url()
     }
 
+    /// The flags with which a restore creates the data of this member, as a cluster of one.
+    pub fn restore_flags(&self) -> [String; 4] {
+        [
+            format!("--data-dir={}", self.data_dir.display()),
+            format!("--name={}", self.config.name),
+            format!("--initial-cluster={}", self.config.initial()),
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+        ]
+    }
+
     pub fn program(&self) -> &Program {
         &self.program
     }

@@ -160,6 +160,8 @@ pub(super) const SUITES: &[Suite] = {
 
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
     suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),
+    suite(Long, "archive_places", Wire, 1_800, Tests("wire/archive_places")),
+    suite(Long, "archive_rounds", Wire, 1_800, Make("archive-rounds")),
     suite(Long, "cluster_growth", Wire, 300, Tests("wire/cluster_growth")),
     suite(Long, "mixed_releases", Wire, 3_600, Tests("wire/mixed_releases")),
     suite(Long, "nemesis_lease_reads", Wire, 900,

@@ -1,16 +1,21 @@
-//! Tests the Debian package under systemd, and the image archives with skopeo.
+//! Tests the Debian package under systemd, its alert rules, and the image archives with skopeo.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use ballast_e2e::host::command::stdout;
 use ballast_e2e::host::debian::Debian;
-use ballast_e2e::host::paths;
+use ballast_e2e::host::{paths, tools};
 use ballast_e2e::images;
+use ballast_e2e::servers::archiver::IDENTITY;
+use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
 use ballast_packaging::{RELEASE, etcd_image};
 use serde_json::Value;
+
+const ARCHIVE: &str = "/srv/archive";
+const KEY: &str = "/etc/ballast/archive.key";
 
 #[test]
 fn the_debian_package_runs_the_store_and_keeps_its_data_through_upgrade_and_purge() -> Result<()> {
@@ -34,18 +39,93 @@ fn the_debian_package_runs_the_store_and_keeps_its_data_through_upgrade_and_purg
     assert_eq!(debian.shell(&format!("stat -c %U /proc/{pid}"))?, "ballast");
     assert_eq!(debian.shell("stat -c %a /var/lib/ballast")?, "700");
 
+    the_archiver_starts_once_it_is_configured(&debian)?;
+    let archiver_pid = archiver_unit(&debian, "MainPID")?;
+
     // `start` waits for the restart that the upgrade has queued.
-    debian.shell("dpkg --install ballast_*.deb && systemctl start ballast")?;
+    debian.shell("dpkg --install ballast_*.deb && systemctl start ballast ballast-archive")?;
     assert_ne!(unit("MainPID")?, pid);
+    assert_ne!(archiver_unit(&debian, "MainPID")?, archiver_pid);
     debian.shell("grep -x ETCD_NAME=configured /etc/default/ballast")?;
     assert_eq!(greeting()?, "hello");
 
     debian.shell("dpkg --purge ballast")?;
     assert_eq!(unit("ActiveState")?, "inactive");
+    assert_eq!(archiver_unit(&debian, "ActiveState")?, "inactive");
     assert!(!debian.path("/etc/default/ballast").exists());
+    assert!(!debian.path("/etc/default/ballast-archive").exists());
     debian.shell("dpkg --install ballast_*.deb && systemctl start ballast")?;
     assert_eq!(greeting()?, "hello");
+
+    // The archive has outlived the purge too.
+    debian.shell("systemctl stop ballast && rm -r /var/lib/ballast/default")?;
+    debian.shell(&format!(
+        "runuser -u ballast -- ballast restore --from {ARCHIVE} --identity {KEY} \
+         --data-dir /var/lib/ballast/default && systemctl start ballast"
+    ))?;
+    assert_eq!(debian.shell("etcdctl get --print-value-only later")?, "too");
     Ok(())
+}
+
+fn archiver_unit(debian: &Debian, property: &str) -> Result<String> {
+    debian.shell(&format!(
+        "systemctl show --value -p {property} ballast-archive"
+    ))
+}
+
+fn the_archiver_starts_once_it_is_configured(debian: &Debian) -> Result<()> {
+    debian.shell("systemctl enable --now ballast-archive")?;
+    assert_eq!(archiver_unit(debian, "Result")?, "exec-condition");
+    assert_eq!(
+        debian.shell("stat -c %a /etc/default/ballast-archive")?,
+        "600"
+    );
+
+    debian.shell(&format!(
+        "install -d -o ballast -m 700 {ARCHIVE}
+         echo {IDENTITY} | install -D -g ballast -m 640 /dev/stdin {KEY}
+         echo BALLAST_ARCHIVE_TO={ARCHIVE} >>/etc/default/ballast-archive
+         echo BALLAST_ARCHIVE_IDENTITY={KEY} >>/etc/default/ballast-archive
+         systemctl start ballast-archive"
+    ))?;
+    let pid = archiver_unit(debian, "MainPID")?;
+    assert_eq!(debian.shell(&format!("stat -c %U /proc/{pid}"))?, "ballast");
+    let get = |path: &str| {
+        debian.shell(&format!(
+            r#"bash -c 'exec 3<>/dev/tcp/127.0.0.1/2382
+               printf "GET {path} HTTP/1.0\r\n\r\n" >&3; sed "1,/^\r$/d" <&3'"#
+        ))
+    };
+    let state_with = |what: &str, holds: &dyn Fn(&Value) -> bool| {
+        wait_for_blocking(what, TIMEOUT, || {
+            let state: Value = serde_json::from_str(&get("/state")?)?;
+            ensure!(holds(&state), "{state}");
+            Ok(Some(state))
+        })
+    };
+    let proved = state_with("a proof", &|state| !state["lastProof"].is_null())?;
+    assert_eq!(proved["lastProof"]["outcome"], "Passed", "{proved}");
+    debian.shell(&format!(
+        "ls {ARCHIVE}/*/base/*.age && etcdctl put later too"
+    ))?;
+    state_with("the put is archived", &|state| {
+        state["revision"].as_i64() > proved["revision"].as_i64()
+    })?;
+
+    let metrics = get("/metrics")?;
+    let rules = fs::read_to_string(debian.path("/usr/share/ballast/archive-alerts.yaml"))?;
+    let words = rules.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    for name in words.filter(|word| word.starts_with("ballast_archive_")) {
+        assert!(metrics.contains(&format!("\n{name}")), "{name}: {metrics}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_archivers_alerts_fire_when_they_should() -> Result<()> {
+    let tests = paths::repository().join("e2e/tests/install/archive_alerts_test.yaml");
+    let mut promtool = Command::new(tools::prebuilt::promtool()?);
+    stdout(promtool.args(["test", "rules"]).arg(tests)).map(drop)
 }
 
 #[test]

@@ -1,13 +1,20 @@
-//! Builds a control plane of two machines with kubeadm, whose etcd image is Ballast's.
+//! Builds control planes with kubeadm, whose etcd image is Ballast's: one of two machines, and one
+//! that loses its data and returns from its archive by the commands of docs/kubernetes/kubeadm.md.
 //!
 //! Real kubelets run the static pods as kubeadm writes them. Preflight checks and add-ons are
 //! skipped, because they need systemd and a registry.
 
-use anyhow::Result;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_e2e::host::{paths, tools};
 use ballast_e2e::images;
 use ballast_e2e::kubernetes::cluster::Guard;
 use ballast_e2e::kubernetes::kubeadm::Machine;
-use ballast_e2e::wait::{TIMEOUT, wait_for_blocking};
+use ballast_e2e::progress::Progress;
+use ballast_e2e::servers::buckets::BucketServer;
+use ballast_e2e::wait::{self, TIMEOUT, wait_for_blocking};
 use ballast_packaging::etcd_image::{self, REGISTRY};
 use serde_json::{Value, json};
 
@@ -122,5 +129,108 @@ fn kubeadm_creates_a_control_plane_and_joins_and_removes_a_second_member() -> Re
     second.kubeadm(&["reset", "phase", "remove-etcd-member"])?;
     assert_eq!(members(&first)?.len(), 1);
     kubectl(&first, "delete configmap after-join")?;
+    Ok(())
+}
+
+/// Runs the one block of commands on the page that contains `part`. Its variables come from the
+/// test instead.
+fn run_from_page(machine: &Machine, part: &str, variables: &[(&str, String)]) -> Result<String> {
+    let page = fs::read_to_string(paths::repository().join("docs/kubernetes/kubeadm.md"))?;
+    let blocks = page.split("```").filter_map(|it| it.strip_prefix("sh\n"));
+    let blocks: Vec<&str> = blocks.filter(|block| block.contains(part)).collect();
+    ensure!(blocks.len() == 1, "{} blocks have {part:?}", blocks.len());
+    let lines = blocks[0].lines().filter(|it| !it.starts_with("export "));
+    let script = lines.collect::<Vec<_>>().join("\n");
+    let age = tools::prebuilt::age()?;
+    let path = format!("PATH={}:/usr/sbin:/usr/bin", age.display());
+    let variables: Vec<_> = (variables.iter().map(|(name, it)| format!("{name}={it}"))).collect();
+    let mut command = vec!["env", "-i", &path];
+    command.extend(variables.iter().map(String::as_str));
+    command.extend(["sh", "-eu", "-c", &script]);
+    machine.node.run(&command)
+}
+
+/// Waits until the archiver's state satisfies `holds`, and returns it.
+fn archiver_state(machine: &Machine, what: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
+    let state = || {
+        let runtime = tokio::runtime::Runtime::new()?;
+        runtime.block_on(ballast_testkit::http::get("http://127.0.0.1:2382/state"))
+    };
+    wait_for_blocking(what, TIMEOUT, || {
+        let state: Value = serde_json::from_str(&machine.namespace.inside(state)??.1)?;
+        ensure!(holds(&state), "{state}");
+        Ok(Some(state))
+    })
+}
+
+/// Kills the member and deletes its data. The kubelet then starts it again, empty.
+fn lose_the_data(machine: &Machine, container: &str) -> Result<()> {
+    let id = container.trim_start_matches("containerd://");
+    machine.node.ctr(&["tasks", "pause", id])?;
+    machine.node.run(&["rm", "-r", "/var/lib/etcd/member"])?;
+    machine
+        .node
+        .ctr(&["tasks", "kill", "--signal=SIGKILL", id])?;
+    // With cgroups v1, a frozen process dies only when it is thawed.
+    let _ = machine.node.ctr(&["tasks", "resume", id]);
+    Ok(())
+}
+
+#[test]
+fn one_command_brings_back_a_control_plane_that_lost_its_data() -> Result<()> {
+    let minio = tools::prebuilt::minio(&Progress::new())?;
+    let guard = Guard(format!("archived-{}", std::process::id()));
+    let machine = Machine::start(&guard.0, 1)?;
+    machine.node.import(&images::etcd()?)?;
+    let bucket = machine.namespace.inside(|| BucketServer::s3(&minio))??;
+    init(&machine)?;
+
+    let mut variables = bucket.variables.clone();
+    variables.push(("ARCHIVE", bucket.archive("prod")?.url));
+    // A reader with another S3 than Amazon's writes this file too.
+    let secrets = "/etc/kubernetes/ballast-archive/secrets";
+    let endpoint = format!("echo {} >{secrets}/{}", variables[0].1, variables[0].0);
+    run_from_page(&machine, "age-keygen", &variables)?;
+    machine.node.run(&["sh", "-c", &endpoint])?;
+    run_from_page(&machine, "pod.yaml >", &variables)?;
+    let is_proved = |state: &Value| state["lastProof"]["outcome"] == "Passed";
+    let first = archiver_state(&machine, "the first base is proved", is_proved)?;
+    let pod = format!("-n kube-system pod/ballast-archive-{}", machine.node.name);
+    wait_for_blocking("the archiver's pod is ready", TIMEOUT, || {
+        kubectl(&machine, &format!("wait --for=condition=Ready {pod}")).map(Some)
+    })?;
+    let container = ready_member(&machine)?["containerID"].take();
+
+    let uid = "-ojsonpath={.metadata.uid}";
+    let create = format!("create deployment shop --image={} {uid}", images::PAUSE);
+    let (shop, created) = (kubectl(&machine, &create)?, wait::now());
+    // A time selects the last mark before it, and marks are a second apart.
+    let time = machine.node.run(&["date", "-u", "-d3sec", "+%FT%TZ"])?;
+    variables.push(("TIME", time.trim().to_owned()));
+    std::thread::sleep(Duration::from_secs(10).saturating_sub(created.elapsed()));
+    lose_the_data(&machine, container.as_str().context("no container")?)?;
+    let emptied = archiver_state(&machine, "the empty store is archived", |state| {
+        state["timeline"].is_string() && state["timeline"] != first["timeline"]
+    })?;
+
+    let listed = run_from_page(&machine, "ballast archive list", &variables)?;
+    let timeline = first["timeline"].as_str().context("no timeline")?;
+    assert!(listed.contains(timeline), "{listed}");
+    run_from_page(&machine, "ballast restore", &variables)?;
+    wait_for_blocking("the Deployment is back", TIMEOUT, || {
+        let found = kubectl(&machine, &format!("get deployment shop {uid}"))?;
+        Ok((found == shop).then_some(()))
+    })?;
+    // The controllers work on the restored store, and the archiver follows it.
+    wait_for_blocking("the Deployment is scaled", TIMEOUT, || {
+        kubectl(&machine, "scale deployment shop --replicas=2")?;
+        let pods = kubectl(&machine, "get pods -lapp=shop -oname")?;
+        Ok((pods.lines().count() == 2).then_some(()))
+    })?;
+    let floor = Some(1_i64 << 40);
+    let resumed = archiver_state(&machine, "the restored store is proved", |state| {
+        is_proved(state) && state["lastProof"]["revision"].as_i64() > floor
+    })?;
+    assert_ne!(resumed["timeline"], emptied["timeline"]);
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Suites that talk to real servers as etcd's clients and tools do.
 
+mod archive_places;
 mod auth;
 mod clients;
 mod cluster_growth;

@@ -10,8 +10,8 @@ use super::{Tool, link};
 use crate::host::{command, paths};
 use crate::progress::Progress;
 
-/// Installs the tool into an environment of its own, unless that exists, and links its programs.
-pub(super) fn install(tool: &Tool, progress: &Progress) -> Result<()> {
+/// Installs the tool into an environment of its own, unless that exists, and returns its prefix.
+pub(super) fn environment(tool: &Tool, progress: &Progress) -> Result<PathBuf> {
     let _lock = tool.lock()?;
     let name = format!("conda-{}", tool.conda_packages[0].replace('=', "-"));
     let prefix = paths::cache()?.join("tools").join(name);
@@ -34,6 +34,12 @@ pub(super) fn install(tool: &Tool, progress: &Progress) -> Result<()> {
         progress.step(&step, || command::stdout(&mut create))?;
         File::create(marker)?;
     }
+    Ok(prefix)
+}
+
+/// Installs the tool, and links its programs.
+pub(super) fn install(tool: &Tool, progress: &Progress) -> Result<()> {
+    let prefix = environment(tool, progress)?;
     let binaries = tool.binaries.iter().map(|(name, _)| name);
     for program in binaries.chain(tool.aliases) {
         let target = prefix.join("bin").join(program);

@@ -24,8 +24,8 @@ pub const GO_FLAGS: &[&str] = &["-trimpath", "-gcflags=all=-dwarf=false"];
 pub const LARGE_MODULE_FLAGS: &[&str] =
     &["-gcflags=all=-dwarf=false -l", "-gcflags=std=-dwarf=false"];
 
-/// Flags of the module `certmanager`, which is large and has little to do: no optimisation at all.
-const CERT_MANAGER_FLAGS: &[&str] = &[
+/// Flags of the modules that are large and have little to do: no optimisation at all.
+const UNOPTIMISED_FLAGS: &[&str] = &[
     "-gcflags=all=-dwarf=false -l -N",
     "-gcflags=std=-dwarf=false",
 ];
@@ -56,7 +56,7 @@ impl<'a> Build<'a> {
         let sources = paths::repository().join("e2e/go").join(tool.module);
         let flags = match tool.module {
             "kubernetes" => LARGE_MODULE_FLAGS,
-            "certmanager" => CERT_MANAGER_FLAGS,
+            "certmanager" | "gcs" => UNOPTIMISED_FLAGS,
             _ => &[],
         };
         let version = stdout(go(&sources).args(["env", "GOVERSION"]));

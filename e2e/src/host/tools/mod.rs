@@ -51,6 +51,13 @@ const fn tool(
     }
 }
 
+const fn s3() -> Tool {
+    Tool {
+        conda_packages: &["minio-server=2025.01.20.14.49.07"],
+        ..tool("s3", "s3", &[("minio", ".")])
+    }
+}
+
 const ETCDCTL: (&str, &str) = ("etcdctl", "go.etcd.io/etcd/etcdctl/v3");
 
 /// In build order: the small tools compile while the sources of the large ones download.
@@ -100,10 +107,12 @@ const TOOLS: &[Tool] = &[
             &[("helm", "helm.sh/helm/v4/cmd/helm")],
         )
     },
-    Tool {
-        conda_packages: &["minio-server=2025.01.20.14.49.07"],
-        ..tool("s3", "s3", &[("minio", ".")])
-    },
+    s3(),
+    tool(
+        "gcs",
+        "gcs",
+        &[("fake-gcs-server", "github.com/fsouza/fake-gcs-server")],
+    ),
     tool("cert-manager", "certmanager", &[("cert-manager", ".")]),
     tool("writer", "writer", &[("writer", ".")]),
     tool("boltcheck", "boltcheck", &[("boltcheck", ".")]),

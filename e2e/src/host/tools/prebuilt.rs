@@ -1,4 +1,5 @@
-//! Provides the programs that are never built here: kubeadm, promtool and a registry.
+//! Provides the programs that are never built here: kubeadm, promtool, a registry, age, and the
+//! servers of buckets.
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use super::{Tool, conda, path, tool};
+use super::{Tool, conda, path, s3, tool};
 use crate::host::{command, paths};
 use crate::progress::Progress;
 
@@ -19,6 +20,44 @@ pub fn kubeadm(progress: &Progress) -> Result<PathBuf> {
     };
     conda::install(&kubeadm, progress)?;
     Ok(path("kubeadm")?.canonicalize()?.with_file_name(""))
+}
+
+/// The real MinIO. The tool `s3` may be a stand-in, which keeps its objects in memory.
+pub fn minio(progress: &Progress) -> Result<PathBuf> {
+    Ok(conda::environment(&s3(), progress)?.join("bin/minio"))
+}
+
+/// Installs Azurite from npm. Returns a Node.js that is new enough for it, and the script of its
+/// blob service.
+pub fn azurite(progress: &Progress) -> Result<[PathBuf; 2]> {
+    const VERSION: &str = "3.37.0";
+    let node = Tool {
+        conda_packages: &["nodejs=22.12.0"],
+        ..tool("node", "", &[])
+    };
+    let programs = conda::environment(&node, progress)?.join("bin");
+    let _lock = tool("azurite", "", &[]).lock()?;
+    let tools = paths::cache()?.join("tools");
+    let installed = tools.join(format!("azurite-{VERSION}"));
+    if !installed.exists() {
+        let partial = tempfile::tempdir_in(&tools)?;
+        let mut npm = Command::new(programs.join("node"));
+        npm.arg(programs.join("npm"))
+            .args(["install", "--ignore-scripts", "--no-audit", "--no-fund"])
+            .args(["--no-update-notifier", &format!("azurite@{VERSION}")])
+            .arg("--prefix")
+            .arg(partial.path());
+        progress.step("azurite: installing from npm", || command::stdout(&mut npm))?;
+        fs::rename(partial.keep(), &installed)?;
+    }
+    let script = installed.join("node_modules/azurite/dist/src/blob/main.js");
+    Ok([programs.join("node"), script])
+}
+
+/// Returns the directory of `age` and `age-keygen`.
+pub fn age() -> Result<PathBuf> {
+    from_debian("age", "age")?;
+    Ok(from_debian("age", "age-keygen")?.with_file_name(""))
 }
 
 pub fn promtool() -> Result<PathBuf> {
