@@ -409,7 +409,9 @@ mod tests {
         let mut segment = SegmentWriter::new(name(0), Writer(1), &tip, keys).unwrap();
         tip.advance(&chunk, |_| ()).unwrap();
         segment.add(&chunk).unwrap();
-        more.into_iter().for_each(|it| segment.add(it).unwrap());
+        if let Some(more) = more {
+            segment.add(more).unwrap();
+        }
         segment.finish(&tip).unwrap()
     }
 

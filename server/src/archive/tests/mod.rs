@@ -338,10 +338,9 @@ impl Run {
             let time =
                 clock::plus(from, self.seconds(clock::between(from, to).as_secs() + 1)).min(to);
             let (_, restored) = self.rebuild(&archive, wish(Point::Time(time), None)).await;
-            let surely = self
-                .state(|it| it.time <= clock::minus(time, Duration::from_secs(3)) || it.index == 0);
-            let allowed = surely.revision..=self.state(|it| it.time <= time).revision;
-            drop(surely);
+            let before = clock::minus(time, Duration::from_secs(3));
+            let surely = self.state(|it| it.time <= before || it.index == 0).revision;
+            let allowed = surely..=self.state(|it| it.time <= time).revision;
             assert!(
                 allowed.contains(&restored.revision),
                 "seed {seed}: {time}: {restored:?}"

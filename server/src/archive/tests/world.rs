@@ -182,7 +182,7 @@ impl World {
                         &mut txn,
                         format!("large-{key}").into(),
                         vec![7; 600_000].into(),
-                    )
+                    );
                 });
                 txn.delete_range(b"large-", b"large.").unwrap();
             }
