@@ -8,8 +8,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ballast_e2e::servers::store_server::{Program, StoreServer, etcdctl};
 use ballast_testkit::http;
 
-/// Ballast's own service, and the two that etcd does not list before their first call.
-const EXTRA_SERVICES: [&str; 3] = [
+/// Ballast's own services, and the two that etcd does not list before their first call.
+const EXTRA_SERVICES: [&str; 4] = [
+    "ballast.v1.Archive",
     "ballast.v1.Insight",
     "v3electionpb.Election",
     "v3lockpb.Lock",
