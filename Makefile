@@ -91,8 +91,9 @@ build-release: packages
 	$(BUILD_PRODUCTS) --release
 
 # What `make test-all` tests: the release build of the server beside the quick operator and plugin.
+# Optimising across the server's own compilation units takes minutes, and no suite needs that speed.
 build-mixed: packages
-	$(BUILD_PRODUCTS) --release --bin ballast
+	CARGO_PROFILE_RELEASE_LTO=off $(BUILD_PRODUCTS) --release --bin ballast
 	$(BUILD_QUICK) --bin ballast-operator --bin kubectl-ballast
 	mkdir -p $(CARGO_TARGET_DIR)/mixed
 	ln -f $(CARGO_TARGET_DIR)/release/ballast $(CARGO_TARGET_DIR)/quick/ballast-operator \
