@@ -75,6 +75,14 @@ pub(super) struct Suite {
     pub environment: &'static [(&'static str, &'static str)],
 }
 
+impl Suite {
+    /// The long suites have tight bounds. The scenarios fill two cores with stores of their own,
+    /// whose members lose their leaders beside a compiler.
+    pub(super) fn runs_alone(&self) -> bool {
+        self.tier == Tier::Long || self.name == "operator_scenarios"
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Start {
     /// The tests of `e2e/tests/PROGRAM/MODULE`, given as `PROGRAM/MODULE`.

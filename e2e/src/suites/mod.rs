@@ -1,7 +1,7 @@
 //! Runs the tests of a tier, two suites at a time, and prints where the time went.
 //!
-//! Promises: at most one suite has a Kubernetes at a time, and the long suites, whose bounds are
-//! tight, run alone. At its timeout or at Ctrl-C, a suite is killed with its process group and
+//! Promises: at most one suite has a Kubernetes at a time, and those that need the whole
+//! machine run alone. At its timeout or at Ctrl-C, a suite is killed with its process group and
 //! counts as failed. With `--full`, a suite that passed on the same working tree is skipped, so an
 //! interrupted run resumes.
 //!
@@ -119,9 +119,9 @@ pub fn run(args: &Args) -> Result<()> {
         record,
         tree,
     };
-    let (long, short) = suites.iter().partition(|suite| suite.tier == Tier::Long);
-    outcomes.extend(runner.run_all(short, jobs)?);
-    outcomes.extend(runner.run_all(long, 1)?);
+    let (alone, together) = suites.iter().partition(|suite| suite.runs_alone());
+    outcomes.extend(runner.run_all(together, jobs)?);
+    outcomes.extend(runner.run_all(alone, 1)?);
     ensure!(!interrupt::has_come(), "interrupted");
 
     if let Some(path) = &args.report {
