@@ -146,8 +146,8 @@ impl Image {
 
     /// Writes the image. The same files give the same bytes.
     pub fn write(&self, path: &Path) -> Result<()> {
-        let layer = self.layer().context("packing the image's files")?;
-        let config = serde_json::to_vec(&json!({
+        let layer = Blob::new(self.layer().context("packing the image's files")?);
+        let config = Blob::of_json(&json!({
             "architecture": architecture(),
             "os": "linux",
             "config": {
@@ -157,15 +157,15 @@ impl Image {
                 "Env": self.environment,
                 "WorkingDir": self.working_dir,
             },
-            "rootfs": { "type": "layers", "diff_ids": [digest(&layer)] },
+            "rootfs": { "type": "layers", "diff_ids": [layer.digest] },
         }))?;
-        let manifest = serde_json::to_vec(&json!({
+        let manifest = Blob::of_json(&json!({
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
-            "config": descriptor("application/vnd.oci.image.config.v1+json", &config),
-            "layers": [descriptor("application/vnd.oci.image.layer.v1.tar", &layer)],
+            "config": config.descriptor("application/vnd.oci.image.config.v1+json"),
+            "layers": [layer.descriptor("application/vnd.oci.image.layer.v1.tar")],
         }))?;
-        let mut entry = descriptor("application/vnd.oci.image.manifest.v1+json", &manifest);
+        let mut entry = manifest.descriptor("application/vnd.oci.image.manifest.v1+json");
         let (_, tag) = self
             .reference
             .rsplit_once(':')
@@ -177,9 +177,9 @@ impl Image {
         entry["platform"] = json!({ "architecture": architecture(), "os": "linux" });
         let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;
         let docker_manifest = serde_json::to_vec(&json!([{
-            "Config": blob_path(&config),
+            "Config": config.path(),
             "RepoTags": [self.reference],
-            "Layers": [blob_path(&layer)],
+            "Layers": [layer.path()],
         }]))?;
 
         let partial = path.with_extension(format!("partial-{}", std::process::id()));
@@ -193,7 +193,7 @@ impl Image {
         append(&mut archive, "index.json", &index, 0o644)?;
         append(&mut archive, "manifest.json", &docker_manifest, 0o644)?;
         for blob in [&layer, &config, &manifest] {
-            append(&mut archive, &blob_path(blob), blob, 0o644)?;
+            append(&mut archive, &blob.path(), &blob.bytes, 0o644)?;
         }
         archive.into_inner()?.flush()?;
         fs::rename(&partial, path).with_context(|| path.display().to_string())
@@ -312,16 +312,29 @@ fn header(size: usize, mode: u32) -> tar::Header {
     header
 }
 
-fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+/// A part of an image, which is named by its digest.
+struct Blob {
+    bytes: Vec<u8>,
+    digest: String,
 }
 
-fn blob_path(blob: &[u8]) -> String {
-    digest(blob).replace("sha256:", "blobs/sha256/")
-}
+impl Blob {
+    fn new(bytes: Vec<u8>) -> Self {
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
+        Self { bytes, digest }
+    }
 
-fn descriptor(media_type: &str, bytes: &[u8]) -> serde_json::Value {
-    json!({ "mediaType": media_type, "digest": digest(bytes), "size": bytes.len() })
+    fn of_json(value: &serde_json::Value) -> Result<Self> {
+        Ok(Self::new(serde_json::to_vec(value)?))
+    }
+
+    fn path(&self) -> String {
+        self.digest.replace("sha256:", "blobs/sha256/")
+    }
+
+    fn descriptor(&self, media_type: &str) -> serde_json::Value {
+        json!({ "mediaType": media_type, "digest": self.digest, "size": self.bytes.len() })
+    }
 }
 
 fn architecture() -> &'static str {
