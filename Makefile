@@ -90,14 +90,13 @@ build-server: packages
 build-release: packages
 	$(BUILD_PRODUCTS) --release
 
-# What `make test-all` tests: the release build of the server beside the quick operator and plugin.
-# Optimising across the server's own compilation units takes minutes, and no suite needs that speed.
+# What `make test-all` tests: an optimised server beside the quick operator and plugin.
 build-mixed: packages
-	CARGO_PROFILE_RELEASE_LTO=off $(BUILD_PRODUCTS) --release --bin ballast
 	$(BUILD_QUICK) --bin ballast-operator --bin kubectl-ballast
+	$(BUILD_QUICK) --bin ballast --config e2e/mixed-build.toml
 	mkdir -p $(CARGO_TARGET_DIR)/mixed
-	ln -f $(CARGO_TARGET_DIR)/release/ballast $(CARGO_TARGET_DIR)/quick/ballast-operator \
-		$(CARGO_TARGET_DIR)/quick/kubectl-ballast $(CARGO_TARGET_DIR)/mixed
+	ln -f $(addprefix $(CARGO_TARGET_DIR)/quick/,ballast ballast-operator kubectl-ballast) \
+		$(CARGO_TARGET_DIR)/mixed
 
 build: build-release ## the release builds of the server and the operator, and the harness
 	cargo build --locked --workspace
@@ -146,7 +145,7 @@ RUN_TIER = started=$$(date +%s); $(BUILD_QUICK) --bin ballast-e2e --bin ballast-
 test: packages ## unit and integration tests, the short suites, and one real Kubernetes
 	$(call RUN_TIER,BALLAST_BIN=$(or $(BALLAST_BIN),$(CARGO_TARGET_DIR)/quick/ballast)) first
 
-test-all: packages ## what CI runs after `make test`: the lints, and the other suites on the release server
+test-all: packages ## what CI runs after `make test`: the lints, and the other suites on an optimised server
 	$(call RUN_TIER) second
 
 test-busy: ## all that CI runs, RUNS times, while one core is kept busy; stops at the first failure

@@ -11,7 +11,7 @@ use crate::up;
 pub(super) enum Tier {
     /// `make test`, on the build of `make up`.
     First,
-    /// `make test-all`, on the release build of the server.
+    /// `make test-all`, on that build with an optimised server.
     Second,
     /// Only `make test-full`.
     #[value(skip)]

@@ -148,7 +148,7 @@ fn prepare(suites: &[Suite], phases: &Phases) -> Result<Programs> {
             })
         });
         if std::env::var_os("BALLAST_BIN").is_none() && !groups.is_empty() {
-            phases.time("build: the release", || programs.build_products())?;
+            phases.time("build: the products", || programs.build_products())?;
         }
         phases.time("build: the tests", || programs.build_tests(suites))?;
         tools.join().expect("preparing tools does not panic")

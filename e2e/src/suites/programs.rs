@@ -41,8 +41,8 @@ impl Programs {
 
     /// Builds what the suites test unless `BALLAST_BIN` names other programs.
     ///
-    /// Beside the quick harness, only the server is a release build. The operator waits for the
-    /// network, and a second build of it and its dependencies would take a tenth of CI's time.
+    /// Beside the quick harness they share most of its crates, which halves the time of a release
+    /// build.
     pub(super) fn build_products(&mut self) -> Result<()> {
         let is_quick = self.profile == "quick";
         let target = if is_quick {
@@ -51,7 +51,7 @@ impl Programs {
             "build-release"
         };
         let status = make(target).status().context("start make")?;
-        ensure!(status.success(), "the release build failed");
+        ensure!(status.success(), "make {target} failed");
         let quick = self.harness.parent().filter(|_| is_quick);
         self.server = quick.map(|quick| quick.with_file_name("mixed").join("ballast"));
         Ok(())
