@@ -63,9 +63,7 @@ fn every_listed_point_restores_exactly_despite_faults_damage_and_pruning() {
     );
     assert!(count > 0);
     for seed in first..first + count {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(Box::pin(async {
+        paused_runtime().block_on(Box::pin(async {
             let run = Run::new(seed);
             run.archive_under_faults().await;
             run.marks_times_and_revisions_restore_what_the_store_held()
@@ -74,6 +72,36 @@ fn every_listed_point_restores_exactly_despite_faults_damage_and_pruning() {
             run.pruning_can_stop_anywhere().await;
         }));
     }
+}
+
+#[test]
+fn a_clock_that_steps_ahead_and_back_leaves_the_newest_write_restorable() {
+    paused_runtime().block_on(Box::pin(async {
+        let run = Run::new(1);
+        let steps = async {
+            for ahead in [Duration::ZERO, Duration::from_hours(24), Duration::ZERO] {
+                run.world.clock_ahead.set(ahead);
+                let _ = timeout(Duration::from_secs(10), run.world.write()).await;
+                sleep(Duration::from_secs(10)).await;
+            }
+        };
+        tokio::select! {
+            () = steps => {}
+            () = run.archiver() => unreachable!("nothing stops the archiver"),
+        }
+        let archive = run.copy();
+        let timelines = load(&archive).await.timelines;
+        let reasons: Vec<_> = timelines.iter().map(|it| &it.about.reason).collect();
+        assert_eq!(reasons, ["the archive began", "the clock stepped back"]);
+        let (_, restored) = run.rebuild(&archive, wish(Point::Latest, None)).await;
+        assert_eq!(restored.revision, run.world.store.view().revision());
+        assert!(restored.time <= run.world.now(), "{restored:?}");
+    }));
+}
+
+fn paused_runtime() -> tokio::runtime::Runtime {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_time().start_paused(true).build().unwrap()
 }
 
 struct Run {

@@ -51,6 +51,8 @@ pub(super) struct World {
     /// The chance that a connection breaks at a chunk.
     pub(super) break_chance: Cell<f64>,
     pub(super) is_reachable: Cell<bool>,
+    /// How far the clocks of the store and of its archivers are wrong.
+    pub(super) clock_ahead: Cell<Duration>,
     rng: RefCell<StdRng>,
     samples: Samples,
     started: Instant,
@@ -82,6 +84,7 @@ impl World {
             history: RefCell::default(),
             break_chance: Cell::new(0.0),
             is_reachable: Cell::new(true),
+            clock_ahead: Cell::default(),
             rng: RefCell::new(StdRng::seed_from_u64(seed)),
             samples: Samples::default(),
             started: clock::monotonic(),
@@ -94,7 +97,8 @@ impl World {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        clock::plus(clock::at(START_MS), self.started.elapsed())
+        let elapsed = self.started.elapsed() + self.clock_ahead.get();
+        clock::plus(clock::at(START_MS), elapsed)
     }
 
     pub(super) fn below(&self, limit: u64) -> u64 {

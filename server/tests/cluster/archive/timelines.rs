@@ -206,6 +206,38 @@ async fn a_drill_or_a_clone_does_not_archive_into_the_folder_of_the_live_origina
     assert_latest_is(&bucket, "", member).await;
 }
 
+#[tokio::test]
+async fn a_fork_is_refused_until_a_writer_is_named_and_each_writer_restores_its_own_store() {
+    let (mut original, common) = (Cluster::start(1, &[]).await, Bucket::new());
+    let mut archiver = Archiver::start(&common, &original.members, &[NO_PROOFS]).await;
+    write_through(&original.members[0], &mut archiver, "common").await;
+    archiver.stop().await;
+    original.stop(0).await;
+    let clone = clone_of(original.members[0].data_dir()).await;
+    original.run(0, "existing");
+    original.ready().await;
+
+    // Each store continues a replica of the bucket, and the replicas are then merged.
+    let (mut merged, mut branches) = (common.objects(), Vec::new());
+    for (member, key) in [(&original.members[0], "a"), (&clone.members[0], "b")] {
+        let replica = Bucket::with(&common.objects());
+        let mut archiver = Archiver::start(&replica, [member], &[NO_PROOFS]).await;
+        write_through(member, &mut archiver, key).await;
+        archiver.stop().await;
+        merged.extend(replica.objects());
+        branches.push(all_keys(member).await);
+    }
+    let bucket = Bucket::with(&merged);
+    let printed = bucket.refuses("restore --from=bucket --data-dir=data", &["forks"]);
+    let mut restored = Vec::new();
+    for flag in (printed.split_whitespace()).filter(|word| word.starts_with("--writer=")) {
+        let (copy, _) = bucket.start_copy(&format!("--keep-revision {flag}")).await;
+        restored.push(all_keys(&copy.members[0]).await);
+    }
+    restored.sort_by_key(|(_, keys)| keys[0].key.clone());
+    assert_eq!(restored, branches, "{printed}");
+}
+
 /// The messages that the member has sent to archivers.
 async fn marks_sent(member: &Member) -> u64 {
     let metrics = member.metrics().await;
