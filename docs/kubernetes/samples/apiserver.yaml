@@ -34,6 +34,9 @@ spec:
             - --service-account-key-file=/pki/sa.pub
             - --service-account-signing-key-file=/pki/sa.key
             - --service-cluster-ip-range=10.97.0.0/16
+          # Without a request it takes minutes to start on a busy node.
+          resources:
+            requests: {cpu: 100m}
           readinessProbe:
             httpGet: {scheme: HTTPS, port: 6443, path: /readyz}
             periodSeconds: 2

@@ -11,6 +11,9 @@ spec:
   storage:
     size: 1Gi
   quota: 512Mi
+  # Without a request, the members get only the CPU that other pods leave.
+  resources:
+    requests: {cpu: 100m}
   backup:
     schedule: "* * * * *"
     retention:
