@@ -124,6 +124,8 @@ impl Scope {
                 | "/etcdserverpb.Cluster/MemberUpdate"
                 | "/etcdserverpb.Cluster/MemberPromote"
                 | "/ballast.v1.Insight/DefragmentStatus"
+                // Only by resource, which `rpc/insight` checks.
+                | "/ballast.v1.Insight/Usage"
                 | "/ballast.v1.Insight/Writers"
                 | "/etcdserverpb.KV/Compact"
                 | "/etcdserverpb.Maintenance/Alarm"

@@ -128,6 +128,7 @@ async fn ask(tunnel: &Tunnel, args: &TopArgs) -> Result<(UsageResponse, WritersR
     let usage = client.usage(UsageRequest {
         prefix: args.prefix.clone().into(),
         depth: args.depth,
+        by_resource: false,
         order: i32::from(match args.sort {
             Sort::Size => Order::Bytes,
             Sort::Keys => Order::Keys,

@@ -29,6 +29,19 @@ pub mod status {
     pub const DATA_BYTES: &str = "ballast-data-bytes";
     /// The value of [`DATA_BYTES`] at which the member raises NOSPACE. Absent without a quota.
     pub const DATA_LIMIT_BYTES: &str = "ballast-data-limit-bytes";
+    /// The revision of the last compaction, or 0. This and the five below are in decimal, and
+    /// absent in release 0.2.0 and before. Their times count from the member's start at the most.
+    pub const COMPACT_REVISION: &str = "ballast-compact-revision";
+    /// The age of the oldest revision above the compact revision. Absent if there is none.
+    pub const HISTORY_SECONDS: &str = "ballast-history-seconds";
+    /// The age of the newest such revision.
+    pub const IDLE_SECONDS: &str = "ballast-idle-seconds";
+    /// The time since kube-apiserver's `compact_rev_key` changed. Absent if that is not known.
+    pub const COMPACT_KEY_SECONDS: &str = "ballast-compact-key-seconds";
+    /// The time since a client last compacted through this member. Absent if none has.
+    pub const CLIENT_COMPACT_SECONDS: &str = "ballast-client-compact-seconds";
+    /// The revision of that compaction.
+    pub const CLIENT_COMPACT_REVISION: &str = "ballast-client-compact-revision";
     /// Hexadecimal SHA-256 of the `--cert-file` that the next handshake will use.
     pub const CERT_SHA256: &str = "ballast-cert-sha256";
     /// Hexadecimal SHA-256 of the `--trusted-ca-file` that the next handshake will use.

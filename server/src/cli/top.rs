@@ -83,6 +83,7 @@ async fn screen(connection: &Connection, args: &Args) -> Result<String, ClientEr
     let usage = v1::UsageRequest {
         prefix: args.prefix.clone().into(),
         depth: args.depth,
+        by_resource: false,
         order: i32::from(match args.sort {
             Sort::Size => Order::Bytes,
             Sort::Keys => Order::Keys,

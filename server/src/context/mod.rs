@@ -4,6 +4,7 @@ mod admit;
 mod authorize;
 pub(crate) mod budget;
 pub(crate) mod call;
+pub(crate) mod compactions;
 mod data_limit;
 pub(crate) mod fair_share;
 pub(crate) mod header;
@@ -27,6 +28,7 @@ use crate::cluster::Cluster;
 use crate::config::auth::Tokens;
 use crate::config::options::WatchConfig;
 use crate::context::budget::Budget;
+use crate::context::compactions::Compactions;
 use crate::context::fair_share::FairShares;
 use crate::context::header::Headers;
 use crate::context::samples::Samples;
@@ -67,6 +69,7 @@ pub struct Context {
     pub full_scans: FullScanLimit,
     pub followers: FollowerLimit,
     pub(crate) samples: Samples,
+    pub(crate) compactions: Compactions,
     fair_shares: Option<Arc<FairShares>>,
     /// None in the simulation.
     pub client_tls: Option<Arc<Tls>>,
@@ -108,6 +111,7 @@ impl Context {
             full_scans: FullScanLimit::default(),
             followers: FollowerLimit::default(),
             samples: Samples::default(),
+            compactions: Compactions::default(),
             fair_shares: limits
                 .client_share
                 .map(|config| FairShares::new(config, limits.request_timeout)),

@@ -1,11 +1,15 @@
-//! Notes this member's revision once a second, for archivers that fall behind.
+//! Notes this member's revision once a second, for archivers that fall behind and for the
+//! ages in the Status metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_storage::mvcc::Span;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock;
 use crate::context::Context;
+use crate::context::compactions::API_SERVER_KEY;
 use crate::context::samples::Sample;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -13,10 +17,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until `stop`.
 pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     loop {
-        let (revision, compact_revision) = {
+        let (revision, compact_revision, key_revision) = {
             let view = context.store.view();
-            (view.revision(), view.compact_revision())
+            let key = view.live_keys(Span::new(API_SERVER_KEY, b"")).next();
+            let key_revision = key.map(|(_, index)| index.head().revision().main);
+            (view.revision(), view.compact_revision(), key_revision)
         };
+        let compactions = &context.compactions;
+        compactions.observe(revision, compact_revision, key_revision, clock::now());
         context.samples.add(Sample {
             // Read second, so that the revision holds no later write.
             time_ms: ballast_archive::clock::now().as_millisecond(),

@@ -192,6 +192,63 @@ async fn status_reports_the_free_space_of_the_disk() {
 }
 
 #[tokio::test]
+async fn status_reports_the_age_of_history_and_who_compacted() {
+    let mut cluster = Cluster::start(3, &[]).await;
+    cluster.ready().await;
+    let number = async |member: &Member, name| -> Option<i64> {
+        Some(metadata(member, name).await?.parse().unwrap())
+    };
+    let [first, second, _] = &cluster.members[..] else {
+        unreachable!("there are three members");
+    };
+    assert_eq!(number(first, status::COMPACT_REVISION).await, Some(0));
+    assert_eq!(number(first, status::HISTORY_SECONDS).await, None);
+    first.put_eventually("k", "v").await;
+    eventually("history that has grown for two seconds", || async {
+        first.put_eventually("k", "v").await;
+        let oldest = number(second, status::HISTORY_SECONDS).await?;
+        (oldest - number(second, status::IDLE_SECONDS).await? >= 2).then_some(())
+    })
+    .await;
+    assert_eq!(number(second, status::COMPACT_KEY_SECONDS).await, None);
+
+    // As kube-apiserver does.
+    let revision = first.put("compact_rev_key", "1").await.unwrap() - 1;
+    let compact = |revision| pb::CompactionRequest {
+        revision,
+        physical: false,
+    };
+    first.kv().compact(compact(revision)).await.unwrap();
+    let requested = number(first, status::CLIENT_COMPACT_REVISION).await;
+    assert_eq!(requested, Some(revision));
+    let age = number(first, status::CLIENT_COMPACT_SECONDS).await;
+    assert!(age.is_some());
+    assert_eq!(number(second, status::CLIENT_COMPACT_SECONDS).await, None);
+    eventually("a key that ages", || async {
+        (number(second, status::COMPACT_KEY_SECONDS).await? >= 1).then_some(())
+    })
+    .await;
+    let compacted = number(second, status::COMPACT_REVISION).await;
+    assert_eq!(compacted, Some(revision));
+
+    // Once another compaction has passed the key, a member that starts does not take it for new.
+    let revision = first.put("k", "v").await.unwrap();
+    first.kv().compact(compact(revision)).await.unwrap();
+    eventually("the end of the history", || async {
+        (number(second, status::HISTORY_SECONDS).await.is_none()).then_some(())
+    })
+    .await;
+    assert!(number(second, status::COMPACT_KEY_SECONDS).await.is_some());
+    cluster.stop(1).await;
+    cluster.run(1, "existing");
+    cluster.ready().await;
+    let restarted = &cluster.members[1];
+    restarted.put_eventually("k", "v").await;
+    eventually("history", || number(restarted, status::HISTORY_SECONDS)).await;
+    assert_eq!(number(restarted, status::COMPACT_KEY_SECONDS).await, None);
+}
+
+#[tokio::test]
 async fn a_learner_is_live_but_not_ready_until_it_is_promoted() {
     let mut cluster = Cluster::start(1, &[]).await;
     let learner = cluster.add_member();

@@ -399,6 +399,51 @@ async fn writers_are_named_by_user_and_certificate_and_ranked_by_bytes() {
 }
 
 #[tokio::test]
+async fn a_maintenance_certificate_gets_usage_by_resource_and_no_names() {
+    let store = Secured::start(&[]).await;
+    let mut kv = store.server.kv().await;
+    let expected = [
+        ("/registry/configmaps/", "secret/secret secret.too/secret"),
+        ("/registry/example.com/widgets/", "secret/secret secret"),
+        ("/registry/services/specs/", "secret/secret"),
+        ("/registry/namespaces/", "secret"),
+        ("/tenant/pods/", "secret/secret"),
+        ("/tenant/namespaces/", "kube-system"),
+        // As written under `--etcd-prefix=/`.
+        ("/pods/", "secret/secret"),
+        ("", "secret"),
+    ];
+    for (rank, (prefix, names)) in expected.iter().enumerate() {
+        for name in names.split(' ') {
+            let value = vec![0; 10_000 - 1000 * rank];
+            kv.put(put(format!("{prefix}{name}"), value)).await.unwrap();
+        }
+    }
+    let request = v1::UsageRequest {
+        by_resource: true,
+        ..Default::default()
+    };
+    let rows = usage(&store.server, request).await.unwrap().prefixes;
+    let rows: Vec<_> = rows.iter().map(|it| (&it.prefix[..], it.keys)).collect();
+    let keys = |names: &str| names.split(' ').count() as u64;
+    assert_eq!(rows, expected.map(|it| (it.0.as_bytes(), keys(it.1))));
+
+    let operator = store.certificate("maintenance");
+    let ask = async |request| operator.call("ballast.v1.Insight/Usage", request).await;
+    let allowed = ask(json!({"by_resource": true})).await.unwrap();
+    let rows = allowed["prefixes"].as_array().unwrap();
+    assert_eq!(rows.len(), expected.len());
+    let (denied, invalid) = (Code::PermissionDenied, Code::InvalidArgument);
+    for (request, code) in [
+        (json!({"depth": 3}), denied),
+        (json!({"by_resource": true, "depth": 3}), invalid),
+        (json!({"by_resource": true, "prefix": "/pods/s"}), invalid),
+    ] {
+        assert_eq!(ask(request).await.unwrap_err().code(), code);
+    }
+}
+
+#[tokio::test]
 async fn reflection_describes_the_client_services_and_not_the_peer_protocol() {
     use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
     use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;

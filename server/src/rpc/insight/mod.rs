@@ -1,9 +1,10 @@
 //! Implements `ballast.v1.Insight`: usage by prefix, writers, changes, defragmentation status.
 //!
-//! Every method requires an administrator. `caller.rs` keeps maintenance certificates from those
-//! that reveal keys.
+//! Every method requires an administrator. `caller.rs` keeps maintenance certificates from
+//! `Changes`, and they get `Usage` only by resource.
 
 mod changes;
+mod resources;
 mod usage;
 
 use std::cmp::Reverse;
@@ -18,7 +19,7 @@ use ballast_storage::mvcc::DefragPhase;
 use tonic::{Request, Response, Status};
 
 use super::wire::require_leader;
-use crate::caller::Caller;
+use crate::caller::{Caller, Scope};
 use crate::clock;
 use crate::context::{Context, call};
 use crate::insight::Writer;
@@ -44,6 +45,12 @@ impl Insight for InsightService {
     ) -> Result<Response<v1::UsageResponse>, Status> {
         let (caller, request) = Caller::split(request)?;
         self.context.require_admin(&caller).await?;
+        if caller.scope != Scope::Full && !request.by_resource {
+            let refusal = Error::PermissionDenied.into();
+            return Err(self
+                .context
+                .deny(&caller, caller.method, refusal, String::new));
+        }
         usage::report(&self.context, &request)
             .await
             .map(Response::new)

@@ -8,7 +8,7 @@ use ballast_storage::mvcc::View;
 use ballast_storage::mvcc::usage::PREFIX_BYTES_MAX;
 use tonic::Status;
 
-use super::{at_most, known, measure, row_limit};
+use super::{at_most, known, measure, resources, row_limit};
 use crate::context::Context;
 use crate::insight::Grouping;
 use crate::insight::meter::Tally;
@@ -24,9 +24,18 @@ pub(super) async fn report(
     )?;
     let order: Order = known("order", request.order)?;
     let limit = row_limit(request.limit)?;
+    let depth = match request.depth {
+        depth if !request.by_resource => depth as usize,
+        // With a prefix, the total would tell whether a name exists.
+        0 if request.prefix.is_empty() => resources::DEPTH,
+        _ => {
+            let text = "ballast: by_resource excludes prefix and depth";
+            return Err(Status::invalid_argument(text));
+        }
+    };
     let grouping = Grouping {
         prefix: request.prefix.clone(),
-        depth: request.depth as usize,
+        depth,
     };
     let meters = &context.insight.prefixes;
     let (tally, window_seconds) =
@@ -34,7 +43,10 @@ pub(super) async fn report(
 
     let _permit = context.large_ranges.acquire().await?;
     let view = context.store.view();
-    let mut rows = tokio::task::block_in_place(|| rows(&view, &grouping, tally));
+    let mut rows = tokio::task::block_in_place(|| match rows(&view, &grouping, tally) {
+        rows if request.by_resource => resources::fold(&view, rows),
+        rows => rows,
+    });
     let sum = |field: fn(&PrefixUsage) -> u64| rows.iter().map(field).sum();
     let total = PrefixUsage {
         prefix: grouping.prefix,

@@ -187,10 +187,12 @@ impl KvService {
         caller: &Caller,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, Status> {
-        let physical = request.physical;
-        let action = format!("revision:{} physical:{physical}", request.revision);
+        let pb::CompactionRequest { revision, physical } = request;
+        let action = format!("revision:{revision} physical:{physical}");
         self.context.administer(caller, &action).await?;
         let (response, compaction) = self.context.propose(request).await?;
+        let compactions = &self.context.compactions;
+        compactions.note_request(revision, crate::clock::now());
         if physical {
             let (sender, done) = oneshot::channel();
             // The send fails only if the caller has gone away.

@@ -3,6 +3,7 @@
 use ballast_api::supervision::status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::clock;
 use crate::context::Context;
 use crate::raft::DiskFault;
 
@@ -23,6 +24,20 @@ pub(super) async fn status_metadata(context: &Context) -> MetadataMap {
     set(status::DATA_BYTES, &context.store.data_bytes().to_string());
     if let Some(bytes) = context.data_limit.bytes() {
         set(status::DATA_LIMIT_BYTES, &bytes.to_string());
+    }
+    let compact_revision = context.store.view().compact_revision().max(0);
+    set(status::COMPACT_REVISION, &compact_revision.to_string());
+    let ages = context.compactions.ages(clock::now());
+    if let Some((oldest, newest)) = ages.history {
+        set(status::HISTORY_SECONDS, &oldest.as_secs().to_string());
+        set(status::IDLE_SECONDS, &newest.as_secs().to_string());
+    }
+    if let Some(age) = ages.key {
+        set(status::COMPACT_KEY_SECONDS, &age.as_secs().to_string());
+    }
+    if let Some((revision, age)) = ages.requested {
+        set(status::CLIENT_COMPACT_REVISION, &revision.to_string());
+        set(status::CLIENT_COMPACT_SECONDS, &age.as_secs().to_string());
     }
     if let Some(tls) = &context.client_tls
         && let Some(digests) = tls.digests().await

@@ -69,6 +69,7 @@ fn request(row: &str) -> Value {
         "Watch/Watch" => json!({"create_request": {"key": "k"}}),
         "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" => json!({"ID": 1}),
         "Lease/LeaseTimeToLive keys" => json!({"ID": 1, "keys": true}),
+        "ballast.v1.Insight/Usage by_resource" => json!({"by_resource": true}),
         "ballast.v1.Insight/Writers" => json!({"window_ms": 1}),
         "ballast.v1.Archive/Follow" => json!({"format": 1}),
         "ballast.v1.Archive/Witness" => json!({"revision": 1}),
