@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::clock;
 
@@ -33,14 +34,56 @@ impl Output {
     pub(super) fn print(self, format: Option<Format>, out: &mut dyn Write) -> Result<()> {
         let text = match (format, self.text) {
             (None, Some(text)) => printable(&text),
-            (Some(Format::Json), _) => serde_json::to_string_pretty(&self.data)?,
-            (Some(Format::Yaml) | None, _) => serde_yaml_ng::to_string(&self.data)?,
+            (Some(Format::Json), _) => json(&self.data)?,
+            (Some(Format::Yaml) | None, _) => yaml(&self.data)?,
         };
         match writeln!(out, "{}", text.trim_end()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             written => Ok(written?),
         }
     }
+}
+
+/// serde_json escapes only the control characters below the blank.
+fn json(data: &Value) -> Result<String> {
+    let mut text = String::new();
+    for c in serde_json::to_string_pretty(data)?.chars() {
+        match c {
+            '\u{7f}'..='\u{9f}' => text += &format!("\\u{:04x}", u32::from(c)),
+            _ => text.push(c),
+        }
+    }
+    Ok(text)
+}
+
+/// YAML that kubectl reads back as `data`. It follows YAML 1.1, where a bare `yes` or `1_0` is no
+/// string. serde_yaml_ng cannot be told to quote a string, but does for a control character, so
+/// such a string gets a mark that is then taken out.
+pub(super) fn yaml(data: &Value) -> Result<String> {
+    let unique = hex::encode(&Sha256::digest(data.to_string())[..8]);
+    let text = serde_yaml_ng::to_string(&marked(data, &format!("\u{1}{unique}"))?)?;
+    Ok(text.replace(&format!("\\x01{unique}"), ""))
+}
+
+fn marked(data: &Value, mark: &str) -> Result<serde_yaml_ng::Value> {
+    let string = |text: &str| {
+        let is_word = ["y", "n", "yes", "no", "on", "off"].contains(&&*text.to_lowercase());
+        let is_number = text.contains('_') && text.replace('_', "").parse::<f64>().is_ok();
+        let needs_quotes = is_word || is_number || printable(text) != text;
+        format!("{}{text}", if needs_quotes { mark } else { "" }).into()
+    };
+    Ok(match data {
+        Value::String(text) => string(text),
+        Value::Array(items) => {
+            let items = items.iter().map(|item| marked(item, mark));
+            items.collect::<Result<Vec<_>>>()?.into()
+        }
+        Value::Object(map) => {
+            let entries = map.iter().map(|(k, v)| Ok((string(k), marked(v, mark)?)));
+            serde_yaml_ng::Value::Mapping(entries.collect::<Result<_>>()?)
+        }
+        scalar => serde_yaml_ng::to_value(scalar)?,
+    })
 }
 
 /// Prints progress or a warning, apart from the result.
