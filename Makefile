@@ -108,7 +108,7 @@ include packaging/packaging.mk
 # `make test` and `make test-all` check on the quick build, so that they compile no crate twice.
 CHECK_PROFILE = dev
 
-.PHONY: check lint test-cargo fix crds commands
+.PHONY: check lint test-cargo fix crds kube-fields commands
 check: lint ## format, lints, unit and integration tests: minutes
 	@$(MAKE) --no-print-directory test-cargo
 
@@ -129,6 +129,10 @@ fix: ## apply rustfmt's and clippy's automatic fixes
 
 crds: ## regenerate crds/, the chart's copy and their reference page from the Rust types
 	cargo run --locked --bin ballast-operator -- crds --write
+
+kube-fields: ## regenerate the plugin's table of Kubernetes' fields from their Go types
+	go run -C e2e/go/kubefields . table > operator/src/plugin/objects/fields.txt.new
+	mv operator/src/plugin/objects/fields.txt.new operator/src/plugin/objects/fields.txt
 
 commands: ## regenerate the reference page of the commands from their help
 	BALLAST_WRITE=1 cargo test --workspace --locked --test commands

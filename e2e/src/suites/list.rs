@@ -166,6 +166,7 @@ pub(super) const SUITES: &[Suite] = {
     suite(Second, "fault_clock", Wire, 240, Tests("fault/clock")),
     suite(Second, "wire_discovery", Wire, 240, Tests("wire/discovery")),
 
+    suite(Long, "kube_fields", Kube, 600, Tests("kube/fields")),
     suite(Long, "wire_pprof", Wire, 600, Tests("wire/pprof")),
     suite(Long, "clients", Wire, 1_800, Tests("wire/clients")),
     suite(Long, "archive_places", Wire, 1_800, Tests("wire/archive_places")),

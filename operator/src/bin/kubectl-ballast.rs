@@ -28,6 +28,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             .exec()
             .into());
     }
+    if Box::pin(cli.run_locally(&mut io::stdout())).await? {
+        return Ok(ExitCode::SUCCESS);
+    }
     let client = cli.connect().await?;
     cli.run(&client, Path::new("kubectl"), &mut io::stdout())
         .await

@@ -10,6 +10,7 @@ mod bucket;
 mod forward;
 mod live;
 mod members;
+pub mod objects;
 mod output;
 mod problems;
 mod proxy;
@@ -32,6 +33,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 
+use self::objects::{diff, history};
 use self::output::Format;
 pub use self::proxy::readable_no_proxy;
 use self::session::Session;
@@ -108,6 +110,10 @@ enum Command {
     Verify(verify::VerifyArgs),
     /// Create a new store from a backup, or from a point of an archive.
     Restore(Box<restore::RestoreArgs>),
+    /// List the versions of a Kubernetes object in a store, or print one of them.
+    History(Box<history::HistoryArgs>),
+    /// Show how a Kubernetes object in a store has changed.
+    Diff(Box<diff::DiffArgs>),
     /// Open a local shell, or run a command, in which etcdctl reaches the store.
     Shell(shell::ShellArgs),
     /// Print a store's objects and events for a bug report, redacted.
@@ -148,6 +154,22 @@ impl Cli {
             options.context.as_ref(),
         )?;
         Ok(Client::try_from(config)?)
+    }
+
+    /// Runs a command that needs no Kubernetes, and so no kubeconfig. False for any other.
+    pub async fn run_locally(&self, out: &mut dyn Write) -> Result<bool> {
+        let timeout = self.options.timeout;
+        let output = match &self.command {
+            Command::History(args) if let Some(source) = args.source.local(timeout) => {
+                history::history(&source, args).await?
+            }
+            Command::Diff(args) if let Some(source) = args.source.local(timeout) => {
+                diff::diff(&source, args).await?
+            }
+            _ => return Ok(false),
+        };
+        output.print(self.options.output, out)?;
+        Ok(true)
     }
 
     /// Runs the command and writes its result to `out`. Progress goes to stderr. The program
@@ -197,6 +219,13 @@ impl Cli {
             Command::Backups(args) => Box::pin(backups::backups(session, args)).await,
             Command::Verify(args) => Box::pin(verify::verify(session, args)).await,
             Command::Restore(args) => restore::restore(session, args).await,
+            Command::History(args) => {
+                Box::pin(async { history::history(&args.source.open(session).await?, args).await })
+                    .await
+            }
+            Command::Diff(args) => {
+                Box::pin(async { diff::diff(&args.source.open(session).await?, args).await }).await
+            }
             Command::Report { store, logs } => report::report(session, store, *logs).await,
             Command::Shell(args) => return shell::shell(session, args).await,
         };

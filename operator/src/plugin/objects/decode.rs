@@ -1,0 +1,172 @@
+//! Turns the protobuf of a built-in kind into the JSON that Kubernetes would write for it.
+//!
+//! `fields.txt` has the number, name and type of each field, and its first lines explain it. A
+//! field that it lacks is shown as `#number`.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use anyhow::{Context as _, Result, bail};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use serde_json::{Map, Value, json};
+
+use super::wire::{self, Field, Wire};
+
+const OBJECT_META: &str = "meta.v1.ObjectMeta";
+/// What all kinds have in common.
+const UNKNOWN_KIND: &str = "1:metadata:meta.v1.ObjectMeta:e";
+
+/// The rest of each line by its first word.
+static TABLE: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+    let lines = include_str!("fields.txt").lines();
+    lines
+        .filter(|line| !line.starts_with('#'))
+        .map(|line| line.split_once(' ').unwrap_or((line, "")))
+        .collect()
+});
+
+/// The whole object.
+pub(super) fn object(api_version: &str, kind: &str, raw: &[u8]) -> Result<Value> {
+    let known = TABLE.get(format!("{api_version}/{kind}").as_str());
+    let name = known.and_then(|line| line.strip_prefix('='));
+    let mut object = message(name.map_or(UNKNOWN_KIND, |name| TABLE[name]), raw)?;
+    object.insert("apiVersion".to_owned(), json!(api_version));
+    object.insert("kind".to_owned(), json!(kind));
+    Ok(Value::Object(object))
+}
+
+/// Only the metadata, which is the first field of every kind.
+pub(super) fn metadata(raw: &[u8]) -> Result<Value> {
+    let bytes = wire::bytes(&wire::fields(raw)?, 1);
+    Ok(Value::Object(message(TABLE[OBJECT_META], bytes)?))
+}
+
+fn message(schema: &str, bytes: &[u8]) -> Result<Map<String, Value>> {
+    let mut rest = wire::fields(bytes)?;
+    let mut object = Map::new();
+    for entry in schema.split_whitespace() {
+        let [number, name, of, omit] = entry.split(':').collect::<Vec<_>>()[..] else {
+            bail!("the table of fields has the bad entry {entry}");
+        };
+        let number: u64 = number.parse()?;
+        let found: Vec<_> = rest.extract_if(.., |f| f.number == number).collect();
+        match field(of, omit, &found).with_context(|| format!("in {name}"))? {
+            Some(Value::Object(inlined)) if name.is_empty() => object.extend(inlined),
+            Some(value) if !name.is_empty() => drop(object.insert(name.to_owned(), value)),
+            _ => {}
+        }
+    }
+    for Field { number, value, .. } in rest {
+        let values = object.entry(format!("#{number}")).or_insert(json!([]));
+        if let Value::Array(values) = values {
+            values.push(unknown(value));
+        }
+    }
+    Ok(object)
+}
+
+/// The value of a field from its occurrences. None if Go's JSON leaves it out.
+fn field(of: &str, omit: &str, found: &[Field<'_>]) -> Result<Option<Value>> {
+    let last = found.last().map(|field| field.value);
+    let (shape, item) = of.split_at(usize::from(of.starts_with(['*', '[', '{'])));
+    Ok(Some(match shape {
+        "" => {
+            let value = single(item, last)?;
+            let is_struct = !matches!(item, "string" | "int" | "bool" | "bytes");
+            let is_left_out = match omit {
+                "z" if is_struct => value == single(item, None)?,
+                "z" | "e" if !is_struct => {
+                    [json!(""), json!(0), json!(false), Value::Null].contains(&value)
+                }
+                _ => false,
+            };
+            return Ok((!is_left_out).then_some(value));
+        }
+        _ if found.is_empty() => return Ok(omit.is_empty().then_some(Value::Null)),
+        "*" => single(item, last)?,
+        "[" => {
+            let items = found.iter().map(|field| single(item, Some(field.value)));
+            items.collect::<Result<_>>()?
+        }
+        _ => {
+            let entries = found.iter().map(|entry| map_entry(item, entry.value));
+            Value::Object(entries.collect::<Result<_>>()?)
+        }
+    }))
+}
+
+fn map_entry(of: &str, entry: Wire<'_>) -> Result<(String, Value)> {
+    let Wire::Bytes(entry) = entry else {
+        bail!("a number stands in place of a map");
+    };
+    let fields = wire::fields(entry)?;
+    let value = fields.iter().rfind(|field| field.number == 2);
+    // Go reads an entry without its bytes as empty, not as nil.
+    let empty = (of == "bytes").then_some(Wire::Bytes(&[]));
+    let value = single(of, value.map(|field| field.value).or(empty))?;
+    Ok((text(wire::bytes(&fields, 1)), value))
+}
+
+/// One value, or the zero value of its type if it is absent.
+fn single(of: &str, value: Option<Wire<'_>>) -> Result<Value> {
+    let bytes = match (of, value) {
+        ("int", Some(Wire::Number(number))) => return Ok(json!(number as i64)),
+        ("bool", Some(Wire::Number(number))) => return Ok(json!(number != 0)),
+        ("int", None) => return Ok(json!(0)),
+        ("bool", None) => return Ok(json!(false)),
+        ("bytes", None) => return Ok(Value::Null),
+        ("int" | "bool", _) | (_, Some(Wire::Number(_))) => bail!("the value is no {of}"),
+        (_, Some(Wire::Bytes(bytes))) => bytes,
+        (_, None) => &[],
+    };
+    Ok(match of {
+        "string" => json!(text(bytes)),
+        "bytes" => json!(ByteString(bytes.to_vec())),
+        _ => match TABLE.get(of) {
+            Some(schema) => Value::Object(message(schema, bytes)?),
+            None => special(of, &wire::fields(bytes)?)?,
+        },
+    })
+}
+
+/// The messages that have a JSON form of their own.
+fn special(of: &str, fields: &[Field<'_>]) -> Result<Value> {
+    let (first, number) = (wire::bytes(fields, 1), |n| wire::integer(fields, n));
+    Ok(match of {
+        "Time" | "MicroTime" if fields.is_empty() => Value::Null,
+        "Time" => json!(Timestamp::from_second(number(1))?.to_string()),
+        "MicroTime" => {
+            let time = Timestamp::new(number(1), number(2) as i32)?;
+            json!(format!("{time:.6}"))
+        }
+        "Quantity" if first.is_empty() => json!("0"),
+        "Quantity" => json!(text(first)),
+        "IntOrString" if number(1) == 0 => json!(number(2)),
+        "IntOrString" => json!(text(wire::bytes(fields, 3))),
+        "RawExtension" | "FieldsV1" if first.is_empty() => Value::Null,
+        "RawExtension" | "FieldsV1" => {
+            serde_json::from_slice(first).unwrap_or_else(|_| unknown(Wire::Bytes(first)))
+        }
+        "Strings" => {
+            let items = fields.iter().map(|f| single("string", Some(f.value)));
+            items.collect::<Result<_>>()?
+        }
+        _ => bail!("the table of fields has the unknown type {of}"),
+    })
+}
+
+/// Without its type, a value is a number, a text, or bytes in base64.
+fn unknown(value: Wire<'_>) -> Value {
+    match value {
+        Wire::Number(number) => json!(number as i64),
+        Wire::Bytes(bytes) => match str::from_utf8(bytes) {
+            Ok(text) if !text.contains(char::is_control) => json!(text),
+            _ => json!({ "base64": ByteString(bytes.to_vec()) }),
+        },
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
