@@ -1,4 +1,4 @@
-//! Defines the operator's API: StoreCluster, StoreBackup, their conditions and their labels.
+//! Defines the operator's API: its three kinds of objects, their conditions and their labels.
 //!
 //! Types only: nothing here talks to a cluster. The CRDs in `crds/` and in the chart are generated
 //! from these types (`crdgen/`), and a test fails when they are stale.
@@ -13,6 +13,7 @@ mod restore_spec;
 mod store_backup;
 mod store_cluster;
 mod store_cluster_status;
+mod store_restore;
 mod tls_spec;
 
 pub use archive_status::{ArchiveGap, ArchiveProof, ArchiveStatus, RestoredPoint};
@@ -35,6 +36,10 @@ pub use store_cluster::{
 pub use store_cluster_status::{
     BucketCheck, CertificateStatus, Columns, LastBackup, LastDefragmentation, MemberStatus,
     Operation, RestoreStatus, StoreClusterStatus, StoreSizes, role,
+};
+pub use store_restore::{
+    DataSource, KEEP_OLD_VOLUMES_SECS, RestorePhase, RestoredData, StoreRestore, StoreRestoreSpec,
+    StoreRestoreStatus, SurveyStatus, SurvivorSource, VolumeSource,
 };
 pub use tls_spec::{ClientSpec, IssuerRef, Plaintext, TlsMode, TlsSecrets, TlsSpec, Trust};
 

@@ -149,7 +149,7 @@ impl ArchiveSource {
     }
 }
 
-fn default_bump() -> i64 {
+pub(super) fn default_bump() -> i64 {
     1_000_000_000
 }
 
