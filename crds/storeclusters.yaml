@@ -2861,6 +2861,10 @@ spec:
                 items:
                   type: string
                 type: array
+              epoch:
+                description: Number of restores in place that the store has had.
+                format: int32
+                type: integer
               image:
                 description: Image the leader runs.
                 type: string
@@ -3028,6 +3032,11 @@ spec:
                 description: Number of voting members that are ready.
                 format: int32
                 type: integer
+              replacedClusterIDs:
+                description: The store's cluster IDs before its last restores in place, newest first.
+                items:
+                  type: string
+                type: array
               replicas:
                 description: Number of members that have a pod.
                 format: int32

@@ -25,6 +25,15 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     conditions.any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
+/// Whether Kubernetes has ended the pod, as by an eviction, a preemption or a node's shutdown.
+pub(crate) fn is_disrupted(pod: &Pod) -> bool {
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|s| s.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == "DisruptionTarget" && c.status == "True")
+}
+
 /// When the pod last became ready or not ready.
 pub(crate) fn ready_transition(pod: &Pod) -> Option<i64> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
@@ -141,7 +150,7 @@ fn container_failure(status: &ContainerStatus) -> Option<String> {
 }
 
 /// The termination message is often the end of a JSON log, of which only the last line matters.
-fn crash_message(exit: &ContainerStateTerminated) -> String {
+pub(crate) fn crash_message(exit: &ContainerStateTerminated) -> String {
     if exit.reason.as_deref() == Some("OOMKilled") {
         return "OOMKilled: raise the memory limit".to_owned();
     }

@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::desired::Settings;
 use crate::cluster::memory::Memory;
-use crate::controller::{Context, Events, Metrics, error_policy, reconcile};
+use crate::controller::{Context, Events, Metrics, Reconcile, error_policy, reconcile};
 use crate::crd::labels::CLUSTER_LABEL;
-use crate::crd::{StoreBackup, StoreCluster};
+use crate::crd::{StoreBackup, StoreCluster, StoreRestore};
 use crate::leader::Candidate;
 use crate::objects::Kind;
 use crate::store::GrpcStoreClient;
@@ -183,7 +183,11 @@ async fn run_controllers(ctx: &Arc<Context>, args: &RunArgs, stop: &Cancellation
     let client = &ctx.client;
     let all = args.namespaces.scopes().into_iter().map(|namespace| {
         let scope = Scope { client, namespace };
-        future::join(clusters(&scope, ctx, stop), backups(&scope, ctx, stop))
+        future::join3(
+            clusters(&scope, ctx, stop),
+            others::<StoreBackup>(&scope, ctx, stop),
+            others::<StoreRestore>(&scope, ctx, stop),
+        )
     });
     future::join_all(all).await;
     tracing::info!("controllers stopped");
@@ -236,10 +240,15 @@ fn clusters(
         stores.retain(|store| matches!((&backup.0, &store.0), (Ok(b), Ok(s)) if concerns(b, s)));
         stores.into_iter().map(|store| ObjectRef::from_obj(&*store))
     };
+    let of_restore = |restore: DeserializeGuard<StoreRestore>| {
+        let restore = restore.0.ok()?;
+        Some(ObjectRef::new(&restore.spec.cluster_ref.name).within(&restore.namespace()?))
+    };
     controller
         .owns(scope.api::<Service>(), labelled())
         .watches(scope.api(), labelled(), of_volume)
         .watches(scope.api(), watcher::Config::default(), of_backup)
+        .watches(scope.api(), watcher::Config::default(), of_restore)
         .run(reconcile, error_policy, ctx.clone())
         .for_each(move |result| {
             // Every pass requeues, so a store deleted without its finalizer is noticed here.
@@ -258,14 +267,15 @@ fn concerns(backup: &StoreBackup, store: &StoreCluster) -> bool {
             || cluster::observe::awaited_backup(store) == backup.metadata.name.as_deref())
 }
 
-fn backups(
+/// The controller of a kind that needs to watch only itself and its pods.
+fn others<K: Reconcile + Send + Sync + 'static>(
     scope: &Scope<'_>,
     ctx: &Arc<Context>,
     stop: &CancellationToken,
-) -> impl Future<Output = ()> + use<> {
+) -> impl Future<Output = ()> + use<K> {
     let ctx = ctx.clone();
     scope
-        .controller::<StoreBackup>(stop)
+        .controller::<K>(stop)
         .run(reconcile, error_policy, ctx.clone())
         .for_each(move |result| {
             record_result(&ctx, result);

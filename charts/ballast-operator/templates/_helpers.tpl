@@ -84,14 +84,14 @@ affinity:
 {{/* The operator's permissions in a watched namespace, one rule per purpose. */}}
 {{- define "ballast-operator.rules" -}}
 - apiGroups: ["ballast.dev"]
-  resources: ["storeclusters", "storebackups"]
+  resources: ["storeclusters", "storebackups", "storerestores"]
   verbs: ["get", "list", "watch"]
 # For finalizers and labels.
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storebackups"]
   verbs: ["patch"]
 - apiGroups: ["ballast.dev"]
-  resources: ["storeclusters/status", "storebackups/status"]
+  resources: ["storeclusters/status", "storebackups/status", "storerestores/status"]
   verbs: ["patch"]
 # Scheduled backups and their retention.
 - apiGroups: ["ballast.dev"]

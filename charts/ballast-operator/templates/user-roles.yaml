@@ -10,7 +10,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
 - apiGroups: ["ballast.dev"]
-  resources: ["storeclusters", "storeclusters/scale", "storeclusters/status", "storebackups", "storebackups/status"]
+  resources: ["storeclusters", "storeclusters/scale", "storeclusters/status", "storebackups", "storebackups/status", "storerestores", "storerestores/status"]
   verbs: ["get", "list", "watch"]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -24,5 +24,18 @@ metadata:
 rules:
 - apiGroups: ["ballast.dev"]
   resources: ["storeclusters", "storeclusters/scale", "storebackups"]
+  verbs: ["create", "update", "patch", "delete", "deletecollection"]
+---
+# A restore in place discards writes and brings old passwords back, so `edit` does not give it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ .Release.Namespace }}-{{ include "ballast-operator.name" . }}-admin
+  labels:
+    {{- include "ballast-operator.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+rules:
+- apiGroups: ["ballast.dev"]
+  resources: ["storerestores"]
   verbs: ["create", "update", "patch", "delete", "deletecollection"]
 {{- end }}

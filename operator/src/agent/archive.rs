@@ -1,4 +1,4 @@
-//! Restores a point of an archive into the data directory of a new store, at most once.
+//! Restores a point of an archive, or a stopped member's data, into a new directory, at most once.
 //!
 //! Promises: with `--if-exists` the store starts empty only if the bucket was read and holds
 //! nothing. Any doubt is an error that names the candidates; no older point is taken instead.
@@ -63,6 +63,15 @@ pub struct ArchiveArgs {
     at: Point,
     #[arg(long)]
     timeline: Option<String>,
+    /// `--from` is the data directory of a stopped member, on this claim.
+    #[arg(long, conflicts_with_all = ["timeline", "if_exists"])]
+    claim: Option<String>,
+    /// Restore this archive instead, if it is newer than that member's log.
+    #[arg(long, requires = "claim")]
+    or_archive: Option<String>,
+    /// A revision that clients have seen.
+    #[arg(long)]
+    above: Option<String>,
     /// Succeed if there is nothing to restore, or if the directory already holds a store.
     #[arg(long, conflicts_with = "timeline")]
     if_exists: bool,
@@ -90,9 +99,7 @@ pub(super) fn run(args: &ArchiveArgs) -> Result<(), AgentError> {
     let data_dir = &args.data_dir;
     let empty = fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_none());
     let report = if empty || !data_dir.exists() {
-        let listing = args.settled_listing()?;
-        let chosen = args.choose(&listing).map_err(AgentError::Snapshot)?;
-        json!(chosen.map(|archive| args.restore(archive)).transpose()?).to_string()
+        json!(args.choose_and_restore()?).to_string()
     } else if fs::read_to_string(data_dir.join(MARK_FILE)).is_ok_and(|mark| mark == args.mark) {
         let recorded = data_dir.join(POINT_FILE);
         fs::read_to_string(&recorded).map_err(io_error("read", &recorded))?
@@ -105,6 +112,15 @@ pub(super) fn run(args: &ArchiveArgs) -> Result<(), AgentError> {
 }
 
 impl ArchiveArgs {
+    fn choose_and_restore(&self) -> Result<Option<RestoredPoint>, AgentError> {
+        if self.claim.is_some() {
+            return self.restore(&self.from).map(Some);
+        }
+        let listing = self.settled_listing()?;
+        let chosen = self.choose(&listing).map_err(AgentError::Snapshot)?;
+        chosen.map(|archive| self.restore(&archive.uri)).transpose()
+    }
+
     /// Lists until waiting can no longer change the choice. The archiver of a store that has just
     /// died looks alive for a while, and a recent time may not have been uploaded yet.
     fn settled_listing(&self) -> Result<Listing, AgentError> {
@@ -162,23 +178,30 @@ impl ArchiveArgs {
     }
 
     /// The directory gets its final name only when it is complete and has its mark.
-    fn restore(&self, archive: &Summary) -> Result<RestoredPoint, AgentError> {
+    fn restore(&self, from: &str) -> Result<RestoredPoint, AgentError> {
         let (data_dir, part) = (&self.data_dir, part_path(&self.data_dir));
         if part.exists() {
             fs::remove_dir_all(&part).map_err(io_error("remove", &part))?;
         }
         let (to, at) = (part.display().to_string(), self.at.to_string());
-        let mut command = vec!["restore", "--from", &archive.uri, "--at", &at];
+        let mut command = vec!["restore", "--from", from, "--at", &at];
         command.extend(["--data-dir", &to]);
         command.extend(self.timeline.iter().flat_map(|name| ["--timeline", name]));
+        command.extend(self.or_archive.iter().flat_map(|url| ["--or-archive", url]));
+        command.extend(self.above.iter().flat_map(|revision| ["--above", revision]));
         command.extend(self.identity.iter().flat_map(|file| ["--identity", file]));
         command.extend(self.flags.iter().map(String::as_str));
         let mut restored: Restored = self.ballast(&command)?;
         if restored.users > 0 {
             restored.warnings.push(USERS_WARNING.to_owned());
         }
+        // Only an archive has timelines.
+        let uri = match &self.claim {
+            Some(claim) if restored.timeline.is_empty() => format!("pvc://{claim}"),
+            _ => self.or_archive.as_deref().unwrap_or(from).to_owned(),
+        };
         let point = RestoredPoint {
-            uri: archive.uri.clone(),
+            uri,
             timeline: restored.timeline,
             cluster_id: restored.cluster_id,
             time: clock::at(restored.time.as_second()),

@@ -13,6 +13,7 @@ mod object;
 mod restore;
 mod snapshot;
 mod source;
+mod survey;
 mod unpack;
 mod verify;
 mod zip;
@@ -30,10 +31,12 @@ use clap::Subcommand;
 pub use floor::revision_floor;
 pub use object::{ObjectArgs, secrets_mount};
 use sha2::{Digest, Sha256};
+pub use survey::Inspection;
 
 use self::archive::ArchiveArgs;
 use self::backup::{BackupArgs, FindArgs};
 use self::restore::RestoreArgs;
+use self::survey::SurveyArgs;
 use self::verify::VerifyArgs;
 
 /// Exit status of a restore that found other data on the volume.
@@ -65,8 +68,10 @@ pub enum AgentCommand {
     Find(FindArgs),
     /// Restore a snapshot into a data directory, unless that is already done.
     Restore(RestoreArgs),
-    /// Restore a point of an archive into a data directory, unless that is already done.
+    /// Restore a point of an archive, or a stopped member's data, unless that is already done.
     Archive(ArchiveArgs),
+    /// Check a data directory, and report the findings in the termination message.
+    Survey(SurveyArgs),
     /// Prove a snapshot by restoring it, and report the outcome in the termination message.
     Verify(VerifyArgs),
     /// Remove a snapshot and the temporary files of interrupted attempts.
@@ -126,6 +131,8 @@ pub enum AgentError {
     /// The backup itself is at fault.
     #[error("{0}")]
     Damaged(String),
+    #[error("the store's release cannot do this: raise spec.version beyond 0.2 first")]
+    OldRelease,
     #[error("cannot encrypt the backup: {0}")]
     Key(String),
     #[error(
@@ -190,6 +197,7 @@ fn execute(command: AgentCommand) -> Result<(), AgentError> {
         AgentCommand::Find(args) => backup::find(&args),
         AgentCommand::Restore(args) => restore::run(&args),
         AgentCommand::Archive(args) => archive::run(&args),
+        AgentCommand::Survey(args) => survey::run(&args),
         AgentCommand::Verify(args) => verify::run(&args),
         AgentCommand::Remove { file, object } => match object.open()? {
             Some(object) => object.delete(),

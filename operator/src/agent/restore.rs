@@ -36,6 +36,9 @@ pub struct RestoreArgs {
     /// Write the snapshot's revision to this file.
     #[arg(long, requires = "mark")]
     report: Option<PathBuf>,
+    /// A revision that clients have seen.
+    #[arg(long, default_value_t = 0)]
+    above: i64,
     /// Flags of `snapshot restore`. `--bump-revision=N` is changed so that the store starts at a
     /// revision that follows the clock.
     #[arg(last = true)]
@@ -98,16 +101,17 @@ fn fill(
     let mut flags = args.flags.clone();
     for flag in &mut flags {
         if let Some(requested) = flag.strip_prefix(BUMP_FLAG).and_then(|n| n.parse().ok()) {
-            if revision >= floor {
+            let seen = revision.max(args.above);
+            if seen >= floor {
                 tracing::warn!(
-                    revision,
+                    revision = seen,
                     floor,
                     "the snapshot's revision is ahead of the clock"
                 );
             }
             *flag = format!(
                 "{BUMP_FLAG}{}",
-                added.insert(bump(revision, floor, requested))
+                added.insert(seen - revision + bump(seen, floor, requested))
             );
         }
     }

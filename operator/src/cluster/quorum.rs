@@ -13,6 +13,11 @@ fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
+/// Whether `count` of these voters can decide, so that the others cannot.
+pub fn is_majority(count: usize, voters: usize) -> bool {
+    count >= majority(voters)
+}
+
 /// Whether a voter may be stopped. All others must be serving: with five voters the majority alone
 /// would allow two at once. A single voter can only be stopped by interrupting the store.
 pub fn may_stop(view: &View, group: &Group, slot: &Slot) -> Result<(), Wait> {

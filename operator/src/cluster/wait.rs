@@ -40,12 +40,13 @@ macro_rules! reasons {
 }
 
 reasons! {
-    Soon: LearnerCatchingUp, Soaking, LoadingCertificates;
+    Soon: LearnerCatchingUp, Soaking, LoadingCertificates, StoreClosed;
     Eventually: ObjectTerminating, RestoreSourceNotReady, Restoring, PodStarting, StoreUnreachable,
         VolumeResizing, CheckingUpdate, WaitingForBackup, WaitingForMembers,
-        WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority;
+        WaitingForDefragmentation, WaitingForCertificate, RotatingAuthority, RestoringInPlace;
     WithSpec: Paused, Hibernated, Fenced;
-    ByIntervention: InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
+    ByIntervention: RestoreNeedsDecision,
+        InvalidSpec, NameTaken, VolumeLost, VolumeTerminating, VolumeNotEmpty,
         PodFailing, UpdateCheckFailed, RollStopped, WrongCluster, Corrupt, QuorumLost, MemberDown,
         MemberLost, UnknownMember, CertificateInvalid, CertificateExpiring, AuthorityLost,
         ReplicasNotSupported, LowDiskSpace;

@@ -1,4 +1,4 @@
-//! The two controllers: one pass over a StoreCluster, and one over a StoreBackup.
+//! The controllers: one pass over a StoreCluster, a StoreBackup or a StoreRestore.
 //!
 //! Each pass is timed and counted here, and a failed pass is retried with backoff. Not here: the
 //! stages of a pass, which are in `crate::cluster` and `crate::backup`.
@@ -8,6 +8,7 @@ mod cluster;
 mod context;
 mod events;
 mod metrics;
+mod restore;
 
 use std::sync::Arc;
 

@@ -29,7 +29,7 @@ pub const CERTIFICATE_WARNING: &str = "CertificateWarning";
 pub const RECONCILING: &str = "Reconciling";
 /// Degraded under the name that Flux and kstatus read. Present only while true.
 pub const STALLED: &str = "Stalled";
-/// The only condition of a StoreBackup.
+/// The only condition of a StoreBackup, and of a StoreRestore.
 pub const SUCCEEDED: &str = "Succeeded";
 
 /// Reasons of the conditions of a StoreCluster.

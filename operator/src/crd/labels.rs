@@ -80,6 +80,17 @@ pub const RESTORED_FOR_ANNOTATION: &str = "ballast.dev/restored-for";
 pub const RESTORED_REVISION_ANNOTATION: &str = "ballast.dev/restored-revision";
 /// On a claim: the archive's point that was restored onto it, as JSON; `null` if there was none.
 pub const RESTORED_POINT_ANNOTATION: &str = "ballast.dev/restored-point";
+/// On a claim: the number of restores in place before its member. The highest one is the store's.
+pub const EPOCH_ANNOTATION: &str = "ballast.dev/epoch";
+/// On a claim or a helper pod: the UID of the StoreRestore that created it.
+pub const STAGED_FOR_ANNOTATION: &str = "ballast.dev/staged-for";
+/// On a claim that was staged while the store was closed: since when it had been closed.
+pub const STAGED_AFTER_ANNOTATION: &str = "ballast.dev/staged-after";
+/// On the claim that a restore in place switched to: the value for `REPLACED_ANNOTATION`.
+pub const OLD_VOLUMES_ANNOTATION: &str = "ballast.dev/old-volumes";
+/// On a claim that a restore in place replaced: `<time>/<revision>`. It is kept until that time,
+/// and until the store has a backup of that revision. Without the annotation it is kept for good.
+pub const REPLACED_ANNOTATION: &str = "ballast.dev/replaced";
 
 // Annotations of Secrets. A holder is a member, a client, the operator or the backup pods.
 

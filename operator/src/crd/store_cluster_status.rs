@@ -52,6 +52,19 @@ pub struct StoreClusterStatus {
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
 
+    /// Number of restores in place that the store has had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<i32>")]
+    pub epoch: Option<u32>,
+
+    /// The store's cluster IDs before its last restores in place, newest first.
+    #[serde(
+        default,
+        rename = "replacedClusterIDs",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub replaced_cluster_ids: Vec<String>,
+
     /// The leader's ID, hexadecimal.
     #[serde(default, rename = "memberID", skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,

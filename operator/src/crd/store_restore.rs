@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup_spec::exactly_one;
+use super::conditions::{self, ConditionState, SUCCEEDED, Status};
 use super::restore_spec::default_bump;
 use super::{
     ArchiveSource, AzureTarget, BackupRef, ClusterRef, GcsTarget, RestoreSpec, S3Target, SecretRef,
@@ -43,7 +44,7 @@ const IMMUTABLE_RULE: &str = "self.clusterRef == oldSelf.clusterRef && \
     derive = "PartialEq",
     cel,
     doc = "Replaces the data of a StoreCluster, which keeps its name, its Secrets and its endpoints. Deleting the object before the switch aborts the restore.",
-    validation = Rule::new(ABORT_RULE).message("the store has switched to the restored data, so spec.abort comes too late; to go back, restore from one of status.oldVolumes"),
+    validation = Rule::new(ABORT_RULE).message("spec.abort must be set before the store switches, and comes too late; to go back, restore from one of status.oldVolumes"),
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterRef.name"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
     printcolumn(name = "Revision", type_ = "integer", json_path = ".status.restored.revision"),
@@ -51,7 +52,7 @@ const IMMUTABLE_RULE: &str = "self.clusterRef == oldSelf.clusterRef && \
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message", priority = 1)
 )]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new(IMMUTABLE_RULE).message("only abort and stoppedMembers may change after creation"))]
+#[x_kube(validation = Rule::new(IMMUTABLE_RULE).message("must not change after creation, except for abort and stoppedMembers"))]
 pub struct StoreRestoreSpec {
     /// The StoreCluster whose data is replaced, in the same namespace.
     pub cluster_ref: ClusterRef,
@@ -91,7 +92,7 @@ pub struct StoreRestoreSpec {
 #[x_kube(
     validation = exactly_one(&["archive", "backupRef", "s3", "gcs", "azure", "survivor", "volume"]),
     validation = Rule::new("has(self.key) == (has(self.s3) || has(self.gcs) || has(self.azure))").message("a bucket (s3, gcs or azure) and key must be set together"),
-    validation = Rule::new("!has(self.archive) || !has(self.archive.ifExists)").message("archive.ifExists is only for a new store")
+    validation = Rule::new("!has(self.archive) || !has(self.archive.ifExists)").message("must not set archive.ifExists, which is for a new store")
 )]
 pub struct DataSource {
     /// A point of an archive. Defaults to the newest point under the store's name.
@@ -288,5 +289,31 @@ impl StoreRestore {
 
     pub fn is_finished(&self) -> bool {
         self.phase().is_some_and(RestorePhase::is_final)
+    }
+}
+
+// Kubernetes' `Condition` lacks `Eq`, although it holds no float.
+impl Eq for StoreRestoreStatus {}
+
+impl StoreRestoreStatus {
+    /// Sets the phase, and all that follows from it.
+    pub fn enter(
+        &mut self,
+        phase: RestorePhase,
+        message: impl Into<String>,
+        restore: &StoreRestore,
+        now: &Time,
+    ) {
+        let (message, generation) = (message.into(), restore.metadata.generation);
+        let succeeded = match phase {
+            RestorePhase::Done => Status::True,
+            _ if phase.is_final() => Status::False,
+            _ => Status::Unknown,
+        };
+        let state = ConditionState::new(succeeded, &format!("{phase:?}"), &message);
+        conditions::set(&mut self.conditions, SUCCEEDED, state, generation, now);
+        (self.phase, self.message) = (Some(phase), Some(message));
+        self.observed_generation = generation;
+        self.unreachable_members.clear();
     }
 }

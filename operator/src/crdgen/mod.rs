@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub use self::page::page;
 use crate::crd::labels::RELEASE_ANNOTATION;
-use crate::crd::{StoreBackup, StoreCluster};
+use crate::crd::{StoreBackup, StoreCluster, StoreRestore};
 
 /// The directories with the generated files, relative to the repository root.
 pub const FOLDERS: [&str; 2] = ["crds", "charts/ballast-operator/crds"];
@@ -59,7 +59,11 @@ pub fn definitions() -> Vec<Value> {
     // Flux and `helm --wait` take an object without a status for ready.
     let schema = &mut cluster["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     schema["properties"]["status"]["default"] = json!({ "observedGeneration": -1 });
-    vec![cluster, definition(&StoreBackup::crd())]
+    vec![
+        cluster,
+        definition(&StoreBackup::crd()),
+        definition(&StoreRestore::crd()),
+    ]
 }
 
 fn definition(crd: &CustomResourceDefinition) -> Value {

@@ -11,7 +11,7 @@ use super::{POD_FIELDS, definitions};
 const INTRODUCTION: &str = "\
 # StoreCluster and StoreBackup fields
 
-Every field of both kinds, under its full path. `make crds` generates this page from the types in
+Every field of each kind, under its full path. `make crds` generates this page from the types in
 `operator/src/crd`; `kubectl explain stc.spec` shows the same descriptions. For tasks and examples,
 see [Stores](../kubernetes/stores.md) and [Backups](../kubernetes/backups.md); for conditions,
 labels and annotations, see [Operator](operator.md).

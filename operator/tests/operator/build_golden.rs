@@ -16,6 +16,7 @@ use ballast_operator::cluster::build::inputs::PodInputs;
 use ballast_operator::cluster::build::pod;
 use ballast_operator::cluster::build::pod::Start;
 use ballast_operator::cluster::build::service::{Routes, build_client_service, build_peer_service};
+use ballast_operator::cluster::build::takeover::{Fill, FillSource, build_fill_pod};
 use ballast_operator::cluster::build::volume::{build_backup_volume, build_data_volume};
 use ballast_operator::cluster::desired::Desired;
 use ballast_operator::cluster::desired::names::Ordinal;
@@ -246,4 +247,18 @@ fn archive_pods_match_the_golden_files() {
     };
     let pod = build_archive_restore_pod(&view, "data-sample-0", &restore);
     golden("pod-restore-archive.yaml", &pod);
+}
+
+#[test]
+fn the_pod_that_fills_a_staged_claim_matches_the_golden_file() {
+    let fill = Fill {
+        restore: "restore-uid".to_owned(),
+        claim: "data2-sample-0".to_owned(),
+        source: FillSource::Volume {
+            claim: "data-sample-1".to_owned(),
+            or_archive: false,
+        },
+        identity: None,
+    };
+    golden("pod-fill.yaml", &build_fill_pod(&healthy(&placed()), &fill));
 }

@@ -10,6 +10,7 @@ mod cel;
 mod certificates;
 mod edits;
 mod generated;
+mod in_place;
 mod labels;
 mod leader;
 mod members;

@@ -37,7 +37,7 @@ pub(crate) enum Fault {
     RequestReplace,
 }
 
-const FAULTS: &[Fault] = &[
+pub(crate) const FAULTS: &[Fault] = &[
     Fault::Crash,
     Fault::DeletePod,
     Fault::EndPod,
@@ -84,7 +84,7 @@ impl World {
     }
 
     /// Hits the newest claim of an ordinal, or the pod that uses it. Without one, nothing happens.
-    fn hit(&mut self, ordinal: Ordinal, fault: Fault) {
+    pub(crate) fn hit(&mut self, ordinal: Ordinal, fault: Fault) {
         let Some(index) = self
             .claims
             .iter()
@@ -350,7 +350,7 @@ impl World {
             && kept.all(|claim| claim.facts.marks.cluster_id.is_none())
     }
 
-    fn random_edit(&mut self, ordinal: Ordinal) -> Value {
+    pub(crate) fn random_edit(&mut self, ordinal: Ordinal) -> Value {
         match self.rng.random_range(0..26) {
             0..7 => json!({ "replicas": self.pick(&[0, 1, 1, 2, 3, 3, 3, 4, 5]) }),
             7 => json!({ "replicas": self.rng.random_range(0..=9) }),

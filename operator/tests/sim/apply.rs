@@ -144,6 +144,7 @@ impl World {
                 self.create_backup(build_survivor_backup(desired, name, *ordinal));
             }
             Step::DeleteBackup { name } => self.backups.retain(|backup| backup.name_any() != *name),
+            Step::Takeover(step) => self.take_over(view, step)?,
             other => panic!("the model has no counterpart of {other:?}"),
         }
         Ok(())
@@ -162,7 +163,12 @@ impl World {
         Ok(())
     }
 
-    fn create_claim(&mut self, view: &View, ordinal: Ordinal, marks: &VolumeMarks) -> Applied {
+    pub(crate) fn create_claim(
+        &mut self,
+        view: &View,
+        ordinal: Ordinal,
+        marks: &VolumeMarks,
+    ) -> Applied {
         let (desired, name) = (&view.desired, view.next_volume_name(ordinal));
         if self.claim_index(&name).is_some() {
             return Err("already exists");

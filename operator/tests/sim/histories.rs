@@ -18,6 +18,7 @@ use serde_json::json;
 
 use crate::model::World;
 use crate::model::restore::bootstrap;
+use crate::takeover;
 
 const HISTORIES: u64 = 10_000;
 /// A thread stops after this many failed histories. The shortest of each kind is printed.
@@ -108,7 +109,9 @@ static STARTS: LazyLock<Vec<World>> = LazyLock::new(|| {
     all
 });
 
-fn history(seed: u64, traced: bool) -> World {
+type Play = fn(&mut World);
+
+fn history(play: Play, seed: u64, traced: bool) -> World {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut world = STARTS.choose(&mut rng).unwrap().clone();
     world.operator.failure_percent = *[0, 5, 20].choose(&mut rng).unwrap();
@@ -156,6 +159,7 @@ fn kind(step: &Step) -> String {
         Step::DeletePod(_, cause) => format!("DeletePod {cause:?}"),
         Step::Defragment(_, cause) => format!("Defragment {cause:?}"),
         Step::RemoveMember(_, why) => (*why).to_owned(),
+        Step::Takeover(step) => takeover::kind(step),
         _ => step.name().to_owned(),
     }
 }
@@ -168,13 +172,16 @@ struct Totals {
 }
 
 impl Totals {
-    fn of(seeds: impl Iterator<Item = u64>) -> Self {
+    fn of(play: Play, seeds: impl Iterator<Item = u64>) -> Self {
         let mut totals = Self::default();
         for seed in seeds {
-            let world = history(seed, false);
+            let world = history(play, seed, false);
             let passes = world.operator.passes;
             for (_, step) in &world.steps {
                 totals.count(kind(step), 1);
+            }
+            for event in &world.takeover.events {
+                totals.count((*event).to_owned(), 1);
             }
             totals.count("passes".into(), passes);
             totals.count(
@@ -210,8 +217,17 @@ fn variable(name: &str) -> Option<u64> {
 
 #[test]
 fn random_histories_keep_the_invariants_and_converge() {
+    run_histories(play, KINDS);
+}
+
+#[test]
+fn random_restores_in_place_keep_the_invariants_and_converge() {
+    run_histories(takeover::play, takeover::KINDS);
+}
+
+fn run_histories(play: Play, kinds: &[&str]) {
     if let Some(seed) = variable("BALLAST_SIM_SEED") {
-        let world = history(seed, true);
+        let world = history(play, seed, true);
         println!("{}", world.report());
         assert_eq!(world.violation, None);
         return;
@@ -219,7 +235,7 @@ fn random_histories_keep_the_invariants_and_converge() {
     let histories = variable("BALLAST_HISTORIES").unwrap_or(HISTORIES);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let workers: Vec<_> = (0..threads as u64)
-        .map(|first| thread::spawn(move || Totals::of((first..histories).step_by(threads))))
+        .map(|first| thread::spawn(move || Totals::of(play, (first..histories).step_by(threads))))
         .collect();
     let results = workers.into_iter().map(|worker| worker.join().unwrap());
     let Totals {
@@ -233,14 +249,14 @@ fn random_histories_keep_the_invariants_and_converge() {
         println!(
             "== {}: seeds {seeds:?}\n{}",
             alike[0].0,
-            history(seeds[0], true).report()
+            history(play, seeds[0], true).report()
         );
     }
     if let Some((why, _, seed)) = failures.iter().min_by_key(|(.., seed)| *seed) {
         panic!("history {seed}: {why}; repeat it with BALLAST_SIM_SEED={seed}");
     }
     if histories >= HISTORIES {
-        let missed: Vec<_> = KINDS
+        let missed: Vec<_> = kinds
             .iter()
             .filter(|kind| !counts.contains_key(**kind))
             .collect();
@@ -255,6 +271,9 @@ fn random_histories_keep_the_invariants_and_converge() {
 #[test]
 fn a_seed_gives_the_same_steps_with_and_without_a_trace() {
     for seed in 0..10 {
-        assert_eq!(history(seed, true).steps, history(seed, false).steps);
+        assert_eq!(
+            history(play, seed, true).steps,
+            history(play, seed, false).steps
+        );
     }
 }

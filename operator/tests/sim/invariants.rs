@@ -12,14 +12,14 @@ use crate::model::World;
 use crate::model::group::{DATA_BYTES, Peer, Process, accepts};
 use crate::model::kubelet::{Claim, Defect, Pod};
 
-type Verdict = Result<(), &'static str>;
+pub(crate) type Verdict = Result<(), &'static str>;
 
-fn ensure(holds: bool, violation: &'static str) -> Verdict {
+pub(crate) fn ensure(holds: bool, violation: &'static str) -> Verdict {
     if holds { Ok(()) } else { Err(violation) }
 }
 
 impl World {
-    fn record(&mut self, verdict: Verdict) {
+    pub(crate) fn record(&mut self, verdict: Verdict) {
         self.violation = self.violation.or(verdict.err());
     }
 
@@ -61,6 +61,7 @@ impl World {
     /// the step's arguments.
     pub(crate) fn check_step(&self, view: &View, step: &Step) -> Verdict {
         ensure(!self.desired.paused, "a paused store is changed")?;
+        self.check_takeover_step(view, step)?;
         let claim = |name: &str| &self.claims[self.claim_index(name).unwrap()];
         match step {
             Step::DeletePod(n, cause) => self.check_stop(*n, *cause),
@@ -354,10 +355,19 @@ impl World {
             .claims
             .iter()
             .filter(|claim| !(retains && claim.facts.retired))
+            // An old claim that got no time from a restore in place is kept for good.
+            .filter(|it| {
+                it.facts.marks.epoch == self.raft.epoch
+                    || it.facts.replaced.is_some()
+                    || !it.facts.retired
+            })
             // An unmarked claim of an earlier StoreCluster may hold anything.
             .filter(|claim| !claim.facts.inherited || claim.facts.marks.member_id.is_some());
         ensure(
-            claims.count() == replicas && self.check.is_none() && self.restore.is_none(),
+            claims.count() == replicas
+                && self.check.is_none()
+                && self.restore.is_none()
+                && self.takeover.jobs.is_empty(),
             "an object is left over",
         )?;
         ensure(

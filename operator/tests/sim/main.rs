@@ -18,4 +18,5 @@ mod invariants;
 mod model;
 mod observe;
 mod operator;
+mod takeover;
 mod user;

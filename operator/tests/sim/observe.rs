@@ -14,7 +14,6 @@ use ballast_operator::cluster::view::{
 };
 use ballast_operator::store::{Group, MemberReport, Progress};
 
-use crate::model::group::CLUSTER_ID;
 use crate::model::kubelet::{MISSING_CLASS, Node, Pod};
 use crate::model::{Inputs, World, image};
 
@@ -51,13 +50,15 @@ impl World {
         view.backups.restore_pod = self.restore.as_ref().map(|pod| pod.object.clone());
         let started = self.backups.iter().filter(|backup| backup.has_started());
         view.backups.running = started.map(kube::ResourceExt::name_any).collect();
-        for claim in &self.claims {
+        let volumes = self.claims.iter().map(|claim| {
             let mut volume = claim.facts.clone();
             let stranded =
                 matches!(claim.node, Node::Deleted) && self.pods.contains_key(&volume.ordinal);
             volume.stranded_since = stranded.then_some(view.now);
-            view.add_volume(volume);
-        }
+            volume
+        });
+        view.set_volumes(volumes.collect());
+        self.observe_takeover(&mut view);
         self.operator.stranded.backdate(&mut view);
         let class = self.desired.storage.storage_class_name.as_deref();
         view.class_is_missing = class == Some(MISSING_CLASS) && view.has_run();
@@ -72,7 +73,7 @@ impl World {
             slot.response = self.ask(pod);
         }
         let group = view.group_sources().first().map(|_| Group {
-            cluster_id: CLUSTER_ID,
+            cluster_id: self.raft.cluster_id(),
             leader: self.raft.leader,
             members: self
                 .raft
@@ -126,7 +127,7 @@ impl World {
             return Response::Failed("no answer".into());
         }
         Response::Report(MemberReport {
-            cluster_id: CLUSTER_ID,
+            cluster_id: self.raft.cluster_id(),
             id: process.id,
             leader: process.active_since.and(self.raft.leader),
             learner: process.learner,
@@ -196,11 +197,7 @@ impl World {
                 previous_until: live.previous_until,
                 ..Authority::default()
             });
-            let occupied = view
-                .slots
-                .values()
-                .filter(|s| s.volume.is_some() || s.pod.is_some());
-            let members = occupied.map(|slot| Holder::Member(slot.ordinal));
+            let members = view.member_holders().map(Holder::Member);
             for holder in members
                 .chain([Holder::Operator, Holder::Backup])
                 .chain(view.has_run().then_some(Holder::Client))

@@ -9,6 +9,7 @@ use ballast_operator::cluster::memory::{QUICK_RETRIES, StrandedVolumes};
 use ballast_operator::cluster::plan::{Attempt, Decision, Step, is_rolled_out, plan};
 use ballast_operator::cluster::status;
 use ballast_operator::cluster::view::{Defragmentation, View};
+use ballast_operator::cluster::wait::Reason;
 use ballast_operator::crd::LastDefragmentation;
 use rand::prelude::*;
 
@@ -101,7 +102,10 @@ impl World {
         } else if result.is_some() {
             self.tick(2);
         } else {
-            let skip = (self.operator.idle_secs * 2).clamp(5, SKIP_SECS_MAX);
+            let mut waits = self.operator.pending.iter().filter_map(Step::as_wait);
+            let is_closed = waits.any(|wait| wait.reason == Reason::StoreClosed);
+            let skip =
+                (self.operator.idle_secs * 2).clamp(5, if is_closed { 7 } else { SKIP_SECS_MAX });
             let secs = self
                 .clock
                 .next_event

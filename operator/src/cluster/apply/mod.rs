@@ -6,6 +6,7 @@ mod claims;
 mod members;
 mod pods;
 mod secrets;
+mod takeover;
 
 use std::sync::Arc;
 
@@ -170,6 +171,8 @@ impl Applier<'_> {
                     .await?;
                 self.delete(Some(backup)).await
             }
+
+            Step::Takeover(step) => self.take_over(step).await,
 
             Step::StartArchiver => {
                 self.create_helper(&build_archiver(view, required(desired.archive())?))

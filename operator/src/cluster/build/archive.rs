@@ -1,14 +1,15 @@
-//! Builds the pod of a store's archiver, and the pod that restores a store from an archive.
+//! Builds the pod of a store's archiver, and the pods that run `ballast restore`.
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, PodSpec, Toleration};
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::arguments::cluster_args;
-use super::backup_file::{BackupFile, add_flags, bucket_flags, mount_bucket, mount_identity};
+use super::backup_file::{
+    BackupFile, add_flags, add_volume, bucket_flags, mount_bucket, mount_identity,
+};
 use super::helper::{
-    AGENT_BINARY, GRACE_SECS, Helper, agent_container, empty_volume, helper_pod, in_store_image,
-    restore_identity, restore_settings, scratch_volume,
+    AGENT_BINARY, Destination, GRACE_SECS, Helper, agent_container, empty_volume, helper_pod,
+    in_store_image, restore_settings, scratch_volume,
 };
 use super::inputs::PodInputs;
 use super::neighbours::{allow_eviction, skip_in_velero};
@@ -29,6 +30,8 @@ use crate::store::Scheme;
 /// The container that runs a command of `ballast archive`.
 pub const ARCHIVE_CONTAINER: &str = "archive";
 const SCRATCH_MOUNT: &str = "/scratch";
+/// Mount point of the stopped member's claim that a restore reads.
+const SOURCE_MOUNT: &str = "/source";
 /// Time for the upload of the last changes.
 const ARCHIVER_GRACE_SECS: i64 = 15;
 /// Kubernetes' default would leave the archive without a writer for five minutes.
@@ -159,6 +162,10 @@ fn archiver_flags(view: &View, archive: &DesiredArchive) -> Vec<String> {
         format!("--listen=0.0.0.0:{METRICS_PORT}"),
         format!("--endpoints={}", view.endpoints().join(",")),
     ];
+    let replaced = &view.last_status.replaced_cluster_ids;
+    if !replaced.is_empty() {
+        flags.push(format!("--replaces={}", replaced.join(",")));
+    }
     if view.client_scheme() == Scheme::Https {
         flags.extend([
             format!("--cacert={TLS_MOUNT}/ca.crt"),
@@ -202,12 +209,78 @@ pub struct ArchiveRestore {
 /// The pod that restores a point of an archive onto the data volume. Like the pod that restores a
 /// backup, it is scheduled like the member.
 pub fn build_archive_restore_pod(view: &View, claim: &str, restore: &ArchiveRestore) -> Pod {
-    let (desired, bucket, source) = (&view.desired, &restore.bucket, &restore.source);
+    archive_restore_pod(
+        &view.desired,
+        &Destination::of_new_store(view, claim),
+        restore,
+    )
+}
+
+pub(super) fn archive_restore_pod(
+    desired: &Desired,
+    to: &Destination<'_>,
+    restore: &ArchiveRestore,
+) -> Pod {
+    let (bucket, source) = (&restore.bucket, &restore.source);
     let folder = BackupFile::object(bucket, restore.folder.clone());
-    let settings = restore_settings(desired, &folder);
+    let from = [
+        format!("--from={}", folder.uri()),
+        format!("--at={}", source.point()),
+    ];
+    let mut pod = restore_pod(desired, &restore_settings(desired, &folder), to, from);
+    add_flags(
+        &mut pod,
+        source.timeline.iter().map(|t| format!("--timeline={t}")),
+    );
+    add_flags(
+        &mut pod,
+        (source.if_exists == Some(true)).then(|| "--if-exists".to_owned()),
+    );
+    grant_archive(&mut pod, bucket, to);
+    let hash = hash(&pod.spec);
+    set_hash(&mut pod.metadata, hash);
+    pod
+}
+
+/// The pod that restores a stopped member's claim, which it cannot change, or else `archive` if
+/// that is newer.
+pub(super) fn volume_restore_pod(
+    desired: &Desired,
+    to: &Destination<'_>,
+    claim: &str,
+    archive: Option<&DesiredArchive>,
+) -> Pod {
+    let folder = archive.map(|it| BackupFile::object(&it.bucket, desired.archive_folder(it)));
+    let settings =
+        (folder.as_ref()).map_or(desired.pod.clone(), |it| restore_settings(desired, it));
+    let directory = DATA_DIR.replace(DATA_MOUNT, SOURCE_MOUNT);
+    let from = [format!("--from={directory}"), format!("--claim={claim}")];
+    let mut pod = restore_pod(desired, &settings, to, from);
+    add_volume(
+        &mut pod,
+        claim_volume("source", claim, true),
+        SOURCE_MOUNT,
+        true,
+    );
+    if let Some(archive) = archive {
+        add_flags(
+            &mut pod,
+            [format!("--or-archive={}", desired.archive_uri(archive))],
+        );
+        grant_archive(&mut pod, &archive.bucket, to);
+    }
+    pod
+}
+
+fn restore_pod(
+    desired: &Desired,
+    settings: &PodSettings,
+    to: &Destination<'_>,
+    from: [String; 2],
+) -> Pod {
     let mut args = ["agent", "archive", "--"].map(str::to_owned).to_vec();
     args.push(format!("--name={}", desired.member_name(Ordinal::FIRST)));
-    args.extend(cluster_args(view, Ordinal::FIRST));
+    args.extend(to.cluster_args.clone());
     let container = Container {
         command: Some(vec![AGENT_BINARY.to_owned()]),
         args: Some(args),
@@ -217,34 +290,32 @@ pub fn build_archive_restore_pod(view: &View, claim: &str, restore: &ArchiveRest
             mount("scratch", SCRATCH_MOUNT, false),
             mount("agent", "/agent", true),
         ]),
-        ..in_store_image(Helper::Restore.name(), desired, &settings)
+        ..in_store_image(Helper::Restore.name(), desired, settings)
     };
     let spec = PodSpec {
-        init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
+        init_containers: Some(vec![agent_container(&desired.settings, settings)]),
         containers: vec![container],
         volumes: Some(vec![
-            claim_volume("data", claim, false),
+            claim_volume("data", to.claim, false),
             empty_volume("scratch"),
             empty_volume("agent"),
         ]),
         ..desired.pod.spec("OnFailure", GRACE_SECS)
     };
     let mut pod = helper_pod(desired, Helper::Restore, String::new(), spec);
-    let mut flags = vec![
-        format!("--ballast={STORE_BINARY}"),
-        format!("--from={}", folder.uri()),
-        format!("--at={}", source.point()),
+    let into = [
         format!("--data-dir={DATA_DIR}"),
-        format!("--mark={}/archive", desired.uid),
+        format!("--mark={}/archive", to.owner),
         format!("--report={TERMINATION_LOG}"),
     ];
-    flags.extend(source.timeline.iter().map(|t| format!("--timeline={t}")));
-    flags.extend((source.if_exists == Some(true)).then(|| "--if-exists".to_owned()));
-    flags.extend(bucket_flags(bucket));
-    mount_bucket(&mut pod, bucket);
-    flags.extend(restore_identity(view).map(|secret| mount_identity(&mut pod, secret)));
-    add_flags(&mut pod, flags);
-    let hash = hash(&pod.spec);
-    set_hash(&mut pod.metadata, hash);
+    let program = [format!("--ballast={STORE_BINARY}")];
+    add_flags(&mut pod, program.into_iter().chain(from).chain(into));
     pod
+}
+
+fn grant_archive(pod: &mut Pod, bucket: &BucketTarget, to: &Destination<'_>) {
+    add_flags(pod, bucket_flags(bucket));
+    mount_bucket(pod, bucket);
+    let identity = to.identity.map(|secret| mount_identity(pod, secret));
+    add_flags(pod, identity);
 }

@@ -86,7 +86,25 @@ pub(super) fn cluster_args(view: &View, ordinal: Ordinal) -> [String; 3] {
     [
         format!("--initial-advertise-peer-urls={}", peer_url(ordinal)),
         format!("--initial-cluster={}", members.join(",")),
-        format!("--initial-cluster-token={}", desired.cluster_token()),
+        format!(
+            "--initial-cluster-token={}",
+            desired.cluster_token(view.takeover.epoch)
+        ),
+    ]
+}
+
+/// The same flags for the first member of the cluster that a restore in place founds.
+pub(super) fn next_epoch_args(view: &View) -> [String; 3] {
+    let desired = &view.desired;
+    let url = desired.peer_url(Ordinal::FIRST, view.transport.scheme());
+    let token = desired.cluster_token(view.takeover.epoch + 1);
+    [
+        format!("--initial-advertise-peer-urls={url}"),
+        format!(
+            "--initial-cluster={}={url}",
+            desired.member_name(Ordinal::FIRST)
+        ),
+        format!("--initial-cluster-token={token}"),
     ]
 }
 

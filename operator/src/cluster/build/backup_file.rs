@@ -220,7 +220,7 @@ fn mount_secrets(pod: &mut Pod, name: &str, path: &str, sources: Vec<VolumeProje
     add_volume(pod, volume, path, true);
 }
 
-fn add_volume(pod: &mut Pod, volume: Volume, path: &str, read_only: bool) {
+pub(super) fn add_volume(pod: &mut Pod, volume: Volume, path: &str, read_only: bool) {
     let spec = spec(pod);
     if let Some(container) = spec.containers.first_mut() {
         let mounts = container.volume_mounts.get_or_insert_default();

@@ -26,7 +26,7 @@ use crate::cluster::desired::pod_settings::{PodSettings, extra_resources};
 use crate::cluster::desired::{Desired, Settings};
 use crate::cluster::view::{self, View};
 use crate::crd::labels::RESTORED_REVISION_ANNOTATION;
-use crate::crd::{BucketTarget, SecretRef};
+use crate::crd::{BucketTarget, SecretRef, StoreBackup};
 use crate::pod_state;
 
 /// Path of the binary in the operator's image.
@@ -69,11 +69,45 @@ pub struct RestoreSource {
     pub bump_revision: i64,
 }
 
+/// The volume that a restore fills, and the member that it makes.
+pub(super) struct Destination<'a> {
+    pub claim: &'a str,
+    /// The UID of the object that asks for the restore. No other data on the volume is accepted.
+    pub owner: &'a str,
+    pub cluster_args: [String; 3],
+    /// The Secret that decrypts the source.
+    pub identity: Option<&'a SecretRef>,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn of_new_store(view: &'a View, claim: &'a str) -> Self {
+        let (desired, backup) = (&view.desired, view.backups.restore_source.as_deref());
+        let named = (desired.restore.as_ref()).and_then(|spec| spec.identity_secret_ref.as_ref());
+        Self {
+            claim,
+            owner: &desired.uid,
+            cluster_args: cluster_args(view, Ordinal::FIRST),
+            identity: identity_for(desired, named, backup),
+        }
+    }
+}
+
 /// The pod that restores the data volume. It is separate so that the member's pod never mounts the
 /// backup volume. It is scheduled like the member, because a claim's first pod decides where the
 /// volume is provisioned.
 pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Pod {
-    let desired = &view.desired;
+    backup_restore_pod(
+        &view.desired,
+        &Destination::of_new_store(view, claim),
+        source,
+    )
+}
+
+pub(super) fn backup_restore_pod(
+    desired: &Desired,
+    to: &Destination<'_>,
+    source: &RestoreSource,
+) -> Pod {
     let file = &source.file;
     let settings = restore_settings(desired, file);
     let (expectation, identity) = match &source.sha256 {
@@ -87,13 +121,13 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         format!("--snapshot={}", file.path()),
         expectation,
         format!("--data-dir={DATA_DIR}"),
-        format!("--mark={}/{identity}", desired.uid),
+        format!("--mark={}/{identity}", to.owner),
         "--".to_owned(),
         format!("--name={}", desired.member_name(Ordinal::FIRST)),
         format!("--bump-revision={}", source.bump_revision),
         "--mark-compacted".to_owned(),
     ];
-    args.extend(cluster_args(view, Ordinal::FIRST));
+    args.extend(to.cluster_args.clone());
     let restore = Container {
         command: Some(vec![AGENT_BINARY.to_owned()]),
         args: Some(args),
@@ -108,7 +142,7 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         init_containers: Some(vec![agent_container(&desired.settings, &settings)]),
         containers: vec![restore],
         volumes: Some(vec![
-            claim_volume("data", claim, false),
+            claim_volume("data", to.claim, false),
             file.volume(true),
             empty_volume("agent"),
         ]),
@@ -120,7 +154,7 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
         mount_scratch(&mut pod, None);
         add_flags(&mut pod, [format!("--scratch-dir={SCRATCH_MOUNT}")]);
     }
-    if let Some(secret) = restore_identity(view) {
+    if let Some(secret) = to.identity {
         grant_identity(&mut pod, secret);
     }
     set_hash(&mut pod.metadata, hash(&pod.spec));
@@ -133,16 +167,15 @@ pub fn build_restore_pod(view: &View, claim: &str, source: &RestoreSource) -> Po
     pod
 }
 
-/// The Secret that decrypts what the store is restored from.
-pub fn restore_identity(view: &View) -> Option<&SecretRef> {
-    let named = view.desired.restore.as_ref()?.identity_secret_ref.as_ref();
-    let encryption = match &view.backups.restore_source {
+/// The Secret that decrypts a restore's source: the named one, the backup's, or the store's.
+pub fn identity_for<'a>(
+    desired: &'a Desired,
+    named: Option<&'a SecretRef>,
+    backup: Option<&'a StoreBackup>,
+) -> Option<&'a SecretRef> {
+    let encryption = match backup {
         Some(backup) => backup.status.as_ref().and_then(|s| s.encryption.as_ref()),
-        None => view
-            .desired
-            .backup
-            .as_ref()
-            .and_then(|b| b.encryption.as_ref()),
+        None => desired.backup.as_ref().and_then(|b| b.encryption.as_ref()),
     };
     named.or(encryption.map(|keys| &keys.identity_secret_ref))
 }

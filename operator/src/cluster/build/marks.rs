@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 
 use ballast_api::{ClusterId, MemberId};
 
-use crate::cluster::view::{Transport, VolumeMarks};
+use crate::cluster::view::{Retention, Transport, VolumeMarks};
 use crate::crd::labels::{
-    CLUSTER_ID_ANNOTATION, INPUTS_ANNOTATION, LEARNER_ANNOTATION, MEMBER_ID_ANNOTATION,
-    OTHER_CLUSTER_ANNOTATION, RESTORED_FROM_ANNOTATION, STORAGE_CLASS_ANNOTATION,
-    TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
+    CLUSTER_ID_ANNOTATION, EPOCH_ANNOTATION, INPUTS_ANNOTATION, LEARNER_ANNOTATION,
+    MEMBER_ID_ANNOTATION, OTHER_CLUSTER_ANNOTATION, RESTORED_FROM_ANNOTATION,
+    STORAGE_CLASS_ANNOTATION, TRANSPORT_ANNOTATION, VOLUME_SIZE_ANNOTATION,
 };
 
 pub(crate) fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String> {
     present([
+        (
+            EPOCH_ANNOTATION,
+            (marks.epoch > 0).then(|| marks.epoch.to_string()),
+        ),
         (
             CLUSTER_ID_ANNOTATION,
             marks.cluster_id.map(|id| id.to_string()),
@@ -45,7 +49,11 @@ pub(crate) fn volume_annotations(marks: &VolumeMarks) -> BTreeMap<String, String
 
 pub(crate) fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMarks {
     let hex = |key| u64::from_str_radix(annotations.get(key)?, 16).ok();
+    let epoch = annotations.get(EPOCH_ANNOTATION);
     VolumeMarks {
+        epoch: epoch
+            .and_then(|n| n.parse::<u16>().ok())
+            .map_or(0, u32::from),
         cluster_id: hex(CLUSTER_ID_ANNOTATION).map(ClusterId),
         member_id: hex(MEMBER_ID_ANNOTATION).map(MemberId),
         learner: annotations
@@ -62,6 +70,16 @@ pub(crate) fn volume_marks(annotations: &BTreeMap<String, String>) -> VolumeMark
         restored_from: annotations.get(RESTORED_FROM_ANNOTATION).cloned(),
         other_cluster: hex(OTHER_CLUSTER_ANNOTATION).map(ClusterId),
     }
+}
+
+pub(crate) fn retention_text(retention: Retention) -> String {
+    format!("{}/{}", retention.until, retention.revision)
+}
+
+pub(crate) fn retention(text: &str) -> Option<Retention> {
+    let (until, revision) = text.split_once('/')?;
+    let (until, revision) = until.parse().ok().zip(revision.parse().ok())?;
+    Some(Retention { until, revision })
 }
 
 /// The entries that have a value.

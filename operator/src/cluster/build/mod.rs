@@ -16,7 +16,7 @@ pub(crate) mod neighbours;
 pub mod pod;
 pub mod secret;
 pub mod service;
-
+pub mod takeover;
 pub mod volume;
 
 use std::collections::BTreeMap;

@@ -106,10 +106,23 @@ impl Desired {
         format!("{}/{}/{}", self.namespace, self.name, self.uid)
     }
 
-    /// URL of the archive. The UID in it keeps a restored store out of the original's archive.
+    /// The archive's whole key. The UID in it keeps a restored store out of the original's archive.
+    pub fn archive_folder(&self, archive: &DesiredArchive) -> String {
+        (archive.bucket).key(&format!("{}/archive", self.bucket_folder()))
+    }
+
     pub fn archive_uri(&self, archive: &DesiredArchive) -> String {
-        let folder = format!("{}/archive", self.bucket_folder());
-        archive.bucket.uri(&archive.bucket.key(&folder))
+        archive.bucket.uri(&self.archive_folder(archive))
+    }
+
+    /// Name of the pod that fills the new volume of a restore in place.
+    pub fn fill_pod(&self) -> String {
+        format!("{}-fill", self.name)
+    }
+
+    /// Name of the pod that reads a stopped member's volume.
+    pub fn survey_pod(&self, ordinal: Ordinal) -> String {
+        format!("{}-{ordinal}-survey", self.name)
     }
 
     /// Name of the archiver's pod.
@@ -118,8 +131,12 @@ impl Desired {
     }
 
     /// Never reused, so that a member of an older cluster of that name cannot join this one.
-    pub fn cluster_token(&self) -> String {
-        format!("{}-{}-{}", self.namespace, self.name, self.uid)
+    pub fn cluster_token(&self, epoch: u32) -> String {
+        let token = format!("{}-{}-{}", self.namespace, self.name, self.uid);
+        match epoch {
+            0 => token,
+            _ => format!("{token}-{epoch}"),
+        }
     }
 
     pub fn member_host(&self, ordinal: Ordinal) -> String {

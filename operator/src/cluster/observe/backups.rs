@@ -10,7 +10,7 @@ use crate::cluster::desired::{Desired, DesiredBackup};
 use crate::cluster::plan::{bucket_check, expired_backups};
 use crate::cluster::view::View;
 use crate::crd::labels::CLUSTER_LABEL;
-use crate::crd::{RestoreSpec, StoreBackup, StoreCluster};
+use crate::crd::{RestoreSpec, StoreBackup, StoreCluster, StoreRestore};
 use crate::objects::{Objects, RequestError};
 use crate::pod_state;
 
@@ -19,6 +19,7 @@ pub(super) async fn observe(
     cluster: &StoreCluster,
     view: &mut View,
     live: &Live,
+    restores: &[StoreRestore],
 ) -> Result<(), RequestError> {
     let cluster_id = view.cluster_id().map(|id| id.to_string());
     let (desired, backups) = (&view.desired, &mut view.backups);
@@ -64,6 +65,11 @@ pub(super) async fn observe(
         let sources: Vec<String> = stores
             .iter()
             .filter_map(|store| pending_restore(store)?.source_name())
+            .chain(
+                restores
+                    .iter()
+                    .filter_map(|it| it.spec.source.as_bootstrap()?.source_name()),
+            )
             .collect();
         expired.retain(|backup| {
             let artifact = backup.status.as_ref().and_then(|s| s.artifact.as_ref());

@@ -16,8 +16,10 @@ use crate::cluster::desired::names::{Ordinal, parse_volume_name};
 use crate::cluster::ownership::{has_metadata, is_ours, presence};
 use crate::cluster::view::{PodState, Presence, Transport, View, Volume};
 use crate::crd::labels::{
-    CLUSTER_UID_LABEL, PROGRESS_ANNOTATION, REPLACE_REQUEST, RESTORED_FOR_ANNOTATION,
-    RESTORED_POINT_ANNOTATION, RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION,
+    CLUSTER_UID_LABEL, OLD_VOLUMES_ANNOTATION, PROGRESS_ANNOTATION, REPLACE_REQUEST,
+    REPLACED_ANNOTATION, RESTORED_FOR_ANNOTATION, RESTORED_POINT_ANNOTATION,
+    RESTORED_REVISION_ANNOTATION, RETIRED_ANNOTATION, STAGED_AFTER_ANNOTATION,
+    STAGED_FOR_ANNOTATION,
 };
 use crate::objects::{MANAGER, Objects, RequestError, has_label, is_owned_by, request};
 use crate::pod_state;
@@ -41,13 +43,8 @@ pub(super) async fn observe(
     expected
         .extend(Ordinal::below(desired.replicas).map(|ordinal| desired.volume_name(ordinal, 1)));
     complete(objects, &mut live.claims, expected).await?;
-    for volume in live
-        .claims
-        .values()
-        .filter_map(|claim| summarise(&desired, claim))
-    {
-        view.add_volume(volume);
-    }
+    let claims = live.claims.values();
+    view.set_volumes(claims.filter_map(|it| summarise(&desired, it)).collect());
     for (name, claim) in &live.claims {
         let is_kept = |claim: &PersistentVolumeClaim| is_kept_from_pruning(&claim.metadata);
         if presence(&desired, Some(claim), is_kept) == Presence::Differs {
@@ -97,10 +94,17 @@ fn summarise(desired: &Desired, claim: &PersistentVolumeClaim) -> Option<Volume>
     let revision = annotations
         .get(RESTORED_REVISION_ANNOTATION)
         .and_then(|n| n.parse().ok());
+    let retention = |key| marks::retention(annotations.get(key)?);
     Some(Volume {
         marks: recorded,
         retired: annotations.contains_key(RETIRED_ANNOTATION),
         replace_requested: annotations.contains_key(REPLACE_REQUEST),
+        staged_for: annotations.get(STAGED_FOR_ANNOTATION).cloned(),
+        staged_after: annotations
+            .get(STAGED_AFTER_ANNOTATION)
+            .and_then(|n| n.parse().ok()),
+        old_volumes: retention(OLD_VOLUMES_ANNOTATION),
+        replaced: retention(REPLACED_ANNOTATION),
         restored_revision: restored.then_some(revision.unwrap_or(0)),
         restored_point: annotations
             .get(RESTORED_POINT_ANNOTATION)

@@ -13,6 +13,7 @@ mod members;
 mod network;
 mod pods;
 mod secrets;
+mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,8 +69,12 @@ pub(crate) async fn observe(
     });
     let mut live = Live::default();
     let desired = view.desired.clone();
-    (live.pods, live.claims) =
-        tokio::try_join!(labelled(objects, &desired), labelled(objects, &desired))?;
+    let restores;
+    (live.pods, live.claims, restores) = tokio::try_join!(
+        labelled(objects, &desired),
+        labelled(objects, &desired),
+        takeover::unfinished(objects)
+    )?;
     let member_names = || Ordinal::below(desired.replicas).map(|n| desired.member_name(n));
     let recorded = view
         .last_status
@@ -83,7 +88,8 @@ pub(crate) async fn observe(
     )
     .await?;
     claims::observe(objects, &mut view, &mut live).await?;
-    backups::observe(objects, cluster, &mut view, &live).await?;
+    backups::observe(objects, cluster, &mut view, &live, &restores).await?;
+    takeover::observe(objects, &mut view, &mut live, restores).await?;
 
     let running = live
         .pods

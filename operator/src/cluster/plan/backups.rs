@@ -134,7 +134,10 @@ pub(super) fn survivor_advice(view: &View) -> Option<String> {
         .filter(|b| b.outcome() == Some(true) && !is_terminating(*b))
         .max_by_key(|b| (revision(b), b.survivor().is_some()));
     let saved = best.and_then(revision);
-    let restore = "`kubectl ballast restore NEW-NAME --from";
+    let restore = format!(
+        "`kubectl ballast restore {} --in-place --from",
+        view.desired.name
+    );
     let Some((slot, _)) = survivor(view).filter(|(_, r)| Some(r.revision) > saved) else {
         let (name, member) = (best?.name_any(), best?.survivor()?);
         let uri = BackupFile::recorded(best?.status.as_ref()?)?.uri();

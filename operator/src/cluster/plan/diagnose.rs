@@ -271,20 +271,27 @@ fn replace_advice(view: &View, slot: &Slot) -> String {
 }
 
 fn restore_advice(view: &View) -> String {
+    let store = &view.desired.name;
+    let may_hold_data = |slot: &Slot| {
+        slot.usable_volume().is_some_and(|volume| !volume.lost)
+            && !matches!(slot.exit_status(), Some(exit::DAMAGED | exit::DATA_LOST))
+            && view.other_cluster(slot).is_none()
+    };
+    if view.slots.values().any(may_hold_data) {
+        return format!("go on from the newest data with `kubectl ballast recover {store}`");
+    }
     if let Some(advice) = backups::survivor_advice(view) {
         return advice;
     }
+    let restore = format!("kubectl ballast restore {store} --in-place");
     let archive = view.last_status.archive.as_ref();
     if archive.is_some_and(|archive| archive.restorable_to.is_some()) {
-        return format!(
-            "restore the archive with `kubectl ballast restore NEW-NAME --from {} --at latest`",
-            view.desired.name
-        );
+        return format!("restore the archive with `{restore} --at latest`");
     }
     let backup = view
         .last_status
         .last_backup
         .as_ref()
         .map_or("BACKUP", |backup| &backup.name);
-    format!("restore a backup with `kubectl ballast restore NEW-NAME --from {backup}`")
+    format!("restore a backup with `{restore} --from {backup}`")
 }

@@ -11,6 +11,7 @@ use crate::cluster::view::{PodMarks, Presence, Slot, View, VolumeMarks};
 
 pub(super) fn of_new_volume(view: &View) -> VolumeMarks {
     VolumeMarks {
+        epoch: view.takeover.epoch,
         transport: Some(view.transport),
         // A new member joins with proven settings, and is then updated like the others.
         inputs: view.stable_inputs.clone(),
@@ -37,7 +38,7 @@ pub(super) fn volume(view: &View, slot: &Slot) -> Option<Step> {
         return is_new.then_some(Step::MarkVolume(slot.ordinal, marks));
     }
     let group = view.group.as_ref()?;
-    marks.transport = Some(view.transport);
+    (marks.epoch, marks.transport) = (view.takeover.epoch, Some(view.transport));
     if let Some(member) = &slot.member {
         marks.cluster_id = Some(group.cluster_id);
         marks.member_id = Some(member.id);

@@ -25,6 +25,7 @@ mod restore;
 mod roll;
 mod shrink;
 mod step;
+mod takeover;
 mod transport;
 mod volumes;
 
@@ -39,6 +40,7 @@ pub use defrag::{is_defragmenting, may_retry_defragmentation};
 
 pub use roll::{is_outdated, is_rolled_out};
 pub use step::{DefragCause, Singleton, Step, StopCause};
+pub use takeover::TakeoverStep;
 
 use self::Procedure::{Disruptive, PerSlot, Several, Single};
 use super::view::{Presence, Slot, View};
@@ -127,7 +129,7 @@ pub struct Decision {
 
 /// Chooses the next step that `attempts` does not hold in backoff.
 pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
-    let pending = pending(view);
+    let pending = pending(view, attempts);
     let due_in = |step: &Step| match step.as_wait().map(|wait| wait.reason.ends()) {
         Some(Ends::Soon) => 1,
         Some(Ends::Eventually) => WAIT_SECS,
@@ -155,15 +157,22 @@ pub fn plan(view: &View, attempts: &[Attempt]) -> Decision {
     }
 }
 
-fn pending(view: &View) -> Vec<Step> {
-    let mut pending = Vec::new();
+fn pending(view: &View, attempts: &[Attempt]) -> Vec<Step> {
+    // While a restore in place keeps the store closed, the procedures would start its members.
+    let takeover = takeover::plan(view, attempts);
+    let procedures = if takeover.is_exclusive {
+        &[]
+    } else {
+        PROCEDURES
+    };
+    let mut pending = takeover.steps;
     // Hibernation keeps the member list, and a new store keeps its one member until it is recorded.
     let recorded = view.last_status.cluster_id.is_some();
     let mut changeable = view
         .group
         .as_ref()
         .filter(|_| view.desired.replicas > 0 && recorded);
-    for procedure in PROCEDURES {
+    for procedure in procedures {
         match procedure {
             Single(next) => pending.extend(next(view)),
             Several(next) => pending.extend(next(view)),

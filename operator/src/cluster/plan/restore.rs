@@ -18,7 +18,7 @@ use crate::cluster::ownership::presence;
 use crate::cluster::view::{Slot, View};
 use crate::cluster::wait::Reason;
 use crate::crd::labels::HASH_ANNOTATION;
-use crate::crd::{ArchiveSource, BackupRef, BucketStorage, RestoreSpec, conditions};
+use crate::crd::{ArchiveSource, BackupRef, BucketStorage, RestoreSpec, StoreBackup, conditions};
 use crate::objects::{is_owned_by, is_terminating};
 use crate::pod_state;
 
@@ -65,14 +65,14 @@ fn start(view: &View, spec: &RestoreSpec) -> Step {
             Ok(restore) => Step::RestoreArchive(Box::new(restore)),
             Err(why) => Reason::InvalidSpec.wait(format!("bootstrap.restore.archive: {why}")),
         },
-        None => match resolve(view, spec) {
+        None => match resolve(view, spec, view.backups.restore_source.as_deref()) {
             Ok(source) => Step::RestorePod(Box::new(source)),
             Err(why) => Reason::RestoreSourceNotReady.wait(format!("{why}; see `kubectl get stb`")),
         },
     }
 }
 
-fn locate(view: &View, source: &ArchiveSource) -> Result<ArchiveRestore, String> {
+pub(super) fn locate(view: &View, source: &ArchiveSource) -> Result<ArchiveRestore, String> {
     let desired = &view.desired;
     let of_backups = || desired.backup.as_ref()?.archive_bucket.clone();
     let bucket = (source.storage.as_ref())
@@ -138,9 +138,13 @@ fn not_empty(view: &View, claim: &str) -> Step {
     ))
 }
 
-/// The restore source, or a message on why it is unavailable. The caller waits in every case: the
+/// The restore source, or a message on why it is unavailable. A new store waits in every case: the
 /// backup may still be running, be created later, or be replaced.
-fn resolve(view: &View, spec: &RestoreSpec) -> Result<RestoreSource, String> {
+pub(super) fn resolve(
+    view: &View,
+    spec: &RestoreSpec,
+    backup: Option<&StoreBackup>,
+) -> Result<RestoreSource, String> {
     let Some(BackupRef { name }) = &spec.backup_ref else {
         let object = spec.bucket().zip(spec.key.clone());
         let (bucket, key) = object.ok_or("this release does not know the restore's source")?;
@@ -151,7 +155,7 @@ fn resolve(view: &View, spec: &RestoreSpec) -> Result<RestoreSource, String> {
             bump_revision: spec.bump_revision,
         });
     };
-    let Some(backup) = view.backups.restore_source.as_deref() else {
+    let Some(backup) = backup else {
         return Err(format!("StoreBackup {name} does not exist"));
     };
     if is_terminating(backup) {

@@ -2,6 +2,7 @@
 
 use ballast_api::MemberId;
 
+use super::TakeoverStep;
 use crate::cluster::build::archive::ArchiveRestore;
 use crate::cluster::build::helper::{Helper, RestoreSource};
 use crate::cluster::build::pod::Start;
@@ -173,6 +174,8 @@ pub enum Step {
     StopArchiver(String),
     /// Deletes the archiver's pod although its node does not confirm that it has stopped.
     AbandonArchiver,
+
+    Takeover(Box<TakeoverStep>),
 }
 
 impl Reason {
@@ -233,6 +236,7 @@ impl Step {
             Self::DeleteBackup { .. } => "DeleteBackup",
             Self::StartArchiver => "StartArchiver",
             Self::StopArchiver(_) | Self::AbandonArchiver => "StopArchiver",
+            Self::Takeover(step) => step.name(),
         }
     }
 
@@ -296,6 +300,7 @@ impl Step {
             Self::DeleteBackup { name } => format!("deleting expired backup {name}"),
             Self::StartArchiver => format!("creating pod {}", desired.archiver_pod()),
             Self::StopArchiver(why) => format!("deleting pod {}: {why}", desired.archiver_pod()),
+            Self::Takeover(step) => step.message(desired),
             Self::AbandonArchiver => {
                 let pod = desired.archiver_pod();
                 format!("deleting pod {pod}: its node does not answer")
@@ -327,6 +332,15 @@ impl Step {
                 | Self::SetPeerUrl { .. }
                 | Self::MoveLeader(_)
         )
+    }
+
+    /// Whether the step deletes this member's pod.
+    pub fn stops(&self, member: Ordinal) -> bool {
+        match self {
+            Self::DeletePod(ordinal, _) => *ordinal == member,
+            Self::Takeover(step) => **step == TakeoverStep::StopMembers,
+            _ => false,
+        }
     }
 
     /// Whether the step changes anything.

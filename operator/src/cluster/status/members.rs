@@ -77,7 +77,7 @@ fn member(view: &View, slot: &Slot, done: Option<&Step>) -> MemberStatus {
     let mut earlier = view.last_status.members.iter();
     let earlier = earlier.find(|old| old.name == name && (old.id == hex || hex.is_none()));
     let earlier = earlier.cloned().unwrap_or_default();
-    let stopped = matches!(done, Some(Step::DeletePod(ordinal, _)) if *ordinal == slot.ordinal);
+    let stopped = done.is_some_and(|step| step.stops(slot.ordinal));
     let role = slot
         .member
         .as_ref()

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use ballast_api::{ClusterId, MemberId};
 
-use super::Transport;
+use super::{Retention, Transport};
 use crate::cluster::desired::names::{Holder, Ordinal};
 use crate::crd::RestoredPoint;
 
@@ -32,6 +32,8 @@ impl Presence {
 /// members be restarted while there is no quorum to ask.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeMarks {
+    /// 0 until the first restore in place, and on a claim that is only staged.
+    pub epoch: u32,
     pub cluster_id: Option<ClusterId>,
     /// Set before a joining member may write to the volume, and never changed.
     pub member_id: Option<MemberId>,
@@ -66,6 +68,14 @@ pub struct Volume {
     /// The claim of a former member, kept by `whenScaled: Retain`.
     pub retired: bool,
     pub replace_requested: bool,
+    /// The UID of the StoreRestore that created the claim.
+    pub staged_for: Option<String>,
+    /// Since when the store had been closed then, if it was.
+    pub staged_after: Option<i64>,
+    /// How long that restore keeps the claims that this one has replaced.
+    pub old_volumes: Option<Retention>,
+    /// How long the claim is kept, after a restore in place has replaced it.
+    pub replaced: Option<Retention>,
     /// The revision of the backup that was restored onto the claim for this StoreCluster.
     pub restored_revision: Option<i64>,
     /// The archive's point that this restore put there.

@@ -3,11 +3,12 @@
 //! Pure, and nearly free of Kubernetes types, so that a simulation can build views by the million.
 //!
 //! ```text
-//! View::new -> add_volume, slot_mut -> set_group -> the planner
+//! View::new -> set_volumes, slot_mut -> set_group -> the planner
 //! ```
 
 mod facts;
 mod slot;
+mod takeover;
 mod transport;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ pub use facts::{
 };
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 pub use slot::{Response, Slot};
+pub use takeover::{Filled, Job, JobState, Retention, Survey, Takeover};
 pub use transport::Transport;
 
 use super::desired::Desired;
@@ -67,6 +69,7 @@ pub struct View {
     pub check: Option<Check>,
     pub backups: Backups,
     pub archiver: Archiver,
+    pub takeover: Takeover,
     /// The status that the previous pass wrote.
     pub last_status: StoreClusterStatus,
     pub defragmentation: Option<Defragmentation>,
@@ -123,6 +126,7 @@ impl View {
             check: None,
             backups: Backups::default(),
             archiver: Archiver::default(),
+            takeover: Takeover::default(),
             last_status,
             defragmentation: None,
         }
@@ -239,6 +243,7 @@ impl View {
     pub fn has_run(&self) -> bool {
         self.last_status.cluster_id.is_some()
             || self.cluster_id().is_some()
+            || self.old_volumes().any(|volume| !volume.inherited)
             || self
                 .backups
                 .all
@@ -370,8 +375,11 @@ impl View {
 
     /// The name for a new claim of this ordinal.
     pub fn next_volume_name(&self, ordinal: Ordinal) -> String {
-        let former = self.slots.get(&ordinal).and_then(|slot| slot.former.last());
-        self.desired
-            .volume_name(ordinal, former.map_or(1, |volume| volume.serial + 1))
+        let slot = self.slots.get(&ordinal).into_iter();
+        let taken = slot.flat_map(|slot| slot.former.iter().chain(&slot.volume));
+        let outside = self.takeover.outside.iter();
+        let taken = taken.chain(outside.filter(|volume| volume.ordinal == ordinal));
+        let last = taken.map(|volume| volume.serial).max().unwrap_or(0);
+        self.desired.volume_name(ordinal, last + 1)
     }
 }

@@ -213,9 +213,24 @@ async fn without_quorum(change: Value) -> World {
     world
 }
 
+/// The same, while the claims of the two survivors are being deleted.
+async fn without_lasting_volumes(change: Value) -> World {
+    let world = without_quorum(change).await;
+    let advice = world.condition("Degraded")["message"].to_string();
+    assert!(
+        advice.contains("`kubectl ballast recover sample`"),
+        "{advice}"
+    );
+    for claim in ["data-sample-1", "data-sample-2"] {
+        world.mark_terminating(CLAIMS, claim);
+    }
+    world.settle().await;
+    world
+}
+
 #[tokio::test]
 async fn a_survivor_is_saved_at_once_and_the_advice_names_its_file() {
-    let world = without_quorum(json!({ "backup": { "suspend": true } })).await;
+    let world = without_lasting_volumes(json!({ "backup": { "suspend": true } })).await;
     let [name] = world.kube.names(BACKUPS).try_into().unwrap();
     let advice = || world.condition("Degraded")["message"].to_string();
     assert!(advice().contains("do not restart sample-") && advice().contains(&name));
@@ -247,7 +262,7 @@ async fn a_survivor_is_saved_at_once_and_the_advice_names_its_file() {
 
 #[tokio::test]
 async fn without_backup_storage_the_advice_says_how_to_save_the_survivor() {
-    let world = without_quorum(json!({})).await;
+    let world = without_lasting_volumes(json!({})).await;
     let advice = world.condition("Degraded")["message"].to_string();
     assert!(advice.contains("etcdctl snapshot save"), "{advice}");
     assert!(world.kube.names(BACKUPS).is_empty());

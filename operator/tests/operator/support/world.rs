@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 pub(crate) const CLUSTERS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storeclusters";
 pub(crate) const BACKUPS: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storebackups";
+pub(crate) const RESTORES: &str = "apis/ballast.dev/v1alpha1/namespaces/default/storerestores";
 pub(crate) const PODS: &str = "api/v1/namespaces/default/pods";
 pub(crate) const CLAIMS: &str = "api/v1/namespaces/default/persistentvolumeclaims";
 pub(crate) const SERVICES: &str = "api/v1/namespaces/default/services";
@@ -78,7 +79,11 @@ impl World {
         self.reconcile::<StoreBackup>(BACKUPS, name).await
     }
 
-    async fn reconcile<K: Reconcile>(&self, collection: &str, name: &str) -> Result<(), String> {
+    pub(crate) async fn reconcile<K: Reconcile>(
+        &self,
+        collection: &str,
+        name: &str,
+    ) -> Result<(), String> {
         let Some(object) = self.kube.get(collection, name) else {
             return Ok(());
         };

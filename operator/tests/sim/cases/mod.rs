@@ -5,6 +5,7 @@
 mod dead_ends;
 mod maintenance;
 mod members;
+mod takeover;
 mod updates;
 
 use ballast_api::MemberId;

@@ -12,9 +12,6 @@ use rand::prelude::*;
 use super::kubelet::{Claim, Defect, Disk, Node, Pod};
 use super::{MIB, World};
 
-/// A founder derives both IDs from its flags, so founding again yields the same ones.
-pub(crate) const CLUSTER_ID: ClusterId = ClusterId(0xc1);
-const FOUNDER_ID: MemberId = MemberId(1);
 pub(crate) const LOG_END: u64 = 200_000;
 const HEALTH_INTERVAL_SECS: i64 = 5;
 const LEARNERS_MAX: usize = 2;
@@ -27,6 +24,9 @@ const RESERVE_BYTES: i64 = 32 * MIB;
 
 #[derive(Clone, Default)]
 pub(crate) struct Raft {
+    /// The number in the cluster's token.
+    pub epoch: u32,
+    pub term: u64,
     pub members: Vec<Peer>,
     /// None without a quorum.
     pub leader: Option<MemberId>,
@@ -78,7 +78,17 @@ impl Process {
     }
 }
 
+/// A founder derives both IDs from its flags, so founding again yields the same ones.
+pub(crate) fn founder(epoch: u32) -> (ClusterId, MemberId) {
+    let offset = u64::from(epoch) << 12;
+    (ClusterId(offset + 0xc1), MemberId(offset + 1))
+}
+
 impl Raft {
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        founder(self.epoch).0
+    }
+
     pub(crate) fn member(&self, id: MemberId) -> Option<&Peer> {
         self.members.iter().find(|peer| peer.entry.id == id)
     }
@@ -171,7 +181,7 @@ impl World {
             Some(id) => id,
             None if pod.founds => {
                 self.found(index, scheme);
-                FOUNDER_ID
+                founder(0).1
             }
             None => self
                 .join(ordinal, scheme, pod)
@@ -194,14 +204,20 @@ impl World {
     /// Puts a new cluster of one member on the claim, as a first start or a restore does.
     pub(super) fn found(&mut self, index: usize, scheme: Scheme) {
         self.check_founding();
+        self.begin_epoch(0, index, scheme);
+    }
+
+    pub(super) fn begin_epoch(&mut self, epoch: u32, index: usize, scheme: Scheme) {
+        let (_, id) = founder(epoch);
         self.raft = Raft {
+            epoch,
             live: DATA_BYTES,
             ..Raft::default()
         };
         let Claim { facts, disk, .. } = &mut self.claims[index];
-        (disk.id, disk.applied) = (Some(FOUNDER_ID), LOG_END);
+        (disk.id, disk.applied) = (Some(id), LOG_END);
         let url = self.desired.peer_url(facts.ordinal, scheme);
-        self.list(FOUNDER_ID, url, false);
+        self.list(id, url, false);
     }
 
     /// The bytes available on the volume of a running member.
@@ -345,7 +361,7 @@ impl World {
         self.raft.leader = None;
         match candidates.choose(&mut self.rng) {
             Some(id) if self.clock.reached(time) => {
-                self.raft.leader = Some(*id);
+                (self.raft.leader, self.raft.term) = (Some(*id), self.raft.term + 1);
                 self.log(format_args!("  member {id} is elected"));
             }
             Some(_) => self.raft.election_at = Some(time),
@@ -360,7 +376,7 @@ impl World {
             Change::AddLearner { peer_url } => {
                 self.raft.members_added += 1;
                 self.list(
-                    MemberId(FOUNDER_ID.0 + self.raft.members_added),
+                    MemberId(founder(self.raft.epoch).1.0 + self.raft.members_added),
                     peer_url,
                     true,
                 );

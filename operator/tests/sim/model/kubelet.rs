@@ -13,6 +13,7 @@ use rand::prelude::*;
 
 use super::group::{LOG_END, Process};
 use super::secrets::Files;
+use super::takeover::Log;
 use super::{Inputs, World, image};
 
 /// No StorageClass has this name.
@@ -32,6 +33,8 @@ pub(crate) enum Node {
     Cordoned,
     /// Its member runs and answers the operator, but reaches no peer.
     Partitioned,
+    /// Its kubelet has lost the API server. Its member goes on, even after its pod is deleted.
+    Silent,
     Down,
     /// Down for good, although Kubernetes still lists it.
     Lost,
@@ -64,6 +67,7 @@ pub(crate) struct Disk {
     /// Bytes that a defragmentation would free.
     pub free: i64,
     pub defect: Option<Defect>,
+    pub log: Log,
 }
 
 #[derive(Clone, Default)]
@@ -137,6 +141,7 @@ impl World {
 
     pub(crate) fn delete_pod(&mut self, ordinal: Ordinal) {
         let (now, soon) = (self.clock.now, self.soon());
+        self.leave_ghost(ordinal);
         let pod = self.pod_mut(ordinal);
         pod.facts.presence = Presence::Terminating;
         pod.facts.deadline.get_or_insert(now + GRACE_SECS);
@@ -218,12 +223,14 @@ impl World {
         let index = index.unwrap();
         let node = self.claims[index].node;
         // The last report of a kubelet stays. The operator sees through it if the pod was ready.
-        if !matches!(node, Node::Down | Node::Lost) || pod.facts.state == PodState::Ready {
+        if !matches!(node, Node::Silent | Node::Down | Node::Lost)
+            || pod.facts.state == PodState::Ready
+        {
             pod.facts.started_at = None;
         }
         match node {
             Node::Deleted => return false,
-            Node::Down | Node::Lost => {
+            Node::Silent | Node::Down | Node::Lost => {
                 pod.unready_at
                     .get_or_insert(self.clock.now + NODE_MONITOR_SECS);
             }

@@ -4,6 +4,7 @@ pub(crate) mod group;
 pub(crate) mod kubelet;
 pub(crate) mod restore;
 pub(crate) mod secrets;
+pub(crate) mod takeover;
 
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -25,6 +26,7 @@ use self::group::Raft;
 use self::kubelet::{CheckPod, Claim, Pod};
 use self::restore::RestorePod;
 use self::secrets::Secrets;
+use self::takeover::Takeover;
 use crate::operator::Operator;
 
 /// A midnight in UTC.
@@ -107,6 +109,7 @@ pub(crate) struct World {
     pub pods: BTreeMap<Ordinal, Pod>,
     pub check: Option<CheckPod>,
     pub restore: Option<RestorePod>,
+    pub takeover: Takeover,
     pub services: Vec<Singleton>,
     /// `minAvailable` of the disruption budget.
     pub budget: Option<usize>,
@@ -149,6 +152,7 @@ impl World {
             pods: BTreeMap::new(),
             check: None,
             restore: None,
+            takeover: Takeover::default(),
             services: Vec::new(),
             budget: None,
             secrets: Secrets::default(),
@@ -193,6 +197,7 @@ impl World {
         self.run_pods();
         self.run_volumes();
         self.run_group(secs);
+        self.run_takeover(secs);
         self.probe_pods();
         self.run_backups();
     }
@@ -219,6 +224,7 @@ impl World {
                     &now,
                 );
                 status.completion_time = Some(now);
+                status.cluster_id = Some(self.raft.cluster_id().to_string());
             }
         }
     }

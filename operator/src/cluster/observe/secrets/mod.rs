@@ -212,11 +212,7 @@ fn holders(view: &View, uses_tls: bool) -> Vec<Holder> {
     let (desired, mut all) = (&view.desired, Vec::new());
     if uses_tls {
         all.extend([Holder::Operator, Holder::Backup]);
-        let occupied = view
-            .slots
-            .values()
-            .filter(|slot| slot.volume.is_some() || slot.pod.is_some());
-        all.extend(occupied.map(|slot| Holder::Member(slot.ordinal)));
+        all.extend(view.member_holders().map(Holder::Member));
     }
     // A store that uses nothing newer than release 0.1 may have a Secret of the user's by this
     // name.

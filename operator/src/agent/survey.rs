@@ -1,0 +1,64 @@
+//! Checks a data directory without changing it, and reports whose it is and how far its log goes.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use super::{AgentError, TERMINATION_LOG, io_error, tail};
+
+/// What `ballast check --json` prints. It gives what it could read.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Inspection {
+    /// Both IDs are hexadecimal.
+    pub cluster_id: Option<String>,
+    pub member_id: Option<String>,
+    pub term: Option<u64>,
+    pub index: Option<u64>,
+    pub revision: Option<i64>,
+    pub problems: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct SurveyArgs {
+    #[arg(long)]
+    ballast: PathBuf,
+    #[arg(long)]
+    data_dir: PathBuf,
+    /// Write the findings to this file, as JSON.
+    #[arg(long, default_value = TERMINATION_LOG)]
+    report: PathBuf,
+}
+
+/// Succeeds whatever the directory holds, if it could be looked at.
+pub(super) fn run(args: &SurveyArgs) -> Result<(), AgentError> {
+    let mut command = Command::new(&args.ballast);
+    let output = command
+        .args(["check", "--json"])
+        .arg(&args.data_dir)
+        .output();
+    let output = output.map_err(io_error("run", &args.ballast))?;
+    let stderr = tail(&String::from_utf8_lossy(&output.stderr));
+    // The command prints its result also when it exits with an error.
+    let mut found: Inspection = serde_json::from_slice(&output.stdout).map_err(|_| {
+        if stderr.contains("unexpected argument") {
+            return AgentError::OldRelease;
+        }
+        AgentError::Command {
+            command: format!("{} check", args.ballast.display()),
+            status: output.status.to_string(),
+            stderr,
+        }
+    })?;
+    // A termination message has room for one.
+    found.problems = found.problems.iter().take(1).map(|it| tail(it)).collect();
+    // A member whose pod was deleted by force may still run. That is no damage.
+    if let Some(why) = found.problems.iter().find(|why| why.contains("in use")) {
+        return Err(AgentError::Snapshot(why.clone()));
+    }
+    let json = serde_json::to_vec(&found).expect("a report is plain data");
+    fs::write(&args.report, json).map_err(io_error("write", &args.report))
+}

@@ -1,0 +1,175 @@
+//! Stages a claim outside the slots, and has a pod fill it from the restore's source and check it.
+
+use kube::ResourceExt;
+
+use super::{Halt, Restore, TakeoverStep};
+use crate::cluster::build::archive::ArchiveRestore;
+use crate::cluster::build::helper::identity_for;
+use crate::cluster::build::takeover::{Fill, FillSource};
+use crate::cluster::plan::{blocker, marks, restore, volumes};
+use crate::cluster::view::{Filled, Job, JobState, View, Volume, VolumeMarks};
+use crate::crd::{ArchiveSource, RestoreSpec, StoreBackup};
+
+/// The claim that this restore has staged.
+pub(super) fn staged<'a>(restore: &Restore<'a>) -> Option<&'a Volume> {
+    restore.view.takeover.outside.iter().find(|volume| {
+        volume.is_staged()
+            && volume.staged_for.as_deref() == Some(restore.uid)
+            && volume.presence.is_usable()
+            && !volume.lost
+    })
+}
+
+/// The staged claim, once it holds a store that has passed its check.
+pub(super) fn filled<'a>(restore: &Restore<'a>) -> Result<(&'a Volume, &'a Filled), Halt> {
+    let view = restore.view;
+    let Some(volume) = staged(restore) else {
+        source(restore)?;
+        return Err(stage(restore).into());
+    };
+    let Some(job) = job(view, &view.desired.fill_pod())? else {
+        let (source, identity) = source(restore)?;
+        return Err(TakeoverStep::FillVolume(Box::new(Fill {
+            restore: restore.uid.to_owned(),
+            claim: volume.name.clone(),
+            source,
+            identity,
+        }))
+        .into());
+    };
+    let filling = format!("filling volume {}", volume.name);
+    match &job.state {
+        JobState::Filled(filled) => {
+            let own = view.cluster_id().map(|id| id.to_string());
+            if restore.is_recovery() && filled.source_cluster != own {
+                return Err(Halt::Failed(format!(
+                    "the newest point of {} is one of an earlier store: to take it all the same, \
+                     run `kubectl ballast restore {} --in-place --at latest`",
+                    filled.data.source, view.desired.name
+                )));
+            }
+            Ok((volume, filled))
+        }
+        JobState::Failed(why) => Err(Halt::Failed(why.clone())),
+        JobState::Pending(Some(why)) => Err(Halt::wait(format!("{filling}: {why}"))),
+        _ => Err(Halt::wait(filling)),
+    }
+}
+
+/// The pod of this name. Halts if the name is not free, and the pod is not ours to use.
+pub(super) fn job<'a>(view: &'a View, name: &str) -> Result<Option<&'a Job>, Halt> {
+    let job = view.takeover.jobs.iter().find(|job| job.name == name);
+    match job.and_then(|job| blocker(job.presence, "Pod", || name.to_owned())) {
+        Some(step) => Err(Halt::wait(step.message(&view.desired))),
+        None => Ok(job),
+    }
+}
+
+fn stage(restore: &Restore<'_>) -> TakeoverStep {
+    let view = restore.view;
+    // Without a quorum no claim is known to be a voter's, and all may have grown beyond the spec.
+    let grown = (view.volumes().filter(|v| !volumes::is_unsuitable(view, v)))
+        .chain(source_volume(restore).and_then(|claim| old_volume(view, claim)))
+        .map(|volume| volume.requested);
+    TakeoverStep::StageVolume {
+        restore: restore.uid.to_owned(),
+        closed: restore.closed_at(),
+        marks: VolumeMarks {
+            epoch: 0,
+            ..marks::of_new_volume(view)
+        },
+        bytes: grown.fold(view.new_volume_bytes(), i64::max),
+    }
+}
+
+fn source_volume<'a>(restore: &Restore<'a>) -> Option<&'a str> {
+    Some(&restore.object.spec.source.volume.as_ref()?.claim_name)
+}
+
+fn old_volume<'a>(view: &'a View, claim: &str) -> Option<&'a Volume> {
+    view.old_volumes()
+        .find(|volume| volume.name == claim && volume.presence.is_usable())
+}
+
+type Source = (FillSource, Option<crate::crd::SecretRef>);
+
+/// Where the data comes from, and the Secret that decrypts it.
+pub(super) fn source(restore: &Restore<'_>) -> Result<Source, Halt> {
+    let (view, spec) = (restore.view, &restore.object.spec.source);
+    let backup = spec.backup_ref.as_ref().and_then(|wanted| {
+        let mut named = view.takeover.sources.iter();
+        named.find(|backup| backup.name_any() == wanted.name)
+    });
+    let source = match (spec.as_bootstrap(), source_volume(restore)) {
+        (Some(spec), _) => from_backups(view, &spec, backup)?,
+        (None, Some(claim)) if old_volume(view, claim).is_some() => FillSource::Volume {
+            claim: claim.to_owned(),
+            or_archive: false,
+        },
+        (None, Some(claim)) => {
+            return Err(Halt::Failed(format!(
+                "{claim} is not a claim that a restore in place of {} has left",
+                view.desired.name
+            )));
+        }
+        (None, None) => from_survivors(restore)?,
+    };
+    let identity = identity_for(&view.desired, spec.identity_secret_ref.as_ref(), backup);
+    Ok((source, identity.cloned()))
+}
+
+fn from_backups(
+    view: &View,
+    spec: &RestoreSpec,
+    backup: Option<&StoreBackup>,
+) -> Result<FillSource, Halt> {
+    if let Some(source) = &spec.archive {
+        let located = restore::locate(view, source);
+        let located = located.map_err(|why| Halt::Failed(format!("source.archive: {why}")));
+        return located.map(Box::new).map(FillSource::Archive);
+    }
+    match restore::resolve(view, spec, backup) {
+        Ok(source) => Ok(FillSource::Backup(source)),
+        Err(why) if backup.is_some_and(|it| !it.is_finished()) => Err(Halt::wait(why)),
+        Err(why) => Err(Halt::Failed(why)),
+    }
+}
+
+fn from_survivors(restore: &Restore<'_>) -> Result<FillSource, Halt> {
+    let (view, desired) = (restore.view, &restore.view.desired);
+    let wish = restore.object.spec.source.survivor.as_ref();
+    let is_ignored = wish.is_some_and(|wish| wish.ignore_archive == Some(true));
+    let archive = desired.archive().filter(|_| !is_ignored);
+    let survey = restore.status.survey.clone().unwrap_or_default();
+    match (survey.best_volume, archive) {
+        (Some(claim), _)
+            if view
+                .volumes()
+                .any(|v| v.name == claim && v.presence.is_usable()) =>
+        {
+            let or_archive = archive.is_some();
+            Ok(FillSource::Volume { claim, or_archive })
+        }
+        (Some(claim), _) => Err(Halt::Failed(format!(
+            "volume {claim} was deleted during the recovery"
+        ))),
+        (None, Some(archive)) => Ok(FillSource::Archive(Box::new(ArchiveRestore {
+            bucket: archive.bucket.clone(),
+            folder: desired.archive_folder(archive),
+            source: ArchiveSource::default(),
+        }))),
+        (None, None) => {
+            let backup = view.last_status.last_backup.as_ref();
+            let findings = match survey.findings.join("; ") {
+                none if none.is_empty() => none,
+                some => format!(" ({some})"),
+            };
+            Err(Halt::Failed(format!(
+                "no member's volume can be used{findings}: restore a backup with \
+                 `kubectl ballast restore {} --in-place --from {}`",
+                desired.name,
+                backup.map_or("BACKUP", |backup| &backup.name)
+            )))
+        }
+    }
+}

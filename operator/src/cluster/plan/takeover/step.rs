@@ -1,0 +1,87 @@
+//! The steps that only a restore in place takes. Their names are part of the API.
+
+use crate::cluster::build::takeover::Fill;
+use crate::cluster::desired::Desired;
+use crate::cluster::desired::names::Ordinal;
+use crate::cluster::plan::Step;
+use crate::cluster::view::{Retention, VolumeMarks};
+use crate::crd::StoreRestoreStatus;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TakeoverStep {
+    /// Writes the status of the StoreRestore of this name, unless the object has changed.
+    Record {
+        restore: String,
+        status: Box<StoreRestoreStatus>,
+    },
+    /// Creates the first member's next claim for the StoreRestore with this UID.
+    StageVolume {
+        restore: String,
+        /// Since when the store is closed, if it is.
+        closed: Option<i64>,
+        marks: VolumeMarks,
+        bytes: i64,
+    },
+    FillVolume(Box<Fill>),
+    /// Reads a stopped member's claim for the StoreRestore with this UID.
+    SurveyVolume {
+        restore: String,
+        ordinal: Ordinal,
+    },
+    /// With `force`, its node has not confirmed that the pod has stopped.
+    DeleteJob {
+        name: String,
+        force: bool,
+    },
+    /// Deletes the pods of all members.
+    StopMembers,
+    /// The commit.
+    Switch {
+        claim: String,
+        marks: VolumeMarks,
+        retention: Retention,
+    },
+    RetireVolume(String, Retention),
+    /// Deletes the pod of a replaced member without waiting for its node.
+    AbandonPod(Ordinal),
+}
+
+impl From<TakeoverStep> for Step {
+    fn from(step: TakeoverStep) -> Self {
+        Self::Takeover(Box::new(step))
+    }
+}
+
+impl TakeoverStep {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Record { .. } => "ReportRestore",
+            Self::StageVolume { .. } => "StageVolume",
+            Self::FillVolume(_) => "FillVolume",
+            Self::SurveyVolume { .. } => "SurveyVolume",
+            Self::DeleteJob { .. } => "DeleteHelperPod",
+            Self::StopMembers => "StopMembers",
+            Self::Switch { .. } => "SwitchVolume",
+            Self::RetireVolume(..) => "RetainVolume",
+            Self::AbandonPod(_) => "DeletePod",
+        }
+    }
+
+    pub fn message(&self, desired: &Desired) -> String {
+        let name = |ordinal: &Ordinal| desired.member_name(*ordinal);
+        match self {
+            Self::Record { restore, status } => {
+                let message = status.message.as_deref().unwrap_or_default();
+                format!("StoreRestore {restore}: {message}")
+            }
+            Self::StageVolume { .. } => "creating a volume for the restored data".into(),
+            Self::FillVolume(fill) => format!("starting to fill volume {}", fill.claim),
+            Self::SurveyVolume { ordinal, .. } => format!("reading the log of {}", name(ordinal)),
+            Self::DeleteJob { name, .. } => format!("deleting pod {name}"),
+            Self::StopMembers => "stopping all members for a restore in place".into(),
+            Self::Switch { claim, .. } => format!("switching to the restored volume {claim}"),
+            Self::RetireVolume(claim, _) => format!("retaining volume {claim} of the old store"),
+            Self::AbandonPod(n) => format!("deleting pod {} of the old store", name(n)),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Rejects a StoreRestore whose store does not exist.
+//!
+//! Not here: everything else about a StoreRestore, which the passes over its store decide.
+
+use kube::runtime::controller::Action;
+use serde_json::json;
+
+use super::{Context, Reconcile, ReconcileError, in_stage};
+use crate::clock;
+use crate::cluster::plan::IDLE_SECS;
+use crate::crd::{RestorePhase, StoreCluster, StoreRestore};
+use crate::objects::Objects;
+
+impl Reconcile for StoreRestore {
+    async fn reconcile(
+        objects: &Objects<'_>,
+        name: &str,
+        ctx: &Context,
+    ) -> Result<Action, ReconcileError> {
+        let live = objects.get::<Self>(name).await;
+        let live = live.map_err(in_stage("observe"))?;
+        let Some(restore) = live.filter(|restore| !restore.is_finished()) else {
+            return Ok(Action::await_change());
+        };
+        let store = &restore.spec.cluster_ref.name;
+        let found = objects.get_untyped::<StoreCluster>(store).await;
+        if found.map_err(in_stage("observe"))?.is_some() {
+            return Ok(ctx.requeue(IDLE_SECS));
+        }
+        let mut status = restore.status.clone().unwrap_or_default();
+        let phase = match status.phase {
+            None => RestorePhase::Rejected,
+            Some(_) => RestorePhase::Failed,
+        };
+        let why = format!("there is no StoreCluster {store} in this namespace");
+        status.enter(phase, why, &restore, &clock::now());
+        let (old, new) = (json!(restore.status), json!(status));
+        let writing = objects.write_status::<Self>(&restore.metadata, old, new);
+        writing.await.map_err(in_stage("status"))?;
+        Ok(Action::await_change())
+    }
+
+    fn log_failure(name: &str, error: &ReconcileError) {
+        let stage = error.stage;
+        tracing::warn!(restore = name, stage, %error, "reconcile failed; retrying with backoff");
+    }
+}

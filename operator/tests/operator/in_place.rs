@@ -1,0 +1,241 @@
+//! Tests what a restore in place reads from and writes to Kubernetes. `tests/sim` tests its order.
+
+use ballast_operator::crd::StoreRestore;
+use serde_json::{Value, json};
+
+use crate::support::merge;
+use crate::support::world::{CLAIMS, PODS, RESTORES, SECRETS, SERVICES, World};
+
+const FILL: &str = "sample-fill";
+const STAGED: &str = "data2-sample-0";
+const START: i64 = 22_000_000_000_000;
+
+fn manifest(change: Value) -> Value {
+    let mut spec = json!({ "clusterRef": { "name": "sample" }, "replacesClusterID": "abc" });
+    merge(&mut spec, change);
+    json!({
+        "apiVersion": "ballast.dev/v1alpha1",
+        "kind": "StoreRestore",
+        "metadata": { "name": "back", "namespace": "default" },
+        "spec": spec,
+    })
+}
+
+fn from_bucket() -> Value {
+    json!({ "source": { "s3": { "bucket": "backups", "serviceAccountName": "reader" }, "key": "old.db" } })
+}
+
+fn inspection(cluster: &Value, term: u64, index: u64, revision: i64) -> Value {
+    json!({ "clusterId": cluster, "memberId": "f1", "term": term, "index": index, "revision": revision })
+}
+
+impl World {
+    async fn ask_for(&self, mut change: Value) {
+        change["replacesClusterID"] = self.cluster()["status"]["clusterID"].clone();
+        self.kube.put(RESTORES, manifest(change));
+        self.settle().await;
+    }
+
+    fn request(&self) -> Value {
+        self.kube.get(RESTORES, "back").unwrap()["status"].clone()
+    }
+
+    /// Ends a helper pod with the exit status and the message of each of its two containers.
+    async fn job_ends(&self, pod: &str, restore: Option<(i32, &str)>, survey: Option<&Value>) {
+        let ended = |name: &str, code: i32, message: &str| {
+            let state = json!({ "terminated": { "exitCode": code, "message": message } });
+            json!({ "name": name, "state": state })
+        };
+        let status = json!({
+            "phase": if survey.is_some() { "Succeeded" } else { "Failed" },
+            "initContainerStatuses": Vec::from_iter(restore.map(|it| ended("restore", it.0, it.1))),
+            "containerStatuses": Vec::from_iter(survey.map(|it| ended("survey", 0, &it.to_string()))),
+        });
+        self.kube.change(PODS, pod, json!({ "status": status }));
+        self.settle().await;
+    }
+
+    async fn close_long_ago(&self) {
+        let long_ago = "2020-01-01T00:00:00Z";
+        let status = json!({ "closedTime": long_ago, "servedUntil": long_ago });
+        self.kube
+            .change(RESTORES, "back", json!({ "status": status }));
+        self.settle().await;
+    }
+
+    fn claim_annotation(&self, claim: &str, key: &str) -> Value {
+        self.kube.get(CLAIMS, claim).unwrap()["metadata"]["annotations"]
+            [format!("ballast.dev/{key}")]
+        .clone()
+    }
+
+    fn all_of(&self, collection: &str) -> Vec<Option<Value>> {
+        let names = self.kube.names(collection).into_iter();
+        names.map(|name| self.kube.get(collection, &name)).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_switches_by_one_claim_and_leaves_secrets_and_services_alone() {
+    let world = World::replicated(json!({})).await;
+    let before = [SECRETS, SERVICES].map(|collection| world.all_of(collection));
+    let (old_claims, old_id) = (
+        world.all_of(CLAIMS),
+        world.cluster()["status"]["clusterID"].clone(),
+    );
+    world.ask_for(from_bucket()).await;
+    assert_eq!(world.request()["phase"], "Preparing");
+    assert_eq!(world.status_and_reason("Ready"), "True StoreReady");
+
+    let found = inspection(&json!("e1"), 0, 0, START);
+    world.job_ends(FILL, Some((0, "42")), Some(&found)).await;
+    assert_eq!(world.kube.names(PODS), [FILL]);
+    assert_eq!(world.status_and_reason("Ready"), "False StoreClosed");
+    assert_eq!(world.all_of(CLAIMS)[..3], old_claims);
+    let restored = json!({
+        "source": "s3://backups/old.db", "revision": 42, "startRevision": START, "clusterID": "e1",
+    });
+    assert_eq!(world.request()["restored"], restored);
+
+    world.close_long_ago().await;
+    assert_eq!(world.request()["phase"], "Growing");
+    assert_eq!(world.claim_annotation(STAGED, "epoch"), "1");
+    assert!(
+        world
+            .claim_annotation("data-sample-2", "retired")
+            .is_string()
+    );
+    let status = &world.cluster()["status"];
+    assert_eq!(status["clusterID"], "e1");
+    assert_eq!(status["replacedClusterIDs"], json!([old_id]));
+    assert_eq!(world.kube.names(PODS), ["sample-0"]);
+    let volume = &world.pod("sample-0")["spec"]["volumes"][0];
+    assert_eq!(volume["persistentVolumeClaim"]["claimName"], STAGED);
+    assert!(
+        world
+            .flag("sample-0", "--initial-cluster-token")
+            .unwrap()
+            .ends_with("-1")
+    );
+    assert_eq!(
+        [SECRETS, SERVICES].map(|collection| world.all_of(collection)),
+        before
+    );
+}
+
+#[tokio::test]
+async fn a_source_that_fails_or_fails_its_check_ends_the_restore_and_restarts_nothing() {
+    let damaged = json!({ "problems": ["record 7 has a wrong checksum"] });
+    for (restore, survey, words) in [
+        ((1, "the object does not exist"), None, "does not exist"),
+        ((0, "42"), Some(&damaged), "record 7"),
+    ] {
+        let world = World::replicated(json!({})).await;
+        let (pods, claims) = (world.pod_uids(), world.kube.names(CLAIMS));
+        world.ask_for(from_bucket()).await;
+        world.job_ends(FILL, Some(restore), survey).await;
+        assert_eq!(world.request()["phase"], "Failed");
+        assert!(world.request()["message"].as_str().unwrap().contains(words));
+        assert_eq!((world.pod_uids(), world.kube.names(CLAIMS)), (pods, claims));
+    }
+}
+
+#[tokio::test]
+async fn a_pod_that_was_evicted_fills_again() {
+    let world = World::replicated(json!({})).await;
+    world.ask_for(from_bucket()).await;
+    let first = world.pod(FILL)["metadata"]["uid"].clone();
+    let evicted = json!({ "conditions": [{ "type": "DisruptionTarget", "status": "True" }] });
+    world.kube.change(PODS, FILL, json!({ "status": evicted }));
+    world.job_ends(FILL, Some((143, "")), None).await;
+    assert_eq!(world.request()["phase"], "Preparing");
+    assert_ne!(world.pod(FILL)["metadata"]["uid"], first);
+}
+
+#[tokio::test]
+async fn a_recovery_takes_the_highest_term_and_mounts_the_survivors_read_only() {
+    let world = World::replicated(json!({})).await;
+    let id = world.cluster()["status"]["clusterID"].clone();
+    world.store.set_report(None);
+    for pod in world.kube.names(PODS) {
+        let down = json!({ "conditions": [{ "type": "Ready", "status": "False" }] });
+        world.kube.change(PODS, &pod, json!({ "status": down }));
+    }
+    world.ask_for(json!({ "source": { "survivor": {} } })).await;
+    let found = [
+        inspection(&id, 2, 900, 31),
+        inspection(&id, 3, 40, 28),
+        inspection(&json!("dead"), 9, 999, 99),
+    ];
+    for (n, found) in found.iter().enumerate() {
+        let pod = format!("sample-{n}-survey");
+        let volume = &world.pod(&pod)["spec"]["volumes"][0];
+        assert_eq!(volume["persistentVolumeClaim"]["readOnly"], true);
+        world.job_ends(&pod, None, Some(found)).await;
+    }
+    assert_eq!(world.request()["survey"]["bestVolume"], "data-sample-1");
+    assert_eq!(
+        world.request()["survey"]["findings"][2],
+        "data-sample-2: holds the cluster dead"
+    );
+    assert_eq!(world.kube.names(PODS), [FILL]);
+    let source = json!({ "claimName": "data-sample-1", "readOnly": true });
+    assert_eq!(
+        world.pod(FILL)["spec"]["volumes"][3]["persistentVolumeClaim"],
+        source
+    );
+}
+
+#[tokio::test]
+async fn a_restore_of_a_store_that_does_not_exist_is_rejected() {
+    let world = World::new();
+    world.kube.put(RESTORES, manifest(from_bucket()));
+    world
+        .reconcile::<StoreRestore>(RESTORES, "back")
+        .await
+        .unwrap();
+    assert_eq!(world.request()["phase"], "Rejected");
+    assert_eq!(world.request()["conditions"][0]["status"], "False");
+}
+
+#[test]
+fn a_restore_has_one_source_that_never_changes_and_no_abort_after_the_switch() {
+    let object = |change: Value, phase: &str| -> StoreRestore {
+        let mut spec = from_bucket();
+        merge(&mut spec, change);
+        let mut object = manifest(spec);
+        object["status"] = json!({ "phase": phase });
+        serde_json::from_value(object).unwrap()
+    };
+    let refusal = |change: Value, phase: &str| {
+        let verdict = object(change, phase).validate_cel_update(&object(json!({}), phase));
+        verdict.err().map(|error| error.to_string())
+    };
+    let allowed = json!({ "abort": true, "stoppedMembers": ["sample-1"] });
+    assert_eq!(refusal(allowed.clone(), "Stopping"), None);
+    for (change, phase, words) in [
+        (allowed, "Switched", "comes too late"),
+        (
+            json!({ "source": { "key": "new.db" } }),
+            "Preparing",
+            "must not change",
+        ),
+        (
+            json!({ "keepOldVolumesSeconds": 0 }),
+            "Preparing",
+            "must not change",
+        ),
+        (
+            json!({ "source": { "survivor": {} } }),
+            "Preparing",
+            "exactly one",
+        ),
+        (
+            json!({ "replacesClusterID": "prod" }),
+            "Preparing",
+            "status.clusterID",
+        ),
+    ] {
+        assert!(refusal(change, phase).unwrap().contains(words), "{words}");
+    }
+}
