@@ -43,7 +43,6 @@ mod spans;
 mod spool;
 mod tasks;
 mod test_seams;
-mod text_file;
 pub mod tls;
 mod version;
 pub mod watch;

@@ -118,6 +118,13 @@ impl Catalogue {
         replaced
     }
 
+    /// The clusters whose timelines the retention of `cluster` may delete.
+    pub fn pruned_by(&self, cluster: &str, replaces: &[String]) -> BTreeSet<String> {
+        let mut clusters = self.replaced_by(cluster, replaces);
+        clusters.insert(cluster.to_owned());
+        clusters
+    }
+
     /// The newest proof with an outcome that `counts`.
     pub fn last_proof(&self, counts: impl Fn(Outcome) -> bool) -> Option<&Proof> {
         let proofs = self.timelines.iter().flat_map(|it| &it.proofs);

@@ -36,7 +36,8 @@ impl Keys {
     /// `identity_file` is what `age-keygen` writes, or several of those joined.
     pub fn parse(identity_file: &[u8], recipients: &[String]) -> Result<Self, KeyError> {
         let mut keys = Self::default();
-        for (number, line) in (1..).zip(decode(identity_file).split(['\n', '\r'])) {
+        let text = crate::text_file::decode(identity_file).replace("\r\n", "\n");
+        for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
             let line = unquote(line);
             // `age-keygen` prints the public key to stderr, which a redirection may have caught.
             if line.is_empty() || line.starts_with('#') || line.starts_with("Public key:") {
@@ -151,20 +152,6 @@ fn fingerprint(public_key: &str) -> String {
 
 fn unquote(text: &str) -> &str {
     text.trim().trim_matches(['"', '\'']).trim()
-}
-
-/// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes, with one kind of line end.
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.replace('\u{feff}', "").replace("\r\n", "\n")
 }
 
 #[cfg(test)]

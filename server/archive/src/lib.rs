@@ -29,6 +29,7 @@ pub mod segment;
 pub mod tables;
 #[cfg(test)]
 mod testing;
+pub mod text_file;
 pub mod timeline;
 
 pub use error::Error;

@@ -140,14 +140,25 @@ pub struct State {
     pub last_passed_proof: Option<Timestamp>,
 }
 
+/// Where restored data came from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Source {
+    #[default]
+    Archive,
+    /// The data directory of a stopped member.
+    Directory,
+}
+
 /// `ballast restore` and `ballast archive export`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Restored {
+    /// Empty for a directory.
     pub timeline: String,
     /// The archived cluster, hexadecimal.
     pub cluster_id: String,
-    /// Of the last mark at or before the restored point.
+    /// Of the last mark at or before the restored point, or of the last write to a directory's log.
     pub time: Timestamp,
     /// The archived revision.
     pub revision: i64,
@@ -158,4 +169,9 @@ pub struct Restored {
     pub users: u64,
     pub auth_enabled: bool,
     pub warnings: Vec<String>,
+    #[serde(default)]
+    pub source: Source,
+    /// If a directory and an archive competed, the revision of the one that lost.
+    #[serde(default)]
+    pub other_revision: Option<i64>,
 }

@@ -13,12 +13,14 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use ballast_api::mvccpb::Event;
 use ballast_api::mvccpb::event::EventType;
+use ballast_archive::report::{Restored, Source};
 use ballast_archive::tables::Tables;
 use ballast_storage::mvcc::{
     Compaction, DATA_TABLES, RestoreOptions, RestoreReport, Store, restore_with_progress,
 };
-use ballast_storage::schema::Table;
+use ballast_storage::schema::{Table, auth};
 use bytes::Bytes;
+use jiff::Timestamp;
 
 use super::scratch::Scratch;
 use crate::offline::{database, snapshot_file};
@@ -44,7 +46,11 @@ impl StoreCopy {
     pub(super) fn load(snapshot: &Path, index: u64, scratch: Scratch) -> Result<Self> {
         let db = scratch.path().join("db");
         load_database(snapshot, &db, &RestoreOptions::default())?;
-        let store = database::open(&db)?;
+        Self::of(database::open(&db)?, index, scratch)
+    }
+
+    /// Takes over a store that lies in `scratch`, and holds the log up to `index`.
+    pub(super) fn of(store: Arc<Store>, index: u64, scratch: Scratch) -> Result<Self> {
         let mut tables = Tables {
             index,
             ..Tables::default()
@@ -75,8 +81,24 @@ impl StoreCopy {
         self.store.view().compact_revision()
     }
 
-    pub(super) fn keys(&self) -> u64 {
-        self.store.view().usage(b"\0", b"\0").live.into()
+    /// What the copy holds, as if it came from no timeline and kept its revision.
+    pub(super) fn describe(&self, cluster_id: String, time: Timestamp) -> Restored {
+        let rows = |table: Table| self.tables.table(table.prefix());
+        Restored {
+            timeline: String::new(),
+            cluster_id,
+            time,
+            revision: self.revision(),
+            start_revision: self.revision(),
+            keys: self.store.view().usage(b"\0", b"\0").live.into(),
+            leases: rows(Table::Lease).count() as u64,
+            users: rows(Table::AuthUser).count() as u64,
+            auth_enabled: rows(Table::Auth)
+                .any(|(key, value)| key == auth::ENABLED && value == auth::ON),
+            warnings: Vec::new(),
+            source: Source::Archive,
+            other_revision: None,
+        }
     }
 
     /// The digest of the current revision; empty if it is compacted.

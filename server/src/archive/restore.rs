@@ -10,12 +10,11 @@ use anyhow::{Result, bail, ensure};
 use ballast_archive::catalogue::Catalogue;
 use ballast_archive::floor::{AHEAD_BUMP_MIN, revision_floor};
 use ballast_archive::point::Point;
-use ballast_archive::report::{Outcome, Restored};
+use ballast_archive::report::{Outcome, Restored, Source};
 use ballast_archive::route::{Goal, Route, Wish};
 use ballast_archive::timeline::Timeline;
 use ballast_archive::{Error, clock, discover};
 use ballast_storage::mvcc::RestoreOptions;
-use ballast_storage::schema::{Table, auth};
 
 use super::Archive;
 use super::copy::StoreCopy;
@@ -31,11 +30,34 @@ const ATTEMPTS_MAX: usize = 4;
 /// The revision at which a restored store starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// Above every revision that was ever served.
-    Floor,
+    /// Above every revision that was ever served, of which this one is known.
+    Floor {
+        above: i64,
+    },
     At(i64),
     /// The archived one, with its history.
     Kept,
+}
+
+impl Start {
+    /// The same start, for a store that is known to have reached `revision`.
+    pub(super) fn above(self, revision: i64) -> Self {
+        match self {
+            Self::Floor { above } => Self::Floor {
+                above: above.max(revision),
+            },
+            fixed => fixed,
+        }
+    }
+
+    /// The flag that gives every host the same revision.
+    pub(super) fn flag(self) -> String {
+        match self {
+            Self::Floor { above } => format!("--revision={}", floor(above, &mut Vec::new())),
+            Self::At(revision) => format!("--revision={revision}"),
+            Self::Kept => "--keep-revision".to_owned(),
+        }
+    }
 }
 
 /// Creates the member's data directory. Intermediate files go to `scratch`, or else beside the
@@ -45,25 +67,43 @@ pub(crate) async fn restore(
     wish: Wish,
     start: Start,
     member: &NewMember,
-    mut options: RestoreOptions,
+    options: RestoreOptions,
     scratch: Option<&Path>,
 ) -> Result<Restored> {
     staging::check_free(&member.data_dir)?;
     let catalogue = discover::load_existing(&archive.bucket).await?;
     let staging = Staging::temporary(&member.data_dir)?;
     let beside = staging.scratch()?;
-    let (copy, mut restored) =
-        rebuild(archive, &catalogue, wish, scratch.unwrap_or(&beside)).await?;
+    let (copy, restored) = rebuild(archive, &catalogue, wish, scratch.unwrap_or(&beside)).await?;
+    let start = start.above(highest_revision(&catalogue));
+    publish(copy, restored, start, member, options, staging)
+}
+
+/// Turns the copy into the member's data directory.
+pub(super) fn publish(
+    copy: StoreCopy,
+    mut restored: Restored,
+    start: Start,
+    member: &NewMember,
+    mut options: RestoreOptions,
+    staging: Staging,
+) -> Result<Restored> {
     let revision = restored.revision;
     restored.start_revision = match start {
-        Start::Floor => floor(&catalogue, &mut restored.warnings),
+        Start::Floor { above } => floor(above.max(revision), &mut restored.warnings),
         Start::At(at) if at > revision => at,
         Start::At(_) => bail!("--revision must be above the restored revision {revision}"),
         Start::Kept => revision,
     };
     // Members that were given different data then refuse each other.
     let tables = crc32c::crc32c(&copy.tables.checksum());
-    let timeline = crc32c::crc32c(restored.timeline.as_bytes());
+    let history = match restored.source {
+        Source::Archive => crc32c::crc32c(restored.timeline.as_bytes()),
+        Source::Directory => {
+            let log = format!("{} {}", restored.cluster_id, copy.tables.index);
+            crc32c::crc32c(log.as_bytes())
+        }
+    };
     let compacted = if start == Start::Kept {
         copy.compact_revision()
     } else {
@@ -74,7 +114,7 @@ pub(crate) async fn restore(
         revision,
         compacted,
         tables.into(),
-        timeline.into(),
+        history.into(),
     ];
     options.cluster_id = member.cluster_id(&contents.map(i64::cast_unsigned)).0;
     options.member_id = member.member_id.0;
@@ -120,27 +160,26 @@ pub(crate) async fn flags_for_all_hosts(
         Goal::Moment(end) => Point::Time(end.time),
         _ => wish.point,
     };
-    let start = match start {
-        Start::Floor => format!("--revision={}", floor(&catalogue, &mut Vec::new())),
-        Start::At(revision) => format!("--revision={revision}"),
-        Start::Kept => "--keep-revision".to_owned(),
-    };
+    let start = start.above(highest_revision(&catalogue)).flag();
     Ok(format!(
         "--at={point} {start} --timeline={}",
         timeline.name()
     ))
 }
 
-fn floor(catalogue: &Catalogue, warnings: &mut Vec<String>) -> i64 {
+pub(super) fn highest_revision(catalogue: &Catalogue) -> i64 {
     let ends = catalogue.timelines.iter().filter_map(Timeline::end);
-    let highest = ends.map(|end| end.position.revision).max().unwrap_or(0);
+    ends.map(|end| end.position.revision).max().unwrap_or(0)
+}
+
+fn floor(highest: i64, warnings: &mut Vec<String>) -> i64 {
     let floor = revision_floor(clock::now());
     if highest < floor {
         return floor;
     }
     warnings.push(format!(
-        "the archive's revision {highest} is ahead of the clock, so this machine's clock or that \
-         of an earlier restore is wrong; a second restore could repeat revisions"
+        "revision {highest} is ahead of the clock, so this machine's clock or that of an earlier \
+         restore is wrong; a second restore could repeat revisions"
     ));
     highest.saturating_add(AHEAD_BUMP_MIN)
 }
@@ -200,19 +239,10 @@ async fn attempt(
         target.position.revision
     );
     let leases = complete_leases(archive, route, &mut copy).await?;
-    let rows = |table: Table| copy.tables.table(table.prefix());
     let restored = Restored {
         timeline: route.base.timeline.to_string(),
-        cluster_id: route.base.lineage.cluster_id.clone(),
-        time: target.time,
-        revision,
-        start_revision: revision,
-        keys: copy.keys(),
-        leases: rows(Table::Lease).count() as u64,
-        users: rows(Table::AuthUser).count() as u64,
-        auth_enabled: rows(Table::Auth)
-            .any(|(key, value)| key == auth::ENABLED && value == auth::ON),
         warnings: target.warning.into_iter().chain(leases).collect(),
+        ..copy.describe(route.base.lineage.cluster_id.clone(), target.time)
     };
     Ok((copy, restored))
 }

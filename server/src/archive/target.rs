@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ballast_api::ballast::v1::Chunk;
 use ballast_api::leasepb::Lease;
-use ballast_archive::layout::{Position, SegmentName};
+use ballast_archive::layout::{Name, Position, SegmentName};
 use ballast_archive::route::{Goal, Route};
 use ballast_archive::segment::{Segment, Tip};
 use ballast_archive::{Error, clock};
@@ -68,13 +68,13 @@ impl Target {
 }
 
 /// Passes each chunk of a segment to `visit`, with the history up to its end.
-async fn scan(
+pub(super) async fn scan(
     archive: &Archive,
-    route: &Route,
+    timeline: Name,
     name: SegmentName,
     mut visit: impl FnMut(&Chunk, &Tip),
 ) -> Result<(), Error> {
-    let segment = Segment::fetch(&archive.bucket, route.base.timeline, name).await?;
+    let segment = Segment::fetch(&archive.bucket, timeline, name).await?;
     let mut reader = segment.open(&archive.keys)?;
     visit(&Chunk::default(), &reader.tip);
     while let Some(chunk) = reader.next(|_| ())? {
@@ -100,7 +100,7 @@ async fn at_time(
     let (mut found, mut next) = (None::<Target>, None::<(Timestamp, i64)>);
     for name in spanning.chain(ended.iter().rev()) {
         let mut has_mark = false;
-        scan(archive, route, *name, |chunk, tip| {
+        scan(archive, route.base.timeline, *name, |chunk, tip| {
             let Some(mark) = &chunk.mark else { return };
             if tip.time > time {
                 let this = (tip.time, mark.revision);
@@ -141,7 +141,7 @@ async fn at_revision(archive: &Archive, route: &Route, revision: i64) -> Result<
         .iter()
         .filter(|it| it.to.revision >= revision)
     {
-        scan(archive, route, *name, |chunk, tip| {
+        scan(archive, route.base.timeline, *name, |chunk, tip| {
             is_settled |= tip.position.revision > revision;
             if !is_settled {
                 (found.position.index, found.time) = (tip.position.index, tip.time);
@@ -168,7 +168,7 @@ pub(super) async fn complete_leases(
     let index = copy.tables.index;
     let next = route.segments.iter().find(|it| it.to.index > index);
     if let Some(next) = next.filter(|_| !missing.is_empty()) {
-        scan(archive, route, *next, |chunk, _| {
+        scan(archive, route.base.timeline, *next, |chunk, _| {
             let changes = chunk.mark.iter().filter_map(|mark| mark.tables.as_ref());
             for row in changes
                 .filter(|it| it.index > index)

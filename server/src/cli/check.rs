@@ -3,8 +3,10 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
+use ballast_api::{ClusterId, MemberId};
 use ballast_storage::check::Problems;
+use serde_json::{Value, json};
 
 use super::output::{EXIT_FAILURE, Reported, print};
 use crate::offline::check::{Facts, inspect};
@@ -27,6 +29,9 @@ pub(super) struct Args {
     /// The WAL directory, if it is outside the data directory.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
+    /// Print one JSON object, also if the check fails.
+    #[arg(long)]
+    json: bool,
 }
 
 pub(super) fn run(args: &Args) -> Result<String> {
@@ -35,7 +40,17 @@ pub(super) fn run(args: &Args) -> Result<String> {
     let dir = path.display();
     let mut problems = Problems::default();
     let facts = inspect(path, args.wal_dir.as_deref(), &mut problems)
-        .map_err(|error| anyhow!("cannot check {dir}: {error}"))?;
+        .map_err(|error| anyhow!("cannot check {dir}: {error}"));
+    if args.json {
+        let facts = facts.inspect_err(|error| problems.add(error.to_string()));
+        print(&format!(
+            "{:#}\n",
+            to_json(&facts.unwrap_or_default(), &problems)
+        ));
+        ensure!(problems.is_empty(), Reported(EXIT_FAILURE));
+        return Ok(String::new());
+    }
+    let facts = facts?;
     print(&summary(&facts));
     if problems.is_empty() {
         return Ok(format!("no problems found in {dir}\n"));
@@ -45,6 +60,20 @@ pub(super) fn run(args: &Args) -> Result<String> {
     }
     print(&format!("{} problems found in {dir}\n", problems.len()));
     bail!(Reported(EXIT_FAILURE))
+}
+
+/// What cannot be read is null or 0.
+fn to_json(facts: &Facts, problems: &Problems) -> Value {
+    let (identity, last) = (facts.identity(), facts.last());
+    let more = (problems.more > 0).then(|| format!("and {} more problems", problems.more));
+    json!({
+        "clusterId": ClusterId::from_wire(identity.cluster_id).map(|id| id.to_string()),
+        "memberId": MemberId::from_wire(identity.member_id).map(|id| id.to_string()),
+        "term": last.term,
+        "index": last.index,
+        "revision": facts.database.as_ref().map_or(0, |database| database.revision),
+        "problems": problems.messages.iter().chain(&more).collect::<Vec<_>>(),
+    })
 }
 
 /// Describes the log and the database, in one line each.

@@ -56,6 +56,7 @@ const USAGE: &str = "Usage:
 
   ballast restore --from URL --at TIME --data-dir DIR [flags]
     Create a data directory from an archive, at any time that it holds.
+    With --from DATA-DIR, recover from a stopped member after a lost quorum.
 
   ballast snapshot save|status|verify|prove|restore|restore-prefix FILE [flags]
     Save, inspect or restore a snapshot in etcd's format. Add -h for details.

@@ -15,23 +15,20 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result};
 use ballast_storage::bolt::etcd::{self, MetaEntry, meta_key};
 use ballast_storage::bolt::{BoltFile, FileWriter};
-use ballast_storage::check::Problems;
 use ballast_storage::schema::Table;
-use ballast_storage::wal::dump;
 use ballast_storage::{LogPosition, Revision, dirs};
 use prost::Message as _;
 
 use super::{etcd_snap, etcd_wal, is_data_dir};
-use crate::data_dir::{DIR_MODE, DataDirError};
-use crate::offline::replay::Replay;
-use crate::offline::staging::{self, Staging};
+use crate::data_dir::DIR_MODE;
+use crate::offline::snapshot_file;
+use crate::offline::staging::Staging;
+use crate::offline::stopped::Stopped;
 use crate::offline::target::Target;
-use crate::offline::{check, database, snapshot_file};
 use crate::progress::Progress;
-use crate::raft::entry::command_of;
 
 /// The position of the exported state in the new cluster's log.
 const START: LogPosition = LogPosition { term: 1, index: 1 };
@@ -79,51 +76,8 @@ fn snapshot_of(
     wal_dir: Option<&Path>,
     scratch: &Path,
 ) -> Result<(BoltFile, LogPosition)> {
-    let member = dir.join("member");
-    ensure!(
-        member.is_dir(),
-        "{} holds no member; a mirror must be cut over first",
-        dir.display()
-    );
-    let _lock = match check::lock(dir, &member) {
-        Err(DataDirError::InUse { .. }) => bail!("{} is in use: stop ballast first", dir.display()),
-        locked => locked?,
-    };
-    let mut problems = Problems::default();
-    let facts = check::inspect(dir, wal_dir, &mut problems)?;
-    ensure!(problems.is_empty(), "{}", problems.messages.join("\n"));
-    staging::copy(&member.join("db"), &scratch.join("db"))?;
-    let store = database::open(&scratch.join("db"))?;
-    let mut last = store.applied();
-    let needs_log = last.index > 0 || wal_dir.is_some();
-    let wal_dir = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
-    if facts.log.is_some() {
-        let replay = Replay::new(&store)?;
-        let progress = Progress::items("replaying", "log entries", None);
-        dump::entries(&wal_dir, &mut |entry| {
-            // An entry of an earlier term was replaced by an installed snapshot.
-            if entry.position > last {
-                let next = last.index + 1;
-                last = entry.position;
-                ensure!(
-                    last.index == next,
-                    "{} lacks entry {next}",
-                    wal_dir.display()
-                );
-                if let Some(command) = command_of(&entry)? {
-                    replay.apply(&command.0);
-                }
-                progress.advance(1);
-            }
-            Ok(())
-        })?;
-    } else {
-        ensure!(
-            !needs_log,
-            "{} has no log: pass the member's --wal-dir as --source-wal-dir",
-            wal_dir.display()
-        );
-    }
+    let member = Stopped::open(dir, wal_dir)?;
+    let store = member.replay(&scratch.join("db"))?;
     let path = scratch.join("snapshot.db");
     let failed = || format!("write {}", path.display());
     let mut file = File::create(&path).with_context(failed)?;
@@ -137,7 +91,7 @@ fn snapshot_of(
     }
     drop(stream);
     store.close()?;
-    Ok((BoltFile::open(&path)?, last))
+    Ok((BoltFile::open(&path)?, member.facts.last()))
 }
 
 /// Copies the data and replaces what describes the cluster. Returns a checksum of the data,

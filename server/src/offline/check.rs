@@ -8,8 +8,9 @@
 use std::fs::File;
 use std::path::Path;
 
+use ballast_storage::LogPosition;
 use ballast_storage::check::{self, DatabaseFacts, Problems};
-use ballast_storage::wal::{self, LogFacts, foreign};
+use ballast_storage::wal::{self, Identity, LogFacts, foreign};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::data_dir::{DataDirError, RESTORING};
@@ -19,6 +20,23 @@ use crate::raft::entry::refuse_newer_log;
 pub(crate) struct Facts {
     pub(crate) database: Option<DatabaseFacts>,
     pub(crate) log: Option<LogFacts>,
+}
+
+impl Facts {
+    /// Zero if neither the database nor the log records it.
+    pub(crate) fn identity(&self) -> Identity {
+        let recorded = self.database.as_ref().map(|database| database.identity);
+        let recorded = recorded.filter(|identity| *identity != Identity::default());
+        let logged = self.log.as_ref().map(|log| log.identity);
+        recorded.or(logged).unwrap_or_default()
+    }
+
+    /// The last entry that the member holds, committed or not.
+    pub(crate) fn last(&self) -> LogPosition {
+        let applied = self.database.as_ref().map(|database| database.applied);
+        let logged = self.log.as_ref().map(|log| log.last);
+        applied.max(logged).unwrap_or_default()
+    }
 }
 
 pub(crate) fn inspect(

@@ -9,4 +9,5 @@ pub(crate) mod rebuild;
 pub(crate) mod replay;
 pub(crate) mod snapshot_file;
 pub(crate) mod staging;
+pub(crate) mod stopped;
 pub(crate) mod target;

@@ -3,13 +3,13 @@
 //! Text around the blocks and blocks of other types are skipped. An error says what the file
 //! contains instead.
 
+use ballast_archive::text_file;
 use openssl::pkey::{PKey, Private, Public};
 use openssl::x509::X509;
 use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::chain::Certificate;
-use crate::text_file;
 
 /// All certificates of a file, at least one.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Certificate>, String> {

@@ -23,7 +23,7 @@ const SERVER: Layers = Layers {
         client peer defrag spool data_dir config
         audit metrics spans command
         caller net tls logging
-        fatal signals version text_file test_seams tasks progress clock",
+        fatal signals version test_seams tasks progress clock",
 };
 
 const STORAGE: Layers = Layers {

@@ -64,6 +64,14 @@ pub(super) enum Place {
 pub struct Location(Place);
 
 impl Location {
+    /// None for a bucket.
+    pub fn directory(&self) -> Option<&path::Path> {
+        match &self.0 {
+            Place::Directory(path) => Some(path),
+            Place::Bucket { .. } => None,
+        }
+    }
+
     pub(super) fn place(&self) -> &Place {
         &self.0
     }

@@ -292,16 +292,12 @@ pub(super) fn read(secrets: &Path, key: &str) -> Result<Option<String>, String> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("cannot read {key}: {error}")),
     };
-    let text = if bytes.starts_with(b"\xff\xfe") {
-        // Windows PowerShell writes files in UTF-16.
-        let units = bytes.as_chunks().0.iter().copied().map(u16::from_le_bytes);
-        char::decode_utf16(units).map(Result::ok).collect()
-    } else {
-        String::from_utf8(bytes).ok()
-    };
-    let text = text.ok_or_else(|| {
-        format!("{key} is not text: a Secret's data takes base64, and its stringData plain text")
-    })?;
-    let value = text.trim_start_matches('\u{feff}').trim();
+    let text = crate::text_file::decode(&bytes);
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(format!(
+            "{key} is not text: a Secret's data takes base64, and its stringData plain text"
+        ));
+    }
+    let value = text.trim();
     Ok((!value.is_empty()).then(|| value.to_owned()))
 }

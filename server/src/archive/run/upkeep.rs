@@ -99,8 +99,7 @@ impl<S: Source> Tenure<'_, S> {
     /// Returns whether it has deleted something, which it then takes out of the catalogue.
     async fn prune(&self, catalogue: &mut Catalogue) -> bool {
         let (archiver, cluster) = (self.archiver, &self.about.lineage.cluster_id);
-        let mut clusters = catalogue.replaced_by(cluster, &archiver.settings.replaces);
-        clusters.insert(cluster.clone());
+        let clusters = catalogue.pruned_by(cluster, &archiver.settings.replaces);
         let expired = retention::expired(catalogue, &clusters, archiver.settings.policy);
         let is_suspended = matches!(expired, Err(Suspended::ProofFailed));
         archiver

@@ -155,8 +155,7 @@ async fn prune(args: &Prune) -> Result<String> {
         );
     };
     let cluster = &newest.about.lineage.cluster_id;
-    let mut clusters = catalogue.replaced_by(cluster, &args.retention.replaces);
-    clusters.insert(cluster.clone());
+    let clusters = catalogue.pruned_by(cluster, &args.retention.replaces);
     let groups = match retention::expired(&catalogue, &clusters, args.retention.policy()) {
         Ok(groups) => groups,
         Err(why) => bail!(

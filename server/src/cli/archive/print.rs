@@ -2,7 +2,7 @@
 //! characters escaped.
 
 use anyhow::{Result, bail};
-use ballast_archive::report::{Listing, Outcome, Proof, Restored, Summary};
+use ballast_archive::report::{Listing, Outcome, Proof, Restored, Source, Summary};
 use serde::Serialize;
 
 use crate::cli::output::{EXIT_FAILURE, Reported, human_bytes, print};
@@ -140,10 +140,13 @@ pub(in crate::cli) fn restored(done: &str, restored: &Restored) -> String {
         users,
         ..
     } = restored;
+    let from = match restored.source {
+        Source::Archive => format!("timeline {}", restored.timeline),
+        Source::Directory => "the member's directory".to_owned(),
+    };
     let mut text = format!(
-        "{done} revision {revision} of {time}, from timeline {}: {keys} keys, {leases} leases, \
-         {users} users\n",
-        restored.timeline
+        "{done} revision {revision} of {time}, from {from}: {keys} keys, {leases} leases, {users} \
+         users\n"
     );
     text += "note: users, roles and passwords are those of that time, so a user who was deleted since \
              is back, and so is a password that was changed";

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 
+use ballast_archive::text_file;
+
 use super::flags::{self, CLIENT_ALLOWED_CN, Effect, Flag, Form};
 use super::syntax::parse_int;
 use super::values::{Stop, Values};
 use super::yaml::{self, Node};
-use crate::text_file;
 
 /// A larger file is something else, such as a database.
 const FILE_BYTES_MAX: u64 = 1 << 20;
