@@ -4,6 +4,7 @@
 //!     proof     restores a base and the changes around it, and compares with a witness
 //!     restore   creates a data directory or a snapshot at a point
 //!     recover   does so from a stopped member, or from the archive if that is newer
+//!     history   reads the versions of keys, from the archive and from a running store
 //!     target, replay, copy   find that point in the segments; read up to it; apply what is read
 //!
 //! Promises: restoring to a mark gives the keys, leases and users that the store had there. A
@@ -14,6 +15,7 @@
 //! (`rpc/archive`), arguments and output (`cli/archive`).
 
 mod copy;
+pub(crate) mod history;
 pub(crate) mod proof;
 pub(crate) mod recover;
 mod replay;

@@ -7,21 +7,22 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use ballast_api::ballast::v1::Chunk;
 use ballast_api::mvccpb::Event;
 use ballast_archive::documents::BaseDocument;
-use ballast_archive::layout::{SegmentName, Writer};
+use ballast_archive::layout::{Name, SegmentName, Writer};
 use ballast_archive::route::Route;
 use ballast_archive::segment::{Segment, Tip, revision_of};
 use ballast_archive::{Error, pack};
 use ballast_storage::error::Cause;
 use ballast_storage::{StorageError, space};
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 use sha2::{Digest as _, Sha256};
+use tokio::task::JoinError;
 
 use super::Archive;
 use super::copy::{StoreCopy, create_private};
@@ -57,13 +58,7 @@ impl<'a> Replay<'a> {
     ) -> Result<Self> {
         let base = &route.base;
         let scratch = Scratch::new(scratch)?;
-        // The snapshot lies beside its object, and then beside a database of at least that size.
-        let room = space::check(scratch.path(), base.snapshot_bytes + base.object_bytes);
-        room.context("the disk is too full; free some space, or give --scratch-dir")?;
-        let (packed, snapshot) = (scratch.path().join("base"), scratch.path().join("base.db"));
-        download(archive, base, &packed).await?;
-        unpack(archive, base, &packed, &snapshot)?;
-        fs::remove_file(&packed)?;
+        let snapshot = fetch_base(archive, base, scratch.path()).await?;
         let copy = match StoreCopy::load(&snapshot, base.position.index, scratch) {
             Err(error) if error.downcast_ref().map(StorageError::cause) == Some(Cause::Damage) => {
                 bail!(blame(archive, base, format!("holds damaged data: {error}")))
@@ -95,12 +90,7 @@ impl<'a> Replay<'a> {
             reached = reached.join(segment.to);
             is_needed
         });
-        let (bucket, timeline) = (self.archive.bucket.clone(), base.timeline);
-        let fetch = |name: SegmentName| {
-            let bucket = bucket.clone();
-            tokio::spawn(async move { Segment::fetch(&bucket, timeline, name).await })
-        };
-        let mut segments = stream::iter(needed).map(fetch).buffered(SEGMENTS_AHEAD);
+        let mut segments = fetch_segments(self.archive, base.timeline, needed);
         let total = (until.revision - base.position.revision).cast_unsigned();
         let progress = Progress::items("replaying", "revisions", Some(total));
         while let Some(segment) = segments.next().await {
@@ -131,11 +121,7 @@ impl<'a> Replay<'a> {
         let seen = self.chains.entry(revision);
         let (chain, other) = seen.or_insert_with(|| (tip.chain.clone(), writer));
         if *chain != tip.chain {
-            bail!(Error::Refused(format!(
-                "timeline {} forks: two stores wrote different histories, which part at or before \
-                 revision {revision}. Add --writer={other} or --writer={writer}",
-                base.timeline
-            )));
+            bail!(fork(base.timeline, revision, [*other, writer]));
         }
         if self.chains.len() > CHAINS_MAX {
             self.chains.pop_first();
@@ -194,6 +180,43 @@ impl<'a> Replay<'a> {
         let why = format!("does not fit the segments after it: {why}");
         blame(self.archive, &self.route.base, why).into()
     }
+}
+
+pub(super) fn fork(timeline: Name, revision: i64, [one, other]: [Writer; 2]) -> Error {
+    Error::Refused(format!(
+        "timeline {timeline} forks: two stores wrote different histories, which part at or before \
+         revision {revision}. Add --writer={one} or --writer={other}"
+    ))
+}
+
+/// Downloads segments ahead of their use, and returns them in order.
+pub(super) fn fetch_segments<I: Iterator<Item = SegmentName>>(
+    archive: &Archive,
+    timeline: Name,
+    names: I,
+) -> impl Stream<Item = Result<Result<Segment, Error>, JoinError>> + use<I> {
+    let bucket = archive.bucket.clone();
+    let fetch = move |name| {
+        let bucket = bucket.clone();
+        tokio::spawn(async move { Segment::fetch(&bucket, timeline, name).await })
+    };
+    stream::iter(names).map(fetch).buffered(SEGMENTS_AHEAD)
+}
+
+/// Downloads a base into `dir`, and returns the path of its snapshot.
+pub(super) async fn fetch_base(
+    archive: &Archive,
+    base: &BaseDocument,
+    dir: &Path,
+) -> Result<PathBuf> {
+    // The snapshot lies beside its object, and then beside a database of at least that size.
+    let room = space::check(dir, base.snapshot_bytes + base.object_bytes);
+    room.context("the disk is too full; free some space, or give --scratch-dir")?;
+    let (packed, snapshot) = (dir.join("base"), dir.join("base.db"));
+    download(archive, base, &packed).await?;
+    unpack(archive, base, &packed, &snapshot)?;
+    fs::remove_file(&packed)?;
+    Ok(snapshot)
 }
 
 pub(super) fn blame(archive: &Archive, base: &BaseDocument, why: String) -> Error {

@@ -5,7 +5,6 @@
 //!
 //! etcd: etcdctl/ctlv3/ctl.go, etcdctl/ctlv3/command/global.go.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,8 +107,11 @@ pub(super) fn if_set(variable: &'static str) -> Option<&'static str> {
 
 /// A variable must not lead a command to another store than the one on its command line.
 fn discovery_variable() -> Option<&'static str> {
-    let is_endpoints = |word: OsString| word.as_encoded_bytes().starts_with(b"--endpoints");
-    if_set("ETCDCTL_DISCOVERY_SRV").filter(|_| !std::env::args_os().any(is_endpoints))
+    if_set("ETCDCTL_DISCOVERY_SRV").filter(|_| !has_endpoints_flag())
+}
+
+fn has_endpoints_flag() -> bool {
+    std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints"))
 }
 
 fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {
@@ -117,6 +119,13 @@ fn duration_or_zero(text: &str) -> Result<Duration, &'static str> {
 }
 
 impl ClientArgs {
+    /// Whether a flag or a variable says where the store is, rather than the default.
+    pub(super) fn names_a_store(&self) -> bool {
+        has_endpoints_flag()
+            || if_set("ETCDCTL_ENDPOINTS").is_some()
+            || self.discovery_srv.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
     /// Connects to the first endpoint that accepts.
     pub(super) async fn connect(&self) -> Result<Connection, ClientError> {
         self.connect_from(0).await
@@ -269,7 +278,7 @@ pub(super) fn flags_behind_command(args: Vec<String>) -> Vec<String> {
         command.push(word);
         match (command[0].as_str(), command.len()) {
             ("archive" | "snapshot" | "mirror", 1) => {}
-            ("archive" | "snapshot" | "mirror" | "top" | "changes", _) => {
+            ("archive" | "snapshot" | "mirror" | "top" | "changes" | "history", _) => {
                 return command.into_iter().chain(flags).chain(rest).collect();
             }
             _ => break,

@@ -85,6 +85,9 @@ const USAGE: &str = "Usage:
   ballast changes [PREFIX] [flags]
     Follow changes to keys, leases, users, roles and members, as JSON lines.
 
+  ballast history KEY [--prefix] [--since 1h | --at POINT] [--archive URL] [flags]
+    Print the versions of keys as JSON lines, from a running store and its archive.
+
   ballast wal dump DIR
     Print the write-ahead log, one JSON line per entry.
 

@@ -24,6 +24,7 @@ enum Tool {
     Check(check::Args),
     Defrag(defrag::Args),
     Export(export::Args),
+    History(Box<archive::history::Args>),
     Import(import::Args),
     #[command(subcommand)]
     Mirror(mirror::Command),
@@ -51,6 +52,7 @@ impl Tool {
             Self::Check(args) => check::run(args),
             Self::Defrag(args) => defrag::run(args),
             Self::Export(args) => export::run(args),
+            Self::History(args) => archive::history::run(args),
             Self::Import(args) => import::run(args),
             Self::Mirror(command) => mirror::run(command),
             Self::Rebuild(args) => rebuild::run(&args.words),
@@ -68,7 +70,7 @@ impl Tool {
             Self::Archive(command) if !matches!(command, archive::Command::Run(_)) => {
                 logging::start_quiet();
             }
-            Self::Restore(_) | Self::Snapshot(snapshot::Command::Prove(_)) => {
+            Self::History(_) | Self::Restore(_) | Self::Snapshot(snapshot::Command::Prove(_)) => {
                 logging::start_quiet();
             }
             _ => logging::start_default(),

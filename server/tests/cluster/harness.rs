@@ -315,6 +315,10 @@ impl Cluster {
         self.members[index].wait_exit().await;
     }
 
+    pub(crate) fn token(&self) -> &str {
+        &self.token
+    }
+
     pub(crate) fn set_token(&mut self, token: &str) {
         token.clone_into(&mut self.token);
     }

@@ -16,7 +16,7 @@ use crate::bench::apiserver;
 use crate::bench::cost::{Cost, MIB};
 use crate::bench::load::{closed_loop, milliseconds, quantile};
 use crate::bench::requests::current_revision;
-use crate::servers::archiver::Archive;
+use crate::servers::archiver::{Archive, output};
 use crate::servers::members::Members;
 use crate::servers::store_server::StoreServer;
 use crate::wait::{self, Retry};
@@ -206,13 +206,24 @@ pub(super) async fn restore(bench: &Bench) -> Result<Vec<Figure>> {
     let (restore, restore_peak) = timed(archive.restore_command(&restored)).await?;
     drop(restored);
     let (proof, proof_peak) = timed(archive.command(&["archive", "verify"])).await?;
+    let history = history_seconds(&archive).await?;
     let what = format!("seconds to restore {mib} MiB and {revisions} revisions");
     Ok(vec![
         Figure::new(what, restore).at_most(60.0),
         Figure::new("the restore's peak memory, MiB", restore_peak),
         Figure::new("seconds to prove them", proof).at_most(120.0),
         Figure::new("the proof's peak memory, MiB", proof_peak),
+        Figure::new("seconds to print one key's history", history).at_most(15.0),
     ])
+}
+
+/// Times the history of a key that is in the base, and is written again among the revisions.
+async fn history_seconds(archive: &Archive) -> Result<f64> {
+    let (key, started) = (writes::pair(0).0, wait::now());
+    let command = archive.command(&["history", str::from_utf8(&key)?, "--archive"]);
+    let versions = output(command).await?.lines().count();
+    ensure!(versions == 2, "the history has {versions} versions, not 2");
+    Ok(started.elapsed().as_secs_f64())
 }
 
 /// Runs a command, and returns its seconds and the last reading of its peak memory in MiB.

@@ -60,7 +60,7 @@ pub(in crate::cli) struct ReadArgs {
     #[arg(long, value_name = "FILE", env = if_set("BALLAST_ARCHIVE_IDENTITY"), hide_env = true)]
     pub(super) identity: Option<PathBuf>,
     /// Where a restore keeps its files meanwhile: up to two snapshots of the store. Defaults to
-    /// beside the result, and for a proof to $TMPDIR.
+    /// beside the result, and for a proof or a history to $TMPDIR.
     #[arg(long, value_name = "DIR", env = if_set("BALLAST_ARCHIVE_SCRATCH_DIR"), hide_env = true)]
     pub(in crate::cli) scratch_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -99,7 +99,7 @@ impl ReadArgs {
         Keys::parse(&bytes, recipients).with_context(unusable)
     }
 
-    pub(super) fn proof_scratch(&self) -> PathBuf {
+    pub(super) fn scratch_or_temp(&self) -> PathBuf {
         self.scratch_dir.clone().unwrap_or_else(std::env::temp_dir)
     }
 }

@@ -1,6 +1,7 @@
-//! `ballast archive` and `ballast restore`: the arguments and the output of `archive/`.
+//! `ballast archive`, `restore` and `history`: the arguments and the output of `archive/`.
 
 mod args;
+pub(super) mod history;
 mod print;
 pub(super) mod restore;
 mod run;
@@ -135,7 +136,7 @@ async fn list(args: &List) -> Result<String> {
 async fn verify(args: &Verify) -> Result<String> {
     let proof = match args.read.open(&args.url).await {
         Ok(archive) => {
-            let scratch = args.read.proof_scratch();
+            let scratch = args.read.scratch_or_temp();
             proof::prove(&archive, args.timeline, args.base, &scratch, clock::now).await?
         }
         Err(error) if error.is::<super::args::BadArgs>() => return Err(error),

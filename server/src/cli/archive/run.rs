@@ -226,7 +226,7 @@ impl Args {
 
     async fn prove_in_child(&self, timeline: Name) -> Result<Proof> {
         // Ours, so that it is removed even if the child is killed.
-        let scratch = Scratch::new(&self.read.proof_scratch())?;
+        let scratch = Scratch::new(&self.read.scratch_or_temp())?;
         // This name stays valid when a package upgrade replaces the program.
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command

@@ -6,10 +6,10 @@ mod save;
 use ballast_api::etcdserverpb::RangeRequest;
 
 pub(crate) use restore::restore;
-pub(crate) use save::save;
+pub(crate) use save::{FIRST_PAGE_KEYS, read_page, save};
 
 /// A read of all keys with a prefix that is not empty.
-fn range_of(prefix: &str) -> RangeRequest {
+pub(crate) fn range_of(prefix: &str) -> RangeRequest {
     let mut end = prefix.as_bytes().to_vec();
     // UTF-8 has no byte 0xff, so this cannot overflow.
     *end.last_mut()

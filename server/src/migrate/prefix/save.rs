@@ -25,7 +25,7 @@ use crate::client::{ClientError, Connection};
 use crate::offline::staging::parent;
 use crate::progress::Progress;
 
-const FIRST_PAGE_KEYS: i64 = 16;
+pub(crate) const FIRST_PAGE_KEYS: i64 = 16;
 const PAGE_KEYS_MAX: i64 = 2048;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
@@ -40,7 +40,12 @@ pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
     };
     let progress = Progress::items("downloading", "keys", None);
     loop {
-        let mut page = read_page(member, &mut request).await?;
+        let mut page = match read_page(member, &mut request).await {
+            Err(error) if error.is(EtcdError::Compacted) => {
+                return Err(error).context("a compaction overtook the snapshot; save it again");
+            }
+            page => page?,
+        };
         if request.revision == 0 {
             request.revision = page.header.unwrap_or_default().revision;
             progress.set_total(page.count as u64);
@@ -93,7 +98,10 @@ pub(crate) async fn save(member: &Connection, prefix: &str, path: &Path) -> Resu
 }
 
 /// Reads a page, and adapts the request's limit to the size of the values.
-async fn read_page(member: &Connection, request: &mut RangeRequest) -> Result<RangeResponse> {
+pub(crate) async fn read_page(
+    member: &Connection,
+    request: &mut RangeRequest,
+) -> Result<RangeResponse, ClientError> {
     loop {
         let bytes_max = if request.limit > 1 {
             PAGE_BYTES_MAX
@@ -111,16 +119,15 @@ async fn read_page(member: &Connection, request: &mut RangeRequest) -> Result<Ra
                 }
                 return Ok(page);
             }
-            Err(error) if error.is(EtcdError::Compacted) => {
-                return Err(error).context("a compaction overtook the snapshot; save it again");
-            }
             // tonic's code for a response that is too large.
             Err(ClientError::Call { status, .. })
-                if status.code() == Code::OutOfRange && request.limit > 1 =>
+                if status.code() == Code::OutOfRange
+                    && !EtcdError::Compacted.is(&status)
+                    && request.limit > 1 =>
             {
                 request.limit = (request.limit / 8).max(1);
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         }
     }
 }

@@ -110,9 +110,7 @@ impl Bucket {
     /// Restores into a directory that is removed again.
     #[track_caller]
     pub(super) fn restore(&self, flags: &str) -> Restored {
-        let json = self.run(&format!(
-            "restore --from=bucket --data-dir=data --json {flags}"
-        ));
+        let json = self.run(&format!("{} --data-dir=data --json", restore_line(flags)));
         fs::remove_dir_all(self.path("data")).unwrap();
         serde_json::from_str(&json).unwrap()
     }
@@ -124,7 +122,7 @@ impl Bucket {
             .map(|it| format!("{}={}", it.name, it.peer_url()))
             .collect();
         let member = &cluster.members[index];
-        let mut command = self.command(&format!("restore --from=bucket {flags}"));
+        let mut command = self.command(&restore_line(flags));
         command
             .args(["--name", &member.name, "--initial-cluster", &all.join(",")])
             .args(["--initial-advertise-peer-urls", &member.peer_url()])
@@ -143,7 +141,17 @@ impl Bucket {
     }
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+/// Restores the archive, unless `flags` name another source.
+fn restore_line(flags: &str) -> String {
+    let from = if flags.contains("--from=") {
+        ""
+    } else {
+        "--from=bucket"
+    };
+    format!("restore {from} {flags}")
+}
+
+pub(super) fn files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
     paths
         .flat_map(|path| {

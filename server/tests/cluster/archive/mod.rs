@@ -4,11 +4,13 @@
 
 mod bucket;
 mod damage;
+mod history;
 mod keys;
 mod points;
 mod proofs;
 mod restore;
 mod sample;
+mod survivor;
 mod timelines;
 
 use std::process::Command;

@@ -1,0 +1,95 @@
+//! Keeps versions in a scratch database, which sorts them and bounds the memory that they take.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use ballast_api::mvccpb::Event;
+use ballast_api::mvccpb::event::EventType;
+use ballast_archive::clock;
+use ballast_archive::segment::revision_of;
+use jiff::Timestamp;
+use prost::Message as _;
+use rusqlite::{Connection, Row, params};
+
+/// Each order has its index, so SQLite never sorts in a file of its own. Nothing is committed.
+const SCHEMA: &str = "
+    PRAGMA journal_mode = OFF;
+    PRAGMA synchronous = OFF;
+    CREATE TABLE waiting (revision INTEGER, event BLOB);
+    CREATE INDEX waiting_order ON waiting (revision);
+    CREATE TABLE state (key BLOB PRIMARY KEY, revision INTEGER, time INTEGER, event BLOB);
+    CREATE INDEX state_order ON state (revision);
+    BEGIN;";
+const FAILED: &str = "cannot write a scratch file; free some space, or give --scratch-dir";
+
+/// The events that wait for their mark, and the newest version of each key.
+#[derive(Debug)]
+pub(super) struct Spool(Connection);
+
+impl Spool {
+    pub(super) fn create(dir: &Path) -> Result<Self> {
+        let database = Connection::open(dir.join("versions.db")).context(FAILED)?;
+        database.execute_batch(SCHEMA).context(FAILED)?;
+        Ok(Self(database))
+    }
+
+    fn write(&self, statement: &str, values: impl rusqlite::Params) -> Result<()> {
+        self.0.execute(statement, values).map(drop).context(FAILED)
+    }
+
+    pub(super) fn push(&self, event: &Event) -> Result<()> {
+        let values = params![revision_of(event), event.encode_to_vec()];
+        self.write("INSERT INTO waiting VALUES (?, ?)", values)
+    }
+
+    /// Takes the waiting events up to `revision`, in order.
+    pub(super) fn take(
+        &self,
+        revision: i64,
+        mut each: impl FnMut(Event) -> Result<()>,
+    ) -> Result<()> {
+        let query = "SELECT event FROM waiting WHERE revision <= ? ORDER BY revision, rowid";
+        let mut query = self.0.prepare(query)?;
+        let mut rows = query.query([revision])?;
+        while let Some(row) = rows.next()? {
+            each(event_in(row)?)?;
+        }
+        self.write("DELETE FROM waiting WHERE revision <= ?", [revision])
+    }
+
+    /// Applies an event to the state.
+    pub(super) fn apply(&self, event: &Event, time: Option<Timestamp>) -> Result<()> {
+        let key = event.kv.as_ref().map_or(&[][..], |kv| &kv.key[..]);
+        if event.r#type() == EventType::Delete {
+            return self.write("DELETE FROM state WHERE key = ?", [key]);
+        }
+        let time = time.map(Timestamp::as_millisecond);
+        let values = params![key, revision_of(event), time, event.encode_to_vec()];
+        self.write("REPLACE INTO state VALUES (?, ?, ?, ?)", values)
+    }
+
+    pub(super) fn state(
+        &self,
+        by_revision: bool,
+        mut each: impl FnMut(Event, Option<Timestamp>) -> Result<()>,
+    ) -> Result<()> {
+        let mut query = self.0.prepare(if by_revision {
+            "SELECT event, time FROM state ORDER BY revision, rowid"
+        } else {
+            "SELECT event, time FROM state ORDER BY key"
+        })?;
+        let mut rows = query.query([])?;
+        while let Some(row) = rows.next()? {
+            each(event_in(row)?, row.get::<_, Option<i64>>(1)?.map(clock::at))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn clear_state(&self) -> Result<()> {
+        self.write("DELETE FROM state", [])
+    }
+}
+
+fn event_in(row: &Row<'_>) -> Result<Event> {
+    Ok(Event::decode(row.get_ref(0)?.as_blob()?)?)
+}

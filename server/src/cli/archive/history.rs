@@ -1,0 +1,165 @@
+//! `ballast history`: prints the versions of keys, or their state at a point, as JSON lines.
+
+use std::io::{self, BufWriter, Write as _};
+
+use anyhow::{Result, bail};
+use ballast_api::mvccpb::Event;
+use ballast_archive::bucket::Location;
+use ballast_archive::clock;
+use ballast_archive::layout::{Name, Writer};
+use ballast_archive::point::{Point, parse_duration};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use jiff::Timestamp;
+use serde::Serialize;
+
+use super::args::ReadArgs;
+use crate::archive::history::{self, Archived, Output, Question, Selection};
+use crate::cli::args::BadArgs;
+use crate::cli::connect::ClientArgs;
+use crate::cli::output::print_error;
+use crate::client;
+use crate::logging::escape_controls;
+
+/// Prints the versions of keys as JSON lines, from a running store and from its archive
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Args {
+    /// The keys.
+    #[arg(required = true, value_name = "KEY")]
+    keys: Vec<String>,
+    /// Take each KEY as a prefix.
+    #[arg(long)]
+    prefix: bool,
+    /// Keep only the keys that contain this text, or that of another --contains.
+    #[arg(long, value_name = "TEXT")]
+    contains: Vec<String>,
+    /// Begin with the versions that were current at an age such as 1h, a time, or revision:N.
+    /// Defaults to all that is kept.
+    #[arg(long, value_name = "POINT", value_parser = since, allow_hyphen_values = true)]
+    since: Option<Point>,
+    /// Print only the state at latest, an age such as 10m-ago, a time, or revision:N, by key.
+    #[arg(
+        long,
+        value_name = "POINT",
+        conflicts_with = "since",
+        allow_hyphen_values = true
+    )]
+    at: Option<Point>,
+    /// Leave out the values.
+    #[arg(long)]
+    keys_only: bool,
+    /// Read this archive. The store is then read only if endpoints are given, for what is newer.
+    #[arg(long, value_name = "URL")]
+    archive: Option<Location>,
+    /// Read only this timeline of the archive.
+    #[arg(long, requires = "archive")]
+    timeline: Option<Name>,
+    /// Whose segments to follow, if a timeline forks.
+    #[arg(long, requires = "archive")]
+    writer: Option<Writer>,
+    #[command(flatten)]
+    read: ReadArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+fn since(text: &str) -> Result<Point, String> {
+    if let Ok(age) = parse_duration(text) {
+        return Ok(Point::Time(clock::minus(clock::now(), age)));
+    }
+    match text.parse()? {
+        Point::Latest => Err("nothing is since latest; --at=latest prints the present".to_owned()),
+        point => Ok(point),
+    }
+}
+
+pub(in crate::cli) fn run(args: &Args) -> Result<String> {
+    if !args.prefix && args.keys.iter().any(String::is_empty) {
+        let why = "KEY is empty; with --prefix that means all keys";
+        bail!(BadArgs(why.to_owned()));
+    }
+    let selection = Selection::new(args.keys.clone(), args.prefix, args.contains.clone());
+    let question = args.at.map_or(Question::Since(args.since), Question::At);
+    let mut lines = Lines {
+        out: BufWriter::new(io::stdout()),
+        has_values: !args.keys_only,
+    };
+    let read = client::runtime()?.block_on(async {
+        let uses_store = args.archive.is_none() || args.client.names_a_store();
+        if uses_store {
+            args.client.check().await?;
+        }
+        let archived = match &args.archive {
+            Some(location) => Some(Archived {
+                archive: args.read.open(location).await?,
+                timeline: args.timeline,
+                writer: args.writer,
+            }),
+            None => None,
+        };
+        let connect = uses_store.then(|| args.client.connect());
+        let scratch = args.read.scratch_or_temp();
+        let read = history::read(
+            &selection, question, archived, connect, &scratch, &mut lines,
+        );
+        Box::pin(read).await?;
+        anyhow::Ok(lines.out.flush()?)
+    });
+    match read {
+        // The reader has seen enough, as `head` does.
+        Err(error)
+            if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) =>
+        {
+            Ok(String::new())
+        }
+        read => read.map(|()| String::new()),
+    }
+}
+
+/// Programs read these fields, so none is ever removed or changed.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Line<'a> {
+    revision: i64,
+    time: Option<Timestamp>,
+    r#type: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    create_revision: i64,
+    version: i64,
+    lease: i64,
+    size: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+struct Lines {
+    out: BufWriter<io::Stdout>,
+    has_values: bool,
+}
+
+impl Output for Lines {
+    fn version(&mut self, event: Event, time: Option<Timestamp>) -> io::Result<()> {
+        let r#type = event.r#type().as_str_name();
+        let kv = event.kv.unwrap_or_default();
+        let key = str::from_utf8(&kv.key).ok();
+        let line = serde_json::to_string(&Line {
+            revision: kv.mod_revision,
+            time,
+            r#type,
+            key,
+            key_base64: key.is_none().then(|| BASE64_STANDARD.encode(&kv.key)),
+            create_revision: kv.create_revision,
+            version: kv.version,
+            lease: kv.lease,
+            size: kv.value.len(),
+            value_base64: self.has_values.then(|| BASE64_STANDARD.encode(&kv.value)),
+        })?;
+        writeln!(self.out, "{}", escape_controls(line))
+    }
+
+    fn note(&mut self, text: &str) {
+        print_error(&escape_controls(format!("warning: {text}")));
+    }
+}

@@ -1,0 +1,337 @@
+//! Tests `ballast history`: from a running store with each kind of access, and from its archive.
+
+use std::fs;
+use std::process::Stdio;
+
+use ballast_api::etcdserverpb as pb;
+use ballast_archive::clock;
+use ballast_testkit::dynamic::{Session, password};
+use ballast_testkit::ports::free_port;
+use ballast_testkit::process::READY;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::bucket::Bucket;
+use super::sample::{self, LAST, SECOND_BASE};
+use super::{Archiver, NO_PROOFS, compact};
+use crate::authority::Authority;
+use crate::harness::{Cluster, Member};
+
+/// The lines that `ballast history` prints, and its warnings.
+#[track_caller]
+fn lines(bucket: &Bucket, flags: &str) -> (Vec<Value>, String) {
+    let output = bucket
+        .command(&format!("history {flags}"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{flags}: {output:?}");
+    assert_eq!(fs::read_dir(bucket.path("scratch")).unwrap().count(), 0);
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let lines = lines.map(Result::unwrap).collect();
+    (lines, String::from_utf8(output.stderr).unwrap())
+}
+
+/// Each version as `revision:key=value`, or `revision:key` for a deletion.
+#[track_caller]
+fn history(bucket: &Bucket, flags: &str) -> String {
+    let short = |line: &Value| {
+        let value = BASE64_STANDARD.decode(line["valueBase64"].as_str().unwrap());
+        let value = format!("={}", String::from_utf8(value.unwrap()).unwrap());
+        let value = if line["type"] == "DELETE" { "" } else { &value };
+        format!(
+            "{}:{}{value}",
+            line["revision"],
+            line["key"].as_str().unwrap()
+        )
+    };
+    let versions: Vec<_> = lines(bucket, flags).0.iter().map(short).collect();
+    versions.join(" ")
+}
+
+/// Each word is `key=value`, or a key to delete. Returns the last revision.
+async fn write(member: &Member, words: &str) -> i64 {
+    let mut revision = 0;
+    for word in words.split(' ') {
+        revision = if let Some((key, value)) = word.split_once('=') {
+            member.put(key, value).await.unwrap()
+        } else {
+            let request = pb::DeleteRangeRequest {
+                key: word.to_owned().into(),
+                ..Default::default()
+            };
+            let deleted = member.kv().delete_range(request).await.unwrap();
+            deleted.into_inner().header.unwrap().revision
+        };
+    }
+    revision
+}
+
+fn endpoints(member: &Member) -> String {
+    format!("--endpoints={}", member.client_url())
+}
+
+/// Asserts the answers about [`WRITES`], of a source that has all from revision 5 on.
+#[track_caller]
+fn assert_answers(bucket: &Bucket, source: &str) {
+    let since_5 = "2:a/still=1 4:a/x=2 5:b/x=1 6:b/x=2 7:a/still 8:a/new=1 9:a/x=3";
+    for (flags, expected) in [
+        ("b/ a/ a/x --prefix --since=revision:5", since_5),
+        ("a/still a --since=revision:6", "2:a/still=1 7:a/still"),
+        (
+            "a/ b/ --prefix --at=revision:6",
+            "2:a/still=1 4:a/x=2 6:b/x=2",
+        ),
+        ("a/ --prefix --at=latest", "8:a/new=1 9:a/x=3"),
+        (
+            "a/ b/ --prefix --at=latest --contains=/x --contains=no",
+            "9:a/x=3 6:b/x=2",
+        ),
+        ("a/none", ""),
+    ] {
+        assert_eq!(
+            history(bucket, &format!("{flags} {source}")),
+            expected,
+            "{flags} {source}"
+        );
+    }
+}
+
+/// Revisions 2 to 10.
+const WRITES: &str = "a/still=1 a/x=1 a/x=2 b/x=1 b/x=2 a/still a/new=1 a/x=3 other=1";
+
+#[tokio::test]
+async fn root_a_reader_and_a_backup_certificate_get_the_same_live_history() {
+    let (authority, bucket, port) = (Authority::new(), Bucket::new(), free_port());
+    authority.issue("server", "server", &["127.0.0.1"]);
+    authority.issue("backup", "backup", &[]);
+    let file = |name| authority.file(name).display().to_string();
+    let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4", "--backup-client-cn=backup"]);
+    let (plain, secure) = (
+        cluster.members[0].client_url(),
+        format!("https://127.0.0.1:{port}"),
+    );
+    let flags = [
+        format!("--listen-client-urls={plain},{secure}"),
+        format!("--cert-file={}", file("server.crt")),
+        format!("--key-file={}", file("server.key")),
+        format!("--trusted-ca-file={}", file("ca.crt")),
+        "--client-cert-auth".to_owned(),
+    ];
+    cluster.run_with(0, "new", &flags);
+    let member = &mut cluster.members[0];
+    member.wait_for_log(READY).await;
+    write(member, WRITES).await;
+    compact(member, 5).await;
+    let root = Session::at(&plain).unwrap().enable_auth().await.unwrap();
+    let permissions = [["READ", "a", "a0"], ["READ", "b/", "b0"]];
+    root.add_user("reader", &permissions).await.unwrap();
+
+    let user = |name| format!("--endpoints={plain} --user={name}:{}", password(name));
+    let (ca, cert, key) = (file("ca.crt"), file("backup.crt"), file("backup.key"));
+    let backup = format!("--endpoints={secure} --cacert={ca} --cert={cert} --key={key}");
+    for (source, has_times) in [
+        (user("root"), true),
+        (backup, true),
+        (user("reader"), false),
+    ] {
+        assert_answers(&bucket, &source);
+        assert_eq!(
+            history(&bucket, &format!("a/x {source}")),
+            "4:a/x=2 9:a/x=3"
+        );
+        let (versions, _) = lines(&bucket, &format!("a/x {source}"));
+        assert_eq!(versions[1]["time"].is_string(), has_times);
+        for point in ["--at=revision:4", "--since=revision:4"] {
+            bucket.refuses(
+                &format!("history a/x {point} {source}"),
+                &["compacted", "--archive"],
+            );
+        }
+        bucket.refuses(
+            &format!("history a/x --at=revision:11 {source}"),
+            &["at revision 10"],
+        );
+        let advice = if has_times {
+            "--archive URL"
+        } else {
+            "--at=revision:N"
+        };
+        bucket.refuses(&format!("history a/x --at=1h-ago {source}"), &[advice]);
+    }
+    bucket.refuses(
+        &format!("history other {}", user("reader")),
+        &["permission denied"],
+    );
+}
+
+#[tokio::test]
+async fn the_archive_has_what_is_compacted_and_the_store_what_is_not_archived() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let member = &cluster.members[0];
+    // The base holds the first revisions, and segments the others.
+    let (based, logged) = WRITES.split_at(WRITES.find(" a/new").unwrap());
+    write(member, based).await;
+    let mut archiver = Archiver::start(&bucket, [member], &[NO_PROOFS]).await;
+    let began = clock::now();
+    let archived = write(member, logged.trim()).await;
+    archiver.reaches(archived).await;
+    archiver.stop().await;
+    let between = clock::now();
+    compact(member, archived).await;
+    let both = format!("--archive=bucket {}", endpoints(member));
+    assert_answers(&bucket, "--archive=bucket");
+    assert_answers(&bucket, &both);
+
+    write(member, "a/x=4 a/x").await;
+    let all = "3:a/x=1 4:a/x=2 9:a/x=3";
+    assert_eq!(history(&bucket, "a/x --archive=bucket"), all);
+    let (versions, warnings) = lines(&bucket, &format!("a/x {both}"));
+    let time = |at: usize| {
+        versions[at]["time"]
+            .as_str()
+            .unwrap()
+            .parse::<Timestamp>()
+            .unwrap()
+    };
+    assert!(
+        versions[1]["time"].is_null() && warnings.is_empty(),
+        "{warnings}"
+    );
+    assert!(began <= time(2) && time(2) <= between && between <= time(3));
+    let just_before = clock::minus(time(2), std::time::Duration::from_millis(1));
+    for (flags, expected) in [
+        (String::new(), format!("{all} 11:a/x=4 12:a/x").as_str()),
+        (format!("--since={between}"), "9:a/x=3 11:a/x=4 12:a/x"),
+        (format!("--at={between}"), "9:a/x=3"),
+        (format!("--at={}", time(2)), "9:a/x=3"),
+        (format!("--at={just_before}"), "4:a/x=2"),
+        ("--at=revision:11".to_owned(), "11:a/x=4"),
+        ("--at=latest".to_owned(), ""),
+    ] {
+        assert_eq!(
+            history(&bucket, &format!("a/x {flags} {both}")),
+            expected,
+            "{flags}"
+        );
+    }
+
+    compact(member, write(member, "a/x=5 a/x=6").await).await;
+    assert_eq!(
+        history(&bucket, &format!("a/x {both}")),
+        format!("{all} 14:a/x=6")
+    );
+    let (_, warnings) = lines(&bucket, &format!("a/x {both}"));
+    assert!(
+        warnings.contains("gap: of revisions 11 to 14"),
+        "{warnings}"
+    );
+    bucket.refuses(&format!("history a/x --at=revision:12 {both}"), &["either"]);
+    let down = format!("--archive=bucket --endpoints=127.0.0.1:{}", free_port());
+    assert_eq!(
+        history(&bucket, &format!("a/x --at=revision:9 {down}")),
+        "9:a/x=3"
+    );
+    bucket.refuses(
+        &format!("history a/x {down}"),
+        &["cannot connect", "archive alone"],
+    );
+}
+
+#[tokio::test]
+async fn history_goes_on_through_a_missing_segment_and_a_restore() {
+    let bucket = sample::copy();
+    let all = history(&bucket, "k --prefix --archive=bucket");
+    assert_eq!(all.split(' ').count() as i64, LAST - 2);
+    // The second base still has that revision.
+    fs::remove_file(bucket.object(&sample::segment(&bucket, SECOND_BASE - 1))).unwrap();
+    assert_eq!(history(&bucket, "k --prefix --archive=bucket"), all);
+
+    let (copy, restored) = bucket.start_copy("--at=revision:6").await;
+    let replaces = format!("--replaces={}", restored.cluster_id);
+    let mut archiver = Archiver::start(&bucket, &copy.members, &[NO_PROOFS, &replaces]).await;
+    let revision = write(&copy.members[0], "k5").await;
+    archiver.reaches(revision).await;
+    let flags = "k --prefix --archive=bucket";
+    assert_eq!(history(&bucket, flags), format!("{all} {revision}:k5"));
+    assert!(
+        lines(&bucket, flags)
+            .1
+            .contains("restored or replaced after revision 9")
+    );
+    assert_eq!(
+        history(&bucket, &format!("{flags} --at=latest")),
+        "3:k3=v 4:k4=v 6:k6=v"
+    );
+    assert_eq!(
+        history(&bucket, &format!("{flags} --at=revision:{LAST}")),
+        all
+    );
+}
+
+#[test]
+fn damage_and_points_that_the_archive_lacks_are_named() {
+    let bucket = sample::copy();
+    for (flags, advice) in [
+        ("--at=revision:10", "after the archive's end"),
+        (
+            "--at=2020-01-01T00:00:00Z",
+            "before the archive's oldest base",
+        ),
+        ("--at=10m", "10m-ago"),
+        ("--since=latest", "--at=latest"),
+        ("--since=1h --at=latest", "cannot be used with"),
+    ] {
+        bucket.refuses(&format!("history k9 --archive=bucket {flags}"), &[advice]);
+    }
+    let (versions, warnings) = lines(&bucket, "k9 --archive=bucket --since=1w");
+    assert!(
+        versions.len() == 1 && warnings.contains("oldest base"),
+        "{warnings}"
+    );
+
+    let segment = sample::segment(&bucket, 7);
+    fs::write(bucket.object(&segment), "damaged").unwrap();
+    bucket.refuses("history k9 --archive=bucket", &[&segment, "damaged"]);
+    fs::remove_file(bucket.object(&segment)).unwrap();
+    let (versions, warnings) = lines(&bucket, "k9 --archive=bucket");
+    assert!(
+        versions.is_empty() && warnings.contains("gap: a segment"),
+        "{warnings}"
+    );
+    bucket.refuses(
+        "history k9 --archive=bucket --at=latest",
+        &["--at=revision:6"],
+    );
+}
+
+#[tokio::test]
+async fn a_line_has_the_documented_fields_for_any_key() {
+    let (cluster, bucket) = (Cluster::start(1, &[]).await, Bucket::new());
+    let member = &cluster.members[0];
+    let grant = pb::LeaseGrantRequest { ttl: 600, id: 77 };
+    member.lease().lease_grant(grant).await.unwrap();
+    let put = pb::PutRequest {
+        key: b"k\xff".to_vec().into(),
+        value: vec![0; 300_000].into(),
+        lease: 77,
+        ..Default::default()
+    };
+    member.kv().put(put).await.unwrap();
+    let revoke = pb::LeaseRevokeRequest { id: 77 };
+    member.lease().lease_revoke(revoke).await.unwrap();
+    let flags = format!("k --prefix {}", endpoints(member));
+    let (versions, _) = lines(&bucket, &format!("{flags} --keys-only --since=1h"));
+    let expected = json!([
+        {"revision": 2, "time": versions[0]["time"].as_str().unwrap(), "type": "PUT",
+         "keyBase64": "a/8=", "createRevision": 2, "version": 1, "lease": 77, "size": 300_000},
+        {"revision": 3, "time": versions[1]["time"].as_str().unwrap(), "type": "DELETE",
+         "keyBase64": "a/8=", "createRevision": 0, "version": 0, "lease": 0, "size": 0},
+    ]);
+    assert_eq!(json!(versions), expected);
+
+    let mut command = bucket.command(&format!("history {flags}"));
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    drop(child.stdout.take());
+    assert!(child.wait().unwrap().success(), "a closed pipe is no error");
+}
