@@ -33,7 +33,7 @@ pub const STORE_BINARY: &str = "/usr/local/bin/ballast";
 pub const STORE_CONTAINER: &str = "store";
 /// Mount point of a pod's certificate Secret.
 pub const TLS_MOUNT: &str = "/etc/ballast/tls";
-pub(super) const DATA_MOUNT: &str = "/var/lib/ballast";
+pub(crate) const DATA_MOUNT: &str = "/var/lib/ballast";
 pub(super) const DATA_DIR: &str = "/var/lib/ballast/data";
 
 /// How a member's pod starts.

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::cluster::build::archive::ARCHIVE_CONTAINER;
-use crate::cluster::build::pod::{STORE_BINARY, STORE_CONTAINER, TLS_MOUNT};
+use crate::cluster::build::pod::{DATA_MOUNT, STORE_BINARY, STORE_CONTAINER, TLS_MOUNT};
 use crate::crd::conditions::{self, READY};
 use crate::plugin::output::note;
 use crate::plugin::session::{Session, Store};
@@ -46,6 +46,12 @@ pub struct SourceArgs {
     /// The --etcd-prefix of the kube-apiserver.
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     etcd_prefix: String,
+    /// Read only this timeline of the archive, if several have the point.
+    #[arg(long)]
+    timeline: Option<String>,
+    /// Whose segments to follow, if a timeline of the archive forks.
+    #[arg(long)]
+    writer: Option<String>,
     /// The client URLs of members, separated by commas.
     #[arg(long, value_name = "URLS", help_heading = LOCAL)]
     endpoints: Option<OsString>,
@@ -90,6 +96,7 @@ pub struct Query {
     pub keys: Vec<String>,
     /// The keys are prefixes.
     pub prefix: bool,
+    /// A key must contain one of these, if there are any.
     pub contains: Vec<String>,
     pub since: Option<Point>,
     pub at: Option<Point>,
@@ -152,6 +159,7 @@ impl SourceArgs {
             let joined = |value: &OsString| [flag.as_ref(), value.as_os_str()].join("".as_ref());
             arguments.extend(value.as_ref().map(joined));
         }
+        arguments.extend(self.choices().map(OsString::from));
         Some(Source {
             program: self.ballast.clone(),
             arguments,
@@ -178,7 +186,7 @@ impl SourceArgs {
         let exec = ["exec", "-n", namespace, &pod, "-c", container, "--"];
         arguments.extend(exec.map(str::to_owned));
         arguments.extend([STORE_BINARY, "history"].map(str::to_owned));
-        arguments.extend(flags);
+        arguments.extend(flags.into_iter().chain(self.choices()));
         Ok(Source {
             program: session.kubectl.to_owned(),
             arguments: arguments.into_iter().map(OsString::from).collect(),
@@ -187,6 +195,11 @@ impl SourceArgs {
             etcd_prefix: self.prefix(),
             timeout,
         })
+    }
+
+    fn choices(&self) -> impl Iterator<Item = String> {
+        let timeline = self.timeline.iter().map(|it| format!("--timeline={it}"));
+        timeline.chain(self.writer.iter().map(|it| format!("--writer={it}")))
     }
 
     /// As kube-apiserver cleans it: a slash before it, and none after.
@@ -235,7 +248,9 @@ fn in_member(store: &Store) -> Result<Place> {
         let name = &store.name;
         format!("{name} has no ready member to read from; see `kubectl ballast status {name}`")
     })?;
-    let mut flags = vec![format!("--endpoints={}", member.endpoint)];
+    // The volume is the only place where a member may write.
+    let scratch = format!("--scratch-dir={DATA_MOUNT}");
+    let mut flags = vec![format!("--endpoints={}", member.endpoint), scratch];
     if member.endpoint.starts_with("https:") {
         let files = [
             ("cacert", "ca.crt"),

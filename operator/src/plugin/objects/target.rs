@@ -104,8 +104,7 @@ impl Target {
                 "{prefix}/apiextensions.k8s.io/customresourcedefinitions/"
             )],
             prefix: true,
-            // Of CRDs, which are large, only those that have this name.
-            contains: vec![format!("\"{kind}\"")],
+            contains: self.group.iter().cloned().collect(),
             since,
             ..Query::default()
         };

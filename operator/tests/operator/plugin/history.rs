@@ -21,7 +21,7 @@ cd "$(dirname "$0")"
 echo "$@" > arguments
 for key; do :; done
 case "$*" in
-*--prefix*) grep -F "\"key\":\"$key" lines ;;
+*--prefix*) grep "\"key\":\"$key[^\"]*$(echo "$*" | sed -n 's/.*--contains=\([^ ]*\).*/\1/p')" lines ;;
 *--at=*) grep -F "\"key\":\"$key\"" lines | tail -n 1 | grep -v DELETE ;;
 *) grep -F "\"key\":\"$key\"" lines ;;
 esac
